@@ -125,11 +125,8 @@ pub fn parse_acl_entry(text: &str) -> Result<AclEntry, String> {
 
 /// Parses a session's id as `session list` shows it (0x…), or in decimal.
 pub fn parse_session_id(text: &str) -> Result<SessionId, String> {
-    let parsed = match text.strip_prefix("0x") {
-        Some(hex) => u64::from_str_radix(hex, 16),
-        None => text.parse(),
-    };
-    parsed.map(SessionId).map_err(|_| "expected a session id as shown by `quorate session list` (0x…)".into())
+    let parsed = SessionId::from_hex(text).or_else(|| text.parse().ok().map(SessionId));
+    parsed.ok_or_else(|| "expected a session id as shown by `quorate session list` (0x…)".into())
 }
 
 /// Parses HOST:PORT.

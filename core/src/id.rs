@@ -18,6 +18,13 @@ pub struct Zxid(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionId(pub u64);
 
+impl SessionId {
+    /// Parses an id in the form in which it is displayed, such as `0x1f`.
+    pub fn from_hex(text: &str) -> Option<SessionId> {
+        u64::from_str_radix(text.strip_prefix("0x")?, 16).ok().map(SessionId)
+    }
+}
+
 /// A member id. The operator chooses it, and it is never reused after the member is removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberId(pub u64);

@@ -41,8 +41,7 @@ pub struct Evaluation {
 }
 
 /// The state of one member.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
-#[serde(rename_all = "lowercase")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MemberState {
     /// The member responds, and has no known disk, network or replication fault.
     Up,
@@ -54,6 +53,19 @@ pub enum MemberState {
     Unreachable,
     /// The member was removed from the cluster, but is still running.
     Removed,
+}
+
+impl MemberState {
+    /// Returns the state's name in the output of the CLI and the console.
+    pub fn name(self) -> &'static str {
+        match self {
+            MemberState::Up => "up",
+            MemberState::Impaired => "impaired",
+            MemberState::Stale => "stale",
+            MemberState::Unreachable => "unreachable",
+            MemberState::Removed => "removed",
+        }
+    }
 }
 
 impl Evaluation {

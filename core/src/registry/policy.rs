@@ -230,6 +230,11 @@ impl Balancing {
         Balancing::Maglev,
     ];
 
+    /// Returns the algorithm with this [`name`](Balancing::name), if there is one.
+    pub fn from_name(name: &str) -> Option<Balancing> {
+        Balancing::ALL.into_iter().find(|balancing| balancing.name() == name)
+    }
+
     /// Returns the algorithm's name, such as `round-robin`.
     pub fn name(self) -> &'static str {
         match self {

@@ -22,8 +22,32 @@ pub fn evaluate(response: &mut v1::HealthResponse) -> Evaluation {
     evaluation
 }
 
+/// A member's configuration, joined with the result of polling it.
+#[derive(Clone, Copy, Debug)]
+pub struct MemberSummary<'a> {
+    /// The member's id, role and addresses.
+    pub member: &'a v1::Member,
+    /// The result of the poll, including the member's own report.
+    pub polled: &'a v1::MemberHealth,
+    /// The evaluated state, or `None` if the member has not been polled yet.
+    pub state: Option<MemberState>,
+    /// How far the member's clock is ahead of the cluster time, if known.
+    pub clock_ahead_ms: Option<i64>,
+}
+
+/// Returns a summary of each member in a response that [`evaluate`] has processed.
+pub fn members(response: &v1::HealthResponse) -> impl Iterator<Item = MemberSummary<'_>> {
+    let members = response.status.iter().flat_map(|status| &status.members);
+    members.zip(&response.members).map(|(member, polled)| MemberSummary {
+        member,
+        polled,
+        state: member_state(polled.state()),
+        clock_ahead_ms: clock_ahead_ms(response, member.id),
+    })
+}
+
 /// Returns how far member `id`'s clock is ahead of the cluster time, preferring the member's own report.
-pub fn clock_ahead_ms(response: &v1::HealthResponse, id: u64) -> Option<i64> {
+fn clock_ahead_ms(response: &v1::HealthResponse, id: u64) -> Option<i64> {
     let own = statuses(response).filter(|status| status.member_id == id);
     let known =
         |status: &v1::StatusResponse| status.members.iter().find(|member| member.id == id)?.clock_ahead_ms;
@@ -145,6 +169,17 @@ impl From<Finding> for v1::Finding {
             what: finding.what,
             remedy: finding.remedy,
         }
+    }
+}
+
+fn member_state(state: v1::MemberState) -> Option<MemberState> {
+    match state {
+        v1::MemberState::Unspecified => None,
+        v1::MemberState::Up => Some(MemberState::Up),
+        v1::MemberState::Impaired => Some(MemberState::Impaired),
+        v1::MemberState::Stale => Some(MemberState::Stale),
+        v1::MemberState::Unreachable => Some(MemberState::Unreachable),
+        v1::MemberState::Removed => Some(MemberState::Removed),
     }
 }
 

@@ -3,9 +3,9 @@
 //! It needs one member that responds, and no quorum.
 
 use clap::Args;
-use quorate_core::health::{CLOCK_WRONG_MS, Cause};
+use quorate_core::health::{CLOCK_WRONG_MS, Cause, MemberState};
 use quorate_core::id::Timestamp;
-use quorate_proto::convert::health::clock_ahead_ms;
+use quorate_proto::convert::health::{MemberSummary, members};
 use quorate_proto::v1;
 use serde::Serialize;
 
@@ -117,25 +117,19 @@ pub async fn run(_arguments: StatusArguments, context: &mut Context) -> Outcome 
 
 fn document(health: &v1::HealthResponse) -> StatusJson {
     let reporter = health.status.clone().unwrap_or_default();
-    let member = |(member, known): (&v1::Member, &v1::MemberHealth)| MemberStatusJson {
-        id: member.id,
-        role: role(member),
-        is_leader: health.leader_id == Some(member.id) && known.responds(),
-        is_up: known.responds(),
-        state: match known.state() {
-            v1::MemberState::Up => "up",
-            v1::MemberState::Impaired => "impaired",
-            v1::MemberState::Stale => "stale",
-            v1::MemberState::Unreachable => "unreachable",
-            v1::MemberState::Removed => "removed",
-            v1::MemberState::Unspecified => "unknown",
-        },
-        peer: member.peer_address.clone(),
-        client: member.client_address.clone(),
-        clock_ahead_ms: clock_ahead_ms(health, member.id),
-        own: known.status.as_ref().filter(|_| !known.is_partial).map(self_report_json),
-    };
-    let members = reporter.members.iter().zip(&health.members).map(member).collect();
+    let member =
+        |MemberSummary { member, polled, state, clock_ahead_ms }: MemberSummary<'_>| MemberStatusJson {
+            id: member.id,
+            role: role(member),
+            is_leader: health.leader_id == Some(member.id) && polled.responds(),
+            is_up: polled.responds(),
+            state: state.map_or("unknown", MemberState::name),
+            peer: member.peer_address.clone(),
+            client: member.client_address.clone(),
+            clock_ahead_ms,
+            own: polled.status.as_ref().filter(|_| !polled.is_partial).map(self_report_json),
+        };
+    let members = members(health).map(member).collect();
     let complete = || {
         let complete = health.members.iter().filter(|member| !member.is_partial);
         complete.filter_map(|member| member.status.as_ref())

@@ -132,8 +132,7 @@ fn milliseconds(duration: Duration) -> u32 {
 }
 
 fn parse_balancing(text: &str) -> Result<Balancing, String> {
-    let found = Balancing::ALL.into_iter().find(|balancing| balancing.name() == text);
-    found.ok_or_else(|| Balancing::ALL.map(Balancing::name).join(", "))
+    Balancing::from_name(text).ok_or_else(|| Balancing::ALL.map(Balancing::name).join(", "))
 }
 
 fn parse_split(text: &str) -> Outcome<Vec<Split>> {

@@ -4,10 +4,10 @@
 //! It returns the monitor's last poll ([`quorate_admin::health`]).
 
 use axum::Json;
-use quorate_core::health::{Evaluation, Finding, MemberState};
+use quorate_core::health::{Finding, MemberState};
 use quorate_core::roles::Role;
-use quorate_proto::convert::health::clock_ahead_ms;
-use quorate_proto::v1;
+use quorate_proto::convert::health::MemberSummary;
+use quorate_proto::{convert, v1};
 use serde::{Deserialize, Serialize};
 
 use super::request::{JsonResult, NoQuery, Principal};
@@ -96,7 +96,7 @@ pub struct MemberJson {
     /// Whether the member responded to the last poll; `None` before the first poll.
     pub is_up: Option<bool>,
     /// The member's health state; `None` before the first poll.
-    pub state: Option<MemberState>,
+    pub state: Option<&'static str>,
     /// The address that clients connect to.
     pub client_address: String,
     /// The address that other members connect to.
@@ -191,7 +191,7 @@ pub async fn cluster(principal: Principal, _: NoQuery) -> JsonResult<ClusterJson
             ephemerals: counts.ephemerals,
         },
         disk: [resources.disk_free_bytes, resources.disk_reserve_bytes],
-        members: members(status.members, &health, &evaluation),
+        members: members(&health),
         id: status.cluster_id,
         backups: status.backups.into_iter().map(backup).collect(),
         links: links(&inside.backend),
@@ -211,11 +211,7 @@ fn links(backend: &Backend) -> Vec<LinkJson> {
     links.collect()
 }
 
-fn members(
-    members: Vec<v1::Member>,
-    health: &v1::HealthResponse,
-    evaluation: &Evaluation,
-) -> Vec<MemberJson> {
+fn members(health: &v1::HealthResponse) -> Vec<MemberJson> {
     let applied = health.members.iter().filter_map(|member| Some(member.status.as_ref()?.applied_index));
     let furthest = applied.max().unwrap_or(0);
     let own = |status: &v1::StatusResponse| SelfReportJson {
@@ -225,16 +221,19 @@ fn members(
         sessions: status.counts.unwrap_or_default().connections,
         log_bytes: status.log_bytes,
     };
-    let members = members.into_iter().zip(&health.members).map(|(member, polled)| MemberJson {
-        id: member.id,
-        is_voter: member.role() == v1::MemberRole::Voter,
-        is_up: polled.responds,
-        state: evaluation.states.get(&member.id).copied(),
-        client_address: member.client_address,
-        peer_address: member.peer_address,
-        clock_ahead_ms: clock_ahead_ms(health, member.id),
-        round_trip_us: polled.round_trip_us,
-        own: polled.status.as_ref().map(own),
-    });
+    let members =
+        convert::health::members(health).map(|MemberSummary { member, polled, state, clock_ahead_ms }| {
+            MemberJson {
+                id: member.id,
+                is_voter: member.role() == v1::MemberRole::Voter,
+                is_up: polled.responds,
+                state: state.map(MemberState::name),
+                client_address: member.client_address.clone(),
+                peer_address: member.peer_address.clone(),
+                clock_ahead_ms,
+                round_trip_us: polled.round_trip_us,
+                own: polled.status.as_ref().map(own),
+            }
+        });
     members.collect()
 }

@@ -160,7 +160,7 @@ pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes
     let changed: PolicyJson = serde_json::from_slice(&changed)
         .map_err(|error| bad_arguments(format!("invalid policy: {error}")))?;
     let name = ServiceName::new(&query.namespace, &query.service)?;
-    let balancing = Balancing::ALL.into_iter().find(|known| known.name() == changed.balancing);
+    let balancing = Balancing::from_name(&changed.balancing);
     let balancing = balancing
         .ok_or_else(|| bad_arguments(format!("unknown balancing algorithm {:?}", changed.balancing)))?;
     let discovery = principal.discovery();

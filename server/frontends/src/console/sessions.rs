@@ -139,8 +139,7 @@ fn display_name(identity: &Identity) -> String {
 }
 
 fn parse(field: &str, id: &str) -> Result<SessionId, Error> {
-    let digits = id.strip_prefix("0x").and_then(|digits| u64::from_str_radix(digits, 16).ok());
-    digits.map(SessionId).ok_or_else(|| {
+    SessionId::from_hex(id).ok_or_else(|| {
         Error::new(
             ErrorKind::BadArguments,
             format!("{field}: invalid session id {id:?}; expected an id such as 0x1f"),
