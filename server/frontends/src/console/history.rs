@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::request::{JsonResult, Principal};
 
-/// A page ends after this time, or once it has [`PAGE_SIZE`] changes. The last batch is always returned whole.
+/// A page ends after this time, or once it has [`PAGE_SIZE`] changes. A batch is never split.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(50);
 const PAGE_SIZE: usize = 50;
 /// The number of change log batches scanned before yielding to other tasks.
