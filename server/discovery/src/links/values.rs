@@ -4,9 +4,6 @@
 //!   exporter  /quorate/config-exports/<name>/<prefix>    cluster <name> may mirror <prefix> and <prefix>.*
 //!   importer  /quorate/links/<link>/values/<value>       the source cluster and zxid of a mirrored value
 //! ```
-//!
-//! A value's revision is derived from its node's version, so a mirrored node is set as many times as its
-//! source.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +12,7 @@ use quorate_core::acl::{AclEntry, Identity};
 use quorate_core::command::{MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::registry::configuration::{self, ROOT};
+use quorate_core::registry::configuration::{self, MirrorStep, ROOT};
 use quorate_core::registry::names::check_label;
 use quorate_core::reply::{Child, ReadResult};
 use quorate_core::request::ReadRequest;
@@ -28,8 +25,6 @@ use super::{Links, create_readable, delete};
 
 /// The parent of the nodes that record which configuration is exported.
 const EXPORTS: &str = "/quorate/config-exports";
-/// Maximum number of `SetData` operations per transaction when a mirrored node's version catches up.
-const SETS_MAX: i32 = 5_000;
 
 /// A configuration value with its revisions, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,7 +93,7 @@ impl Links {
         let (Ok(ReadResult::Data { stat, .. }), Ok(ReadResult::Children { children, .. })) = read else {
             return None;
         };
-        let revision = |child: Child| Some((child.name.parse().ok()?, child.data?));
+        let revision = |child: Child| Some((configuration::parse_revision(&child.name)?, child.data?));
         let revisions: Vec<_> = children.into_iter().filter_map(revision).collect();
         (!revisions.is_empty()).then_some(Value { version: stat.mzxid, revisions })
     }
@@ -131,8 +126,9 @@ impl Links {
     ) -> Result<(), Error> {
         let path = configuration::path(name)?;
         let is_marked = self.is_mirrored(link, name);
-        let Some((last, contents)) = value.revisions.last() else { return Ok(()) };
-        let target_version = i32::try_from(*last).unwrap_or(i32::MAX) - 1;
+        if value.revisions.is_empty() {
+            return Ok(());
+        }
         loop {
             let stored = self.version(&path);
             if stored.is_some() && !is_marked {
@@ -142,46 +138,20 @@ impl Links {
                 );
                 return Err(Error::new(ErrorKind::NodeExists, detail));
             }
-            let mut operations = Vec::new();
-            let mut kept: BTreeSet<String> =
-                self.children(&path, false).into_iter().map(|child| child.name).collect();
-            // If the local version is ahead, the linked cluster was restored from a backup, so recreate the
-            // node.
-            let mut version = stored.filter(|version| *version <= target_version);
-            if stored.is_some() && version.is_none() {
-                operations.extend(kept.iter().map(|revision| delete(format!("{path}/{revision}"))));
-                operations.push(delete(path.clone()));
-                kept.clear();
+            if stored.is_none() && self.version(ROOT).is_none() {
+                let parents = configuration::PARENTS.map(|path| (path.to_owned(), CreateMode::Persistent));
+                self.coordinator.make_nodes(parents, &[Identity::superuser()]).await?;
             }
-            if version.is_none() {
-                if self.version(ROOT).is_none() {
-                    let parents = ["/quorate", ROOT].map(|path| (path.to_owned(), CreateMode::Persistent));
-                    self.coordinator.make_nodes(parents, &[Identity::superuser()]).await?;
-                }
-                operations.push(create_readable(path.clone(), contents.clone()));
-                version = Some(0);
-            }
-            let now = version.unwrap_or(0);
-            let next = target_version.min(now.saturating_add(SETS_MAX));
-            for step in now..next {
-                // The earlier sets only increment the version, so only the last one carries data.
-                let data = (step + 1 == next).then(|| contents.clone());
-                operations.push(MultiOperation::SetData { path: path.clone(), data, version: -1 });
-            }
-            let revisions: BTreeMap<String, &Bytes> =
-                value.revisions.iter().map(|(number, data)| (format!("{number:010}"), data)).collect();
-            let over = kept.iter().filter(|name| !revisions.contains_key(*name));
-            operations.extend(over.map(|revision| delete(format!("{path}/{revision}"))));
-            let missing = revisions.iter().filter(|(name, _)| !kept.contains(*name));
-            operations.extend(
-                missing.map(|(name, data)| create_readable(format!("{path}/{name}"), Bytes::clone(data))),
-            );
+            let children = self.children(&path, false);
+            let children = children.iter().map(|child| child.name.as_str());
+            let MirrorStep { mut operations, is_last } =
+                configuration::mirror(name, &value.revisions, stored, children)?;
             operations.extend(self.mark(link, cluster, name, value.version));
             self.coordinator
                 .write(vec![Identity::superuser()], Operation::Multi(operations), None)
                 .await?
                 .result?;
-            if next == target_version {
+            if is_last {
                 return Ok(());
             }
         }
@@ -190,10 +160,10 @@ impl Links {
     /// Removes the local copy of a value that the linked cluster has deleted or no longer exports.
     pub(super) async fn unmirror(&self, link: &Link, name: &str) -> Result<(), Error> {
         let path = configuration::path(name)?;
-        let revisions =
-            self.children(&path, false).into_iter().map(|child| delete(format!("{path}/{}", child.name)));
-        let stored = self.version(&path).map(|_| delete(path.clone()));
-        let operations = revisions.chain(stored).chain([delete(format!("{}/{name}", marks(link)))]).collect();
+        let children = self.children(&path, false);
+        let children = children.iter().map(|child| child.name.as_str());
+        let mut operations = configuration::remove(name, self.version(&path), children)?;
+        operations.push(delete(format!("{}/{name}", marks(link))));
         self.coordinator
             .write(vec![Identity::superuser()], Operation::Multi(operations), None)
             .await?

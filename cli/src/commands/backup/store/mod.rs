@@ -103,9 +103,9 @@ impl Store {
             #[cfg(not(feature = "s3"))]
             Some(_) => {
                 let failure = Failure::usage(format!("{location}: this build has no S3 support"));
-                return Err(failure.with_hint(
-                    "install a release package, or build with: cargo build --release",
-                ));
+                return Err(
+                    failure.with_hint("install a release package, or build with: cargo build --release")
+                );
             }
             None => Backend::Directory(Directory::new(location)),
         };
