@@ -155,7 +155,7 @@ impl TlsArguments {
     pub fn files(&self) -> Option<TlsFiles> {
         let mut files = TlsFiles::new();
         if let Some(authority) = &self.tls_ca {
-            files = files.authority(authority);
+            files = files.ca_certificate(authority);
         }
         if let Some(certificate) = &self.tls_cert {
             files = files.certificate(certificate, self.tls_key.as_ref().unwrap_or(certificate));

@@ -12,7 +12,7 @@ pub fn is_transaction(text: &str) -> bool {
 }
 
 /// Returns whether `text` is a valid restore point.
-pub fn is_moment(text: &str) -> bool {
+pub fn is_restore_point(text: &str) -> bool {
     text.parse::<RestorePoint>().is_ok()
 }
 

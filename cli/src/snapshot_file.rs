@@ -8,10 +8,10 @@ use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
+use quorate_core::cluster_version;
 use quorate_core::record_file::{
     self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
 };
-use quorate_core::rules;
 use quorate_core::state::{Digest, State, StateLoader};
 
 use crate::failure::{Failure, Outcome};
@@ -73,7 +73,7 @@ pub fn write(state: &State, partial: &mut PartialFile) -> Outcome {
 /// its own.
 fn meta_of(state: &State) -> Vec<u8> {
     let mut meta = Vec::new();
-    rules::encode_stamp(state.rules(), &mut meta);
+    cluster_version::encode_version_prefix(state.cluster_version(), &mut meta);
     // Log id: term 1, member 1, index 1. Membership: set by no entry, no voters, no addresses.
     meta.extend([1, 1, 1, 0, 0, 0]);
     let mut zxid = state.zxid().0;
@@ -149,7 +149,7 @@ impl<R: Read> Pieces<R> {
         let length = record_file::meta_length(&header).map_err(|_| foreign())?;
         header.extend(self.take(length)?);
         let meta = record_file::decode_header(&header, Kind::Snapshot)?;
-        rules::decode_stamp(meta).map_err(|error| Problem::Foreign(error.to_string()))?;
+        cluster_version::decode_version_prefix(meta).map_err(|error| Problem::Foreign(error.to_string()))?;
         let digest = meta.split_last_chunk::<4>().and_then(|(before, _checksum)| before.last_chunk());
         let Some(digest) = digest else { return damaged("the header metadata is truncated") };
         Ok(Digest(u128::from_le_bytes(*digest)))

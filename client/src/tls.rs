@@ -98,7 +98,7 @@ mod files {
     use std::io;
     use std::path::{Path, PathBuf};
 
-    use quorate_core::pem::{CERTIFICATE, PRIVATE_KEY, why_not};
+    use quorate_core::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
     use quorate_core::text::decode;
     use rustls::{CertificateError, Error as TlsError};
     use tonic::transport::{Certificate, ClientTlsConfig, Identity};
@@ -184,7 +184,7 @@ mod files {
         let text = decode(&contents).unwrap_or_default();
         match text.contains(&format!("{label}-----")) && !text.contains("ENCRYPTED") {
             true => Ok(text),
-            false => Err(bad(&why_not(&path.display().to_string(), &contents, label))),
+            false => Err(bad(&diagnose(&path.display().to_string(), &contents, label))),
         }
     }
 

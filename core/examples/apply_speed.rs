@@ -8,9 +8,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, MultiOperation, Operation, Origin, Stamp};
+use quorate_core::command::{Command, Create, EntryHeader, MultiOperation, Operation, Origin};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
-use quorate_core::state::{Answer, State};
+use quorate_core::state::{CommandOutcome, State};
 use quorate_core::znode::CreateMode;
 
 #[global_allocator]
@@ -30,7 +30,7 @@ impl Bench {
         let mut state = State::new();
         let origin = Origin::Call { member: MemberId(1), ticket: 0, request: None };
         let operation = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
-        state.apply(&Stamp::default(), &Command { origin, identities: vec![], operation });
+        state.apply(&EntryHeader::default(), &Command { origin, identities: vec![], operation });
         Bench { state, number: 0, random: 1 }
     }
 
@@ -59,14 +59,14 @@ impl Bench {
     /// Applies prebuilt commands and prints the average and worst time per command.
     fn run(&mut self, what: &str, commands: Vec<Command>) {
         let count = commands.len();
-        let mut stamp = Stamp { time: Timestamp(1_700_000_000_000), entropy: [0; 16] };
+        let mut header = EntryHeader { time: Timestamp(1_700_000_000_000), entropy: [0; 16] };
         let mut worst = 0;
         let (start, start_cpu) = (Instant::now(), cpu_nanoseconds());
         for command in &commands {
             let began = Instant::now();
-            stamp.time.0 += 1;
-            let applied = self.state.apply(&stamp, command);
-            let Answer::Reply(reply) = &applied.answer else { panic!("{applied:?}") };
+            header.time.0 += 1;
+            let applied = self.state.apply(&header, command);
+            let CommandOutcome::Reply(reply) = &applied.outcome else { panic!("{applied:?}") };
             assert!(reply.result.is_ok(), "{reply:?}");
             worst = worst.max(began.elapsed().as_nanos());
         }

@@ -7,10 +7,10 @@ use std::process::Command as Process;
 
 use bytes::Bytes;
 use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
+use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
 use quorate_core::settings::Setting;
-use quorate_core::state::{Answer, State};
+use quorate_core::state::{CommandOutcome, State};
 use quorate_core::znode::CreateMode;
 
 #[global_allocator]
@@ -37,7 +37,10 @@ fn main() {
 fn measure(shape: &str, nodes: u32) {
     let mut state = State::new();
     let apply_internal = |state: &mut State, operation| {
-        state.apply(&Stamp::default(), &Command { origin: Origin::House, identities: vec![], operation })
+        state.apply(
+            &EntryHeader::default(),
+            &Command { origin: Origin::Internal, identities: vec![], operation },
+        )
     };
     apply_internal(&mut state, Operation::Set(Setting::ChangeLogBytes(1 << 20)));
     // A session can own at most 100,000 ephemeral nodes, so spread the creates round-robin over several
@@ -46,7 +49,7 @@ fn measure(shape: &str, nodes: u32) {
     for _ in 0..sessions {
         let open = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
         let call = Origin::Call { member: MemberId(1), ticket: 0, request: None };
-        state.apply(&Stamp::default(), &Command { origin: call, identities: vec![], operation: open });
+        state.apply(&EntryHeader::default(), &Command { origin: call, identities: vec![], operation: open });
     }
     let mut writes = 0;
     let mut create = |state: &mut State, path: String, mode, data: &[u8]| {
@@ -60,9 +63,9 @@ fn measure(shape: &str, nodes: u32) {
         writes += 1;
         let data = Some(Bytes::copy_from_slice(data));
         let operation = Operation::Create(Create { path, data, acl: AclEntry::open(), mode });
-        let stamp = Stamp { time: Timestamp(1_700_000_000_000 + writes as i64), entropy: [0; 16] };
-        let applied = state.apply(&stamp, &Command { origin, identities: vec![], operation });
-        assert!(matches!(applied.answer, Answer::Reply(reply) if reply.result.is_ok()));
+        let header = EntryHeader { time: Timestamp(1_700_000_000_000 + writes as i64), entropy: [0; 16] };
+        let applied = state.apply(&header, &Command { origin, identities: vec![], operation });
+        assert!(matches!(applied.outcome, CommandOutcome::Reply(reply) if reply.result.is_ok()));
     };
     // Warm up, so that the change log and other bounded structures are full before the measurement starts.
     create(&mut state, "/top".into(), CreateMode::Persistent, b"");

@@ -12,8 +12,8 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
+use crate::cluster_version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
-use crate::rules::Rules;
 
 /// A set of permissions, with ZooKeeper's bits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -135,10 +135,10 @@ impl Identity {
     }
 
     /// Returns whether this identity comes from a credential. An IP address does not count as authentication.
-    fn is_authenticated(&self, rules: Rules) -> bool {
+    fn is_authenticated(&self, cluster_version: ClusterVersion) -> bool {
         match self.scheme.as_str() {
             "digest" | "x509" => true,
-            "spiffe" => rules.supports_spiffe(),
+            "spiffe" => cluster_version.supports_spiffe(),
             _ => false,
         }
     }
@@ -185,7 +185,7 @@ pub fn permits(list: &[AclEntry], requested: Permissions, identities: &[Identity
 pub fn resolve<'a>(
     list: &'a [AclEntry],
     identities: &[Identity],
-    rules: Rules,
+    cluster_version: ClusterVersion,
 ) -> Result<Cow<'a, [AclEntry]>, Error> {
     if list.is_empty() {
         return Err(Error::new(ErrorKind::InvalidAcl, "the ACL is empty"));
@@ -194,7 +194,7 @@ pub fn resolve<'a>(
         return Err(too_many());
     }
     for entry in list {
-        if !is_valid(entry, rules) {
+        if !is_valid(entry, cluster_version) {
             let detail = format!("ACL entry {}:{}", excerpt(&entry.scheme), excerpt(&entry.id));
             return Err(Error::new(ErrorKind::InvalidAcl, detail));
         }
@@ -215,7 +215,7 @@ pub fn resolve<'a>(
             continue;
         }
         let mut authenticated =
-            identities.iter().filter(|identity| identity.is_authenticated(rules)).peekable();
+            identities.iter().filter(|identity| identity.is_authenticated(cluster_version)).peekable();
         if authenticated.peek().is_none() {
             return Err(Error::new(ErrorKind::InvalidAcl, "\"auth\" from a caller without an identity"));
         }
@@ -253,7 +253,7 @@ pub fn masked(list: &[AclEntry]) -> Vec<AclEntry> {
     list
 }
 
-fn is_valid(entry: &AclEntry, rules: Rules) -> bool {
+fn is_valid(entry: &AclEntry, cluster_version: ClusterVersion) -> bool {
     if entry.id.len() > ID_BYTES_MAX {
         return false;
     }
@@ -263,7 +263,7 @@ fn is_valid(entry: &AclEntry, rules: Rules) -> bool {
         "digest" => entry.id.split(':').count() == 2 && !entry.id.ends_with(':'),
         "ip" => parse_network(&entry.id).is_some(),
         "x509" => !entry.id.is_empty(),
-        "spiffe" => rules.supports_spiffe() && is_spiffe_pattern(&entry.id),
+        "spiffe" => cluster_version.supports_spiffe() && is_spiffe_pattern(&entry.id),
         _ => false,
     }
 }
@@ -328,7 +328,7 @@ fn excerpt(text: &str) -> &str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rules::NEWEST;
+    use crate::cluster_version::NEWEST_VERSION;
 
     fn entry(permissions: u8, scheme: &str, id: &str) -> AclEntry {
         AclEntry { permissions: Permissions(permissions), scheme: scheme.into(), id: id.into() }
@@ -370,15 +370,15 @@ mod tests {
     fn auth_expands_to_every_authenticated_identity() {
         let callers = [identity("ip", "1.2.3.4"), identity("digest", "u:h"), identity("digest", "v:i")];
         let list = [entry(31, "auth", ""), entry(31, "digest", "u:h"), entry(31, "auth", "")];
-        let resolved =
-            resolve(&list, &callers, Rules::FIRST).expect("the caller has two authenticated identities");
+        let resolved = resolve(&list, &callers, ClusterVersion::FIRST)
+            .expect("the caller has two authenticated identities");
         assert_eq!(resolved[..], [entry(31, "digest", "u:h"), entry(31, "digest", "v:i")]);
-        assert!(resolve(&list, &callers[..1], Rules::FIRST).is_err());
+        assert!(resolve(&list, &callers[..1], ClusterVersion::FIRST).is_err());
     }
 
     #[test]
     fn malformed_acls_are_rejected() {
-        assert!(resolve(&[], &[], Rules::FIRST).is_err());
+        assert!(resolve(&[], &[], ClusterVersion::FIRST).is_err());
         for (scheme, id) in [
             ("world", "someone"),
             ("sasl", "x"),
@@ -394,7 +394,7 @@ mod tests {
             ("spiffe", "spiffe://*"),
             ("spiffe", "spiffe://a/*/b"),
         ] {
-            assert!(resolve(&[entry(31, scheme, id)], &[], NEWEST).is_err(), "{scheme}:{id}");
+            assert!(resolve(&[entry(31, scheme, id)], &[], NEWEST_VERSION).is_err(), "{scheme}:{id}");
         }
     }
 
@@ -411,13 +411,16 @@ mod tests {
             ("spiffe://example.or/*", false),
         ] {
             let list = [entry(1, "spiffe", id)];
-            assert!(resolve(&list, &[], Rules::FIRST).is_err(), "release 0.1.0 rejects the spiffe scheme");
-            resolve(&list, &[], NEWEST).expect(id);
+            assert!(
+                resolve(&list, &[], ClusterVersion::FIRST).is_err(),
+                "release 0.1.0 rejects the spiffe scheme"
+            );
+            resolve(&list, &[], NEWEST_VERSION).expect(id);
             assert_eq!(permits(&list, Permissions::READ, &caller), expected, "{id}");
         }
         let auth = [entry(31, "auth", "")];
-        assert!(resolve(&auth, &caller, Rules::FIRST).is_err());
-        let resolved = resolve(&auth, &caller, NEWEST).expect("the caller is authenticated");
+        assert!(resolve(&auth, &caller, ClusterVersion::FIRST).is_err());
+        let resolved = resolve(&auth, &caller, NEWEST_VERSION).expect("the caller is authenticated");
         assert_eq!(resolved[..], [entry(31, "spiffe", "spiffe://example.org/team/web")]);
     }
 

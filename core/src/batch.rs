@@ -5,10 +5,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::cluster_version::{self, UnsupportedClusterVersion};
 use crate::codec::{DecodeError, Reader};
-use crate::command::{Command, Stamp};
+use crate::command::{Command, EntryHeader};
 use crate::id::Timestamp;
-use crate::rules::{self, UnsupportedClusterVersion};
 
 /// The payload format version that this code writes, and the only one it reads.
 const VERSION: u8 = 1;
@@ -24,11 +24,11 @@ pub struct BatchBuilder {
 
 impl BatchBuilder {
     /// Starts a payload with the given entry header and no commands.
-    pub fn new(stamp: Stamp) -> BatchBuilder {
+    pub fn new(header: EntryHeader) -> BatchBuilder {
         let mut bytes = BytesMut::with_capacity(512);
         bytes.put_u8(VERSION);
-        bytes.put_i64(stamp.time.0);
-        bytes.put_slice(&stamp.entropy);
+        bytes.put_i64(header.time.0);
+        bytes.put_slice(&header.entropy);
         BatchBuilder { bytes, count: 0 }
     }
 
@@ -63,13 +63,13 @@ impl BatchBuilder {
 
 /// Why this build cannot apply a payload.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Inapplicable {
+pub enum BatchError {
     /// The payload cannot be fully decoded.
     #[error(transparent)]
     Malformed(#[from] DecodeError),
     /// The payload requires a newer release.
     #[error(transparent)]
-    Rules(#[from] UnsupportedClusterVersion),
+    ClusterVersion(#[from] UnsupportedClusterVersion),
 }
 
 /// Decodes the payloads of log entries.
@@ -84,12 +84,13 @@ impl Batch {
     /// [`DecodeError`] if the header is malformed or has an unsupported format version.
     pub fn parse(
         payload: &Bytes,
-    ) -> Result<(Stamp, impl Iterator<Item = Result<Command, DecodeError>> + use<>), DecodeError> {
+    ) -> Result<(EntryHeader, impl Iterator<Item = Result<Command, DecodeError>> + use<>), DecodeError> {
         let mut reader = Reader::new(payload, "log payload");
         if reader.u8()? != VERSION {
             return Err(DecodeError::new("log payload with an unsupported format version"));
         }
-        let stamp = Stamp { time: Timestamp(i64::from_be_bytes(reader.array()?)), entropy: reader.array()? };
+        let header =
+            EntryHeader { time: Timestamp(i64::from_be_bytes(reader.array()?)), entropy: reader.array()? };
         let mut rest = payload.slice(HEAD_BYTES..);
         let commands = std::iter::from_fn(move || {
             if rest.is_empty() {
@@ -101,18 +102,18 @@ impl Batch {
             }
             Some(command)
         });
-        Ok((stamp, commands))
+        Ok((header, commands))
     }
 
     /// Decodes the entry header and all commands up front, so that a payload is never partially applied.
     ///
     /// # Errors
-    /// [`Inapplicable`] if the payload is malformed or requires a newer release.
-    pub fn to_apply(payload: &Bytes) -> Result<(Stamp, Vec<Command>), Inapplicable> {
-        let (stamp, commands) = Batch::parse(payload)?;
+    /// [`BatchError`] if the payload is malformed or requires a newer release.
+    pub fn decode_all(payload: &Bytes) -> Result<(EntryHeader, Vec<Command>), BatchError> {
+        let (header, commands) = Batch::parse(payload)?;
         let commands: Vec<Command> = commands.collect::<Result<_, _>>()?;
-        rules::check(&commands)?;
-        Ok((stamp, commands))
+        cluster_version::check(&commands)?;
+        Ok((header, commands))
     }
 }
 
@@ -132,11 +133,11 @@ mod tests {
 
     fn command(path: &str) -> Command {
         let operation = Operation::Delete { path: path.into(), version: -1 };
-        Command { origin: Origin::House, identities: Vec::new(), operation }
+        Command { origin: Origin::Internal, identities: Vec::new(), operation }
     }
 
     fn payload() -> Bytes {
-        let mut batch = BatchBuilder::new(Stamp { time: Timestamp(-5), entropy: [9; 16] });
+        let mut batch = BatchBuilder::new(EntryHeader { time: Timestamp(-5), entropy: [9; 16] });
         for path in ["/a", "/b"] {
             let mut encoded = Vec::new();
             command(path).encode(&mut encoded);
@@ -148,8 +149,8 @@ mod tests {
 
     #[test]
     fn a_payload_round_trips() {
-        let (stamp, commands) = Batch::parse(&payload()).expect("well formed");
-        assert_eq!(stamp, Stamp { time: Timestamp(-5), entropy: [9; 16] });
+        let (header, commands) = Batch::parse(&payload()).expect("well formed");
+        assert_eq!(header, EntryHeader { time: Timestamp(-5), entropy: [9; 16] });
         assert_eq!(commands.collect::<Vec<_>>(), [Ok(command("/a")), Ok(command("/b"))]);
     }
 

@@ -11,10 +11,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::acl_table::{AclId, AclTable};
-use crate::breaks::{Break, is_broken};
 use crate::change::{Change, ChangeKind, Value};
 use crate::codec::{DecodeError, Reader, VarintBuffer, put_bytes, put_u64};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::path::PATH_BYTES_MAX;
 use crate::record::PART_BYTES;
 use crate::znode::Stat;
@@ -159,7 +159,7 @@ impl ChangeLog {
     /// Returns the changes after `position`, oldest first. The caller must check that `position` is not below
     /// the floor.
     pub fn since<'a>(&'a self, position: Position, acls: &'a AclTable) -> impl Iterator<Item = Change> + 'a {
-        let repeats = is_broken(Break::ReplayRepeats);
+        let repeats = is_injected(InjectedBug::ReplayRepeats);
         let start = self.blocks.partition_point(|block| block.last <= position && !repeats);
         self.blocks
             .range(start..)
@@ -169,7 +169,7 @@ impl ChangeLog {
             })
             .map(|decoded| decoded.expect("the log holds what was encoded or checked at load"))
             .filter(move |encoded| encoded.position > position || (repeats && encoded.position == position))
-            .skip(usize::from(is_broken(Break::ReplaySkips)))
+            .skip(usize::from(is_injected(InjectedBug::ReplaySkips)))
             .map(|encoded| encoded.open(acls))
     }
 

@@ -1,18 +1,18 @@
 //! Replicated cluster metadata: the cluster version, the cluster id, and each member's boot counter.
 //!
-//! The record is stored as a list of [`ClusterField`]s, so that a later [cluster version](crate::rules) can add a new
+//! The record is stored as a list of [`ClusterField`]s, so that a later [cluster version](crate::cluster_version) can add a new
 //! kind of entry and older records still load. The record does not exist at cluster version 1.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster_version::ClusterVersion;
 use crate::codec::DecodeError;
-use crate::rules::Rules;
 
 /// Identifies one boot of a member from its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Start {
+pub struct Boot {
     /// The boot counter: how many times the member has started from this data directory, including this boot.
     pub number: u64,
     /// A random value unique to this boot, because a copy of the data directory may reach the same counter.
@@ -23,41 +23,47 @@ pub struct Start {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterRecord {
     /// The cluster version, which determines the behaviour of apply.
-    pub rules: Rules,
+    pub cluster_version: ClusterVersion,
     /// The cluster id; 0 at cluster version 1.
     pub id: u128,
     /// The clusters whose snapshots this one was restored from, oldest first.
     pub came_from: Vec<u128>,
     /// The latest known boot of each member, by member id.
-    pub starts: BTreeMap<u64, Start>,
+    pub boots: BTreeMap<u64, Boot>,
 }
 
 /// One entry of the stored cluster record.
 #[derive(Debug, Serialize, Deserialize)]
 enum ClusterField {
     // The order is part of the stored format: append only.
-    Rules(u32),
+    ClusterVersion(u32),
     Id(u128),
     CameFrom(u128),
-    Start { member: u64, start: Start },
+    Boot { member: u64, start: Boot },
 }
 
 impl Default for ClusterRecord {
     fn default() -> ClusterRecord {
-        ClusterRecord { rules: Rules::FIRST, id: 0, came_from: Vec::new(), starts: BTreeMap::new() }
+        ClusterRecord {
+            cluster_version: ClusterVersion::FIRST,
+            id: 0,
+            came_from: Vec::new(),
+            boots: BTreeMap::new(),
+        }
     }
 }
 
 impl ClusterRecord {
     /// Encodes the record. Returns `None` at cluster version 1, which does not store it.
     pub(crate) fn encode(&self) -> Option<Vec<u8>> {
-        let mut fields = vec![ClusterField::Rules(self.rules.0), ClusterField::Id(self.id)];
+        let mut fields =
+            vec![ClusterField::ClusterVersion(self.cluster_version.0), ClusterField::Id(self.id)];
         fields.extend(self.came_from.iter().copied().map(ClusterField::CameFrom));
         fields.extend(
-            self.starts.iter().map(|(member, start)| ClusterField::Start { member: *member, start: *start }),
+            self.boots.iter().map(|(member, start)| ClusterField::Boot { member: *member, start: *start }),
         );
         let encode = || postcard::to_stdvec(&fields).expect("the cluster record is always serializable");
-        self.rules.keeps_cluster_record().then(encode)
+        self.cluster_version.has_cluster_record().then(encode)
     }
 
     /// Decodes the output of [`ClusterRecord::encode`].
@@ -69,11 +75,13 @@ impl ClusterRecord {
         let mut record = ClusterRecord::default();
         for field in fields {
             match field {
-                ClusterField::Rules(rules) => record.rules = Rules(rules),
+                ClusterField::ClusterVersion(cluster_version) => {
+                    record.cluster_version = ClusterVersion(cluster_version)
+                }
                 ClusterField::Id(id) => record.id = id,
                 ClusterField::CameFrom(id) => record.came_from.push(id),
-                ClusterField::Start { member, start } => {
-                    record.starts.insert(member, start);
+                ClusterField::Boot { member, start } => {
+                    record.boots.insert(member, start);
                 }
             }
         }
@@ -84,17 +92,17 @@ impl ClusterRecord {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rules::NEWEST;
+    use crate::cluster_version::NEWEST_VERSION;
 
     #[test]
     fn a_record_round_trips_in_the_documented_format() {
         assert_eq!(ClusterRecord::default().encode(), None);
-        let starts = BTreeMap::from([(1, Start { number: 4, mark: 8 }), (3, Start { number: 1, mark: 9 })]);
-        let record = ClusterRecord { rules: Rules(2), id: 5, came_from: vec![9], starts };
+        let boots = BTreeMap::from([(1, Boot { number: 4, mark: 8 }), (3, Boot { number: 1, mark: 9 })]);
+        let record = ClusterRecord { cluster_version: ClusterVersion(2), id: 5, came_from: vec![9], boots };
         let bytes = record.encode().expect("cluster version 2 stores the record");
         assert_eq!(bytes, [5, 0, 2, 1, 5, 2, 9, 3, 1, 4, 8, 3, 3, 1, 9]);
         assert_eq!(ClusterRecord::decode(&bytes), Ok(record));
         assert!(ClusterRecord::decode(&bytes[..4]).is_err());
-        assert!(NEWEST.keeps_cluster_record());
+        assert!(NEWEST_VERSION.has_cluster_record());
     }
 }

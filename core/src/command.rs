@@ -1,6 +1,6 @@
 //! Commands: the writes that log entries carry to the state machine.
 //!
-//! The coordinator turns a frontend's request into a [`Command`]. The leader adds a [`Stamp`] when it
+//! The coordinator turns a frontend's request into a [`Command`]. The leader adds a [`EntryHeader`] when it
 //! batches commands into one entry. Invariants:
 //! - apply reads only the state, the entry header and the command;
 //! - the encoding (postcard) is a stored format: enum variants are appended, never reordered
@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::acl::{AclEntry, Identity};
-use crate::cluster::Start;
+use crate::cluster::Boot;
 use crate::codec::DecodeError;
 use crate::error::Error;
 use crate::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber, Zxid};
@@ -19,7 +19,7 @@ use crate::znode::CreateMode;
 
 /// The header of a log entry: the time and randomness that the leader supplies for the entry's commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Stamp {
+pub struct EntryHeader {
     /// The leader's wall clock. The state's time advances to this value, and never moves backwards.
     pub time: Timestamp,
     /// Random bytes from the leader's CSPRNG. Session passwords are derived from them.
@@ -63,7 +63,7 @@ pub enum Origin {
     },
     /// Internal housekeeping by the cluster. The operation carries the state that it was based on, so
     /// applying it twice is a no-op.
-    House,
+    Internal,
 }
 
 /// An idempotency key that lets a write without a session be retried safely.
@@ -120,7 +120,7 @@ pub enum Operation {
     Multi(Vec<MultiOperation>),
     /// A write that was rejected before it was proposed. It still consumes its write number, so that the
     /// session's numbers have no gap.
-    Refused(Error),
+    Rejected(Error),
     /// Open a session. Only with [`Origin::Call`].
     OpenSession {
         /// The negotiated session timeout in milliseconds.
@@ -167,11 +167,11 @@ pub enum Operation {
     },
     /// A no-op that marks a log position at which every member reports its digest.
     DigestMark,
-    /// Raise the [cluster version](crate::rules). The encoding of this variant must never change, so that an
+    /// Raise the [cluster version](crate::cluster_version). The encoding of this variant must never change, so that an
     /// older member can report which release it needs.
     Upgrade {
         /// The new cluster version. The command is a no-op if the cluster is already at this version.
-        rules: u32,
+        cluster_version: u32,
         /// The release that introduced the version.
         release: String,
         /// The cluster's id.
@@ -182,7 +182,7 @@ pub enum Operation {
         /// The member id.
         member: MemberId,
         /// The boot counter and the random id of this boot.
-        start: Start,
+        start: Boot,
     },
 }
 
@@ -420,7 +420,7 @@ mod tests {
     #[test]
     fn the_encoding_matches_the_documented_bytes() {
         let operation = Operation::Delete { path: "/a".into(), version: -1 };
-        let command = Command { origin: Origin::House, identities: Vec::new(), operation };
+        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
         let mut encoded = Vec::new();
         command.encode(&mut encoded);
         assert_eq!(encoded, [2, 0, 1, 2, b'/', b'a', 1]);

@@ -4,7 +4,7 @@
 //! are handled in the server: they stop a member or close a connection.
 //!
 //! Replies to writes, including [`Error::detail`], are cached in the replicated state and covered by its
-//! digest. Rewording an error that apply can return therefore requires a new [cluster version](crate::rules).
+//! digest. Rewording an error that apply can return therefore requires a new [cluster version](crate::cluster_version).
 
 use std::fmt;
 

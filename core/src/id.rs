@@ -1,7 +1,7 @@
 //! Newtypes for ids and times, so that a zxid cannot be passed as a session id.
 //!
 //! Nothing here reads a clock or random numbers. Time and randomness enter the state through
-//! [`crate::command::Stamp`].
+//! [`crate::command::EntryHeader`].
 
 use std::fmt;
 

@@ -7,7 +7,7 @@ pub const PRIVATE_KEY: &str = "PRIVATE KEY";
 
 /// Explains why the file `name` has no PEM section with this `label`, and how to fix it. The result is
 /// meant to follow the file name in a message.
-pub fn why_not(name: &str, contents: &[u8], label: &str) -> String {
+pub fn diagnose(name: &str, contents: &[u8], label: &str) -> String {
     let text = String::from_utf8_lossy(contents);
     let kind = if label == CERTIFICATE { "x509" } else { "pkey" };
     let kinds = text.split("-----BEGIN ").skip(1).filter_map(|rest| rest.split_once("-----"));
@@ -60,7 +60,7 @@ mod tests {
             (b"-----BEGIN CERTIFICATE-----\n", CERTIFICATE, "damaged"),
             (b"hello", CERTIFICATE, "is not a PEM file"),
         ] {
-            let reason = why_not("f", contents, label);
+            let reason = diagnose("f", contents, label);
             assert!(reason.contains(message), "{message}: {reason}");
         }
     }

@@ -14,11 +14,11 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::acl::{self, AclEntry, Identity, Permissions};
+use crate::cluster_version::NEWEST_VERSION;
 use crate::command::Operation;
 use crate::error::{Error, ErrorKind};
 use crate::path;
 use crate::registry::layout::LINKS;
-use crate::rules::NEWEST;
 
 /// The parent of all roles.
 pub const ROOT: &str = "/quorate/roles";
@@ -144,7 +144,7 @@ pub fn admin_only_below(path: &str) -> impl Iterator<Item = &'static str> {
 }
 
 /// Returns whether a write may change an admin-only node (see [`is_admin_only`]).
-pub fn touches_guarded(operation: &Operation) -> bool {
+pub fn touches_admin_only(operation: &Operation) -> bool {
     match operation {
         Operation::DeleteRecursive { path, .. } => {
             is_admin_only(path) || admin_only_below(path).next().is_some()
@@ -155,7 +155,7 @@ pub fn touches_guarded(operation: &Operation) -> bool {
 
 /// Returns whether a write may change a quota.
 pub fn touches_quotas(operation: &Operation) -> bool {
-    operation.paths().any(|path| is_within(path, crate::tenants::ROOM))
+    operation.paths().any(|path| is_within(path, crate::tenants::QUOTA_ROOT))
 }
 
 fn is_within(path: &str, root: &str) -> bool {
@@ -171,7 +171,7 @@ pub fn parse(line: &str) -> Result<Identity, Error> {
         || Error::new(ErrorKind::BadArguments, format!("{line:?} is not SCHEME:ID, such as x509:CN=ann"));
     let (scheme, id) = line.split_once(':').ok_or_else(bad)?;
     let entry = AclEntry { permissions: Permissions::ALL, scheme: scheme.into(), id: id.into() };
-    match scheme != "auth" && acl::resolve(&[entry], &[], NEWEST).is_ok() {
+    match scheme != "auth" && acl::resolve(&[entry], &[], NEWEST_VERSION).is_ok() {
         true => Ok(Identity { scheme: scheme.into(), id: id.into() }),
         false => Err(bad()),
     }

@@ -6,15 +6,15 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::breaks::{Break, is_broken};
 use crate::codec::{DecodeError, Reader, put_bytes, put_u64};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::record::{ELEMENT_REPLY, RecordId, element_hash};
 use crate::reply::WriteReply;
 use crate::tree::node::{Mark, Slot};
 
 /// The maximum number of cached replies per session. Beyond it the oldest are dropped, even if
-/// unacknowledged. Members apply backpressure before a session reaches this limit ([`Session::is_crowded`]).
+/// unacknowledged. Members apply backpressure before a session reaches this limit ([`Session::is_reply_cache_full`]).
 const REPLIES_MAX: usize = 64 << 10;
 /// The maximum estimated size in bytes of a session's cached replies. A connection's queue must be able to
 /// hold all of them when the session resumes.
@@ -125,17 +125,17 @@ impl Session {
 
     /// Returns whether the client must acknowledge replies before its next write. The threshold leaves
     /// headroom for writes that are already in flight.
-    pub fn is_crowded(&self, acknowledged: WriteNumber) -> bool {
-        let is_crowded =
+    pub fn is_reply_cache_full(&self, acknowledged: WriteNumber) -> bool {
+        let is_reply_cache_full =
             |count, weight| count > REPLIES_MAX - REPLIES_MAX / 8 || weight > REPLY_WEIGHT_MAX / 2;
-        if !is_crowded(self.replies.len(), self.reply_weight) {
+        if !is_reply_cache_full(self.replies.len(), self.reply_weight) {
             return false;
         }
         let held = acknowledged.0.saturating_add(1).saturating_sub(self.reply_first());
         let open = self.replies.iter().skip(usize::try_from(held).unwrap_or(usize::MAX));
         let (count, weight) =
             open.fold((0, 0), |(count, weight), reply| (count + 1, weight + reply.weight()));
-        is_crowded(count, weight)
+        is_reply_cache_full(count, weight)
     }
 
     /// Drops the cached replies up to and including `through`, which the client has received.
@@ -188,7 +188,7 @@ impl Session {
     /// Appends the value of the session's record.
     pub fn encode(&self, out: &mut Vec<u8>) {
         self.encode_head(out);
-        if is_broken(Break::RepliesNotStored) {
+        if is_injected(InjectedBug::RepliesNotStored) {
             return put_u64(out, 0);
         }
         put_u64(out, self.replies.len() as u64);
@@ -292,7 +292,10 @@ mod tests {
             session.applied(id, 1, |out| out.push(1), &mut scratch);
         }
         assert_eq!(session.replies_after(WriteNumber(0)).count(), REPLIES_MAX);
-        assert!(session.is_crowded(WriteNumber(0)) && !session.is_crowded(WriteNumber(writes / 2)));
+        assert!(
+            session.is_reply_cache_full(WriteNumber(0))
+                && !session.is_reply_cache_full(WriteNumber(writes / 2))
+        );
         assert_eq!((session.reply(WriteNumber(10)), session.reply(WriteNumber(11))), (None, Some(&[1][..])));
         // An oversized reply is cached, and evicts all others.
         session.applied(id, 1, |out| out.resize(out.len() + REPLY_WEIGHT_MAX + 1, 2), &mut scratch);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// field: add new settings to the [cluster record](crate::cluster) instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Unused. [`State::rules`](crate::state::State::rules) has the version in force.
+    /// Unused. [`State::cluster_version`](crate::state::State::cluster_version) has the version in force.
     pub rules_version: u32,
     /// The size limit of the change log in bytes. A watch that resumes from an evicted position gets
     /// `WatchGap`.

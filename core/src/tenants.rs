@@ -11,7 +11,7 @@ use crate::error::{Error, ErrorKind};
 use crate::watches::ancestors;
 
 /// The parent of all quotas.
-pub const ROOM: &str = "/zookeeper/quota";
+pub const QUOTA_ROOT: &str = "/zookeeper/quota";
 /// The name of the node that stores a path's [`Limits`].
 pub const LIMITS: &str = "quorate_limits";
 

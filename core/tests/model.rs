@@ -18,7 +18,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber};
 use quorate_core::reply::{Child, ReadResult, WriteReply, WriteResult};
 use quorate_core::request::{ReadRequest, WatchId, WatchKind};
-use quorate_core::state::{Answer, Applied, Caller, State, StateLoader};
+use quorate_core::state::{Applied, Caller, CommandOutcome, State, StateLoader};
 use quorate_core::watches::{WatcherId, Watches};
 use runs::config;
 use steps::{Step, identities, resolve, steps, without_detail};
@@ -28,10 +28,10 @@ const LENGTH: usize = 100;
 
 /// Strips the parts of a result that the model cannot predict: error detail texts and session passwords.
 fn comparable(mut applied: Applied) -> Applied {
-    match &mut applied.answer {
-        Answer::Reply(reply) | Answer::Repeat(reply) => *reply = comparable_reply(reply),
-        Answer::Stale(error) => *error = without_detail(error),
-        Answer::Forgotten | Answer::Gap { .. } => {}
+    match &mut applied.outcome {
+        CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => *reply = comparable_reply(reply),
+        CommandOutcome::Stale(error) => *error = without_detail(error),
+        CommandOutcome::Forgotten | CommandOutcome::Gap { .. } => {}
     }
     applied
 }
@@ -50,8 +50,8 @@ fn comparable_reply(reply: &WriteReply) -> WriteReply {
 
 /// Copies a newly opened session's password into the model.
 fn copy_password(model: &mut Model, applied: &Applied) {
-    if let Answer::Reply(WriteReply { result: Ok(WriteResult::SessionOpened(attachment)), .. }) =
-        &applied.answer
+    if let CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::SessionOpened(attachment)), .. }) =
+        &applied.outcome
     {
         let session = model.sessions.get_mut(&attachment.session.0).expect("the model opened it too");
         session.password = attachment.password;
@@ -272,9 +272,9 @@ impl Harness {
     /// Applies a step to the state and the model, and asserts that they agree.
     fn apply(&mut self, step: &Step, state: &mut State) -> Option<(Applied, quorate_core::command::Command)> {
         self.count += 1;
-        let (stamp, command) = resolve(step, &mut self.clock, self.count, &self.model)?;
-        let applied = state.apply(&stamp, &command);
-        let expected = self.model.apply(&stamp, &command);
+        let (header, command) = resolve(step, &mut self.clock, self.count, &self.model)?;
+        let applied = state.apply(&header, &command);
+        let expected = self.model.apply(&header, &command);
         assert_eq!(comparable(applied.clone()), comparable(expected), "{command:?}");
         copy_password(&mut self.model, &applied);
         assert_eq!(state.digest(), state.recompute_digest(), "{command:?}");
@@ -318,8 +318,8 @@ proptest! {
             let (mut clock, count) = (harness.clock, harness.count + 1);
             let command = resolve(step, &mut clock, count, &harness.model);
             let Some((applied, _)) = harness.apply(step, &mut one) else { continue };
-            let (stamp, command) = command.expect("the step resolves as it did for the first state");
-            prop_assert_eq!(applied, other.apply(&stamp, &command));
+            let (header, command) = command.expect("the step resolves as it did for the first state");
+            prop_assert_eq!(applied, other.apply(&header, &command));
             prop_assert_eq!(one.digest(), other.digest());
         }
         prop_assert_eq!(records(&one), records(&other));
@@ -336,8 +336,8 @@ proptest! {
                 prop_assert_eq!(one.digest(), other.digest());
             }
             let Some((applied, _)) = harness.apply(step, &mut one) else { continue };
-            let (stamp, command) = command.expect("the step resolves as it did for the first state");
-            prop_assert_eq!(applied, other.apply(&stamp, &command));
+            let (header, command) = command.expect("the step resolves as it did for the first state");
+            prop_assert_eq!(applied, other.apply(&header, &command));
         }
         compare(&other, &harness.model);
         prop_assert_eq!(records(&one), records(&other));

@@ -5,12 +5,12 @@ mod runs;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{CloseReason, Command, Create, MultiOperation, Operation, Origin, Stamp};
+use quorate_core::command::{CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use quorate_core::reply::{ReadResult, WriteReply};
 use quorate_core::request::ReadRequest;
-use quorate_core::state::{Answer, Caller, State, StateLoader};
+use quorate_core::state::{Caller, CommandOutcome, State, StateLoader};
 use quorate_core::znode::CreateMode;
 use runs::config;
 
@@ -91,7 +91,7 @@ impl Harness {
         self.number = 0;
         let operation = Operation::OpenSession { timeout_ms: 5000, member: MemberId(1) };
         let origin = Origin::Call { member: MemberId(1), ticket: 0, request: None };
-        self.state.apply(&Stamp::default(), &Command { origin, identities: Vec::new(), operation });
+        self.state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
     }
 
     fn write(&mut self, operation: Operation) -> WriteReply {
@@ -103,9 +103,9 @@ impl Harness {
             acknowledged: WriteNumber(self.number - 1),
         };
         let applied =
-            self.state.apply(&Stamp::default(), &Command { origin, identities: Vec::new(), operation });
-        match applied.answer {
-            Answer::Reply(reply) => reply,
+            self.state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+        match applied.outcome {
+            CommandOutcome::Reply(reply) => reply,
             other => panic!("unexpected outcome of an in-order write: {other:?}"),
         }
     }

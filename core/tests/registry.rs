@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use quorate_core::acl::AclEntry;
 use quorate_core::change::{ChangeKind, Value};
-use quorate_core::command::{CloseReason, Command, Create, Operation, Origin, Stamp};
+use quorate_core::command::{CloseReason, Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{MemberId, SessionId, WriteNumber, Zxid};
 use quorate_core::registry::{
@@ -15,7 +15,7 @@ use quorate_core::registry::{
 use quorate_core::reply::{ReadResult, WriteResult};
 use quorate_core::request::ReadRequest;
 use quorate_core::ring::Placement;
-use quorate_core::state::{Answer, Caller, State};
+use quorate_core::state::{Caller, CommandOutcome, State};
 use quorate_core::znode::CreateMode;
 
 /// A state, and a catalog that is updated incrementally from its changes.
@@ -32,7 +32,7 @@ impl World {
 
     fn apply(&mut self, origin: Origin, operation: Operation) -> Result<WriteResult, ErrorKind> {
         let applied =
-            self.state.apply(&Stamp::default(), &Command { origin, identities: Vec::new(), operation });
+            self.state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
         for change in &applied.changes {
             let zxid = change.position.zxid;
             match (&change.kind, &change.value) {
@@ -49,14 +49,14 @@ impl World {
             }
         }
         self.live_catalog.settle();
-        match applied.answer {
-            Answer::Reply(reply) => reply.result.map_err(|error| error.kind),
+        match applied.outcome {
+            CommandOutcome::Reply(reply) => reply.result.map_err(|error| error.kind),
             other => panic!("{other:?}"),
         }
     }
 
     fn write(&mut self, operation: Operation) -> Result<WriteResult, ErrorKind> {
-        self.apply(Origin::House, operation)
+        self.apply(Origin::Internal, operation)
     }
 
     fn open_session(&mut self) -> SessionId {

@@ -127,10 +127,10 @@ impl Harness {
 
     fn command(&mut self, step: &Step) {
         self.count += 1;
-        let Some((stamp, command)) = resolve(step, &mut self.clock, self.count, &self.model) else { return };
-        self.model.apply(&stamp, &command);
-        let applied = self.state.apply(&stamp, &command);
-        self.copy_password(&applied.answer);
+        let Some((header, command)) = resolve(step, &mut self.clock, self.count, &self.model) else { return };
+        self.model.apply(&header, &command);
+        let applied = self.state.apply(&header, &command);
+        self.copy_password(&applied.outcome);
         for change in applied.changes {
             let Harness { watches, client_watches, sent, .. } = self;
             watches.trigger(&change, &mut |watcher, event, acl| {
@@ -145,12 +145,12 @@ impl Harness {
     }
 
     /// Copies a newly opened session's password into the model, which needs it to resolve later steps.
-    fn copy_password(&mut self, answer: &quorate_core::state::Answer) {
+    fn copy_password(&mut self, outcome: &quorate_core::state::CommandOutcome) {
         use quorate_core::reply::{WriteReply, WriteResult};
-        if let quorate_core::state::Answer::Reply(WriteReply {
+        if let quorate_core::state::CommandOutcome::Reply(WriteReply {
             result: Ok(WriteResult::SessionOpened(attachment)),
             ..
-        }) = answer
+        }) = outcome
         {
             let session = self.model.sessions.get_mut(&attachment.session.0);
             session.expect("the model opened it too").password = attachment.password;
@@ -160,15 +160,15 @@ impl Harness {
     /// Empties the change log. The model has no change log, so it applies two no-op transactions to keep its
     /// zxid in step.
     fn clear_change_log(&mut self) {
-        let stamp = quorate_core::command::Stamp::default();
+        let header = quorate_core::command::EntryHeader::default();
         let set = |setting| Command {
-            origin: Origin::House,
+            origin: Origin::Internal,
             identities: Vec::new(),
             operation: Operation::Set(setting),
         };
         for bytes in [0, 1 << 20] {
-            self.state.apply(&stamp, &set(Setting::ChangeLogBytes(bytes)));
-            self.model.apply(&stamp, &set(Setting::RulesVersion(1)));
+            self.state.apply(&header, &set(Setting::ChangeLogBytes(bytes)));
+            self.model.apply(&header, &set(Setting::RulesVersion(1)));
         }
         assert_eq!(self.state.counts().changes, 0);
     }

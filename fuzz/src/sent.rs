@@ -7,10 +7,10 @@ use quorate_core::acl::{self, AclEntry, Identity, Permissions};
 use quorate_core::id::SessionId;
 use quorate_core::registry::{Import, Imported, Instance, Policy};
 use quorate_core::tenants::Limits;
-use quorate_core::{roles, rules};
+use quorate_core::{cluster_version, roles};
 use quorate_discovery::links::record::Link;
 use quorate_frontends::dns::names;
-use quorate_frontends::hosts::Hosts;
+use quorate_frontends::hosts::AllowedHosts;
 use quorate_frontends::zookeeper::{reconfig, requests};
 use quorate_frontends::{linkerd, xds};
 use quorate_proto::zookeeper::jute::Reader;
@@ -75,17 +75,17 @@ pub fn nodes(data: &[u8]) {
 
 fn names_in_requests(text: &str) {
     let _ = text.parse::<Limits>();
-    let _ = xds::names::Part::parse(text);
+    let _ = xds::names::ClusterName::parse(text);
     let _ = xds::names::target(text);
     let _ = linkerd::names::Target::parse(text);
     let _ = reconfig::parse(text);
-    let _ = Hosts::default().admits(text);
+    let _ = AllowedHosts::default().allows(text);
     // Interpret the text as `SCHEME:ID CALLER`: an ACL entry and the identity to check against it.
     let Some((scheme, ids)) = text.split_once(':') else { return };
     let (id, caller) = ids.split_once(' ').unwrap_or((ids, ids));
     let list = [AclEntry { permissions: Permissions::READ, scheme: scheme.into(), id: id.into() }];
     let caller = [Identity { scheme: scheme.into(), id: caller.into() }];
-    let _ = acl::resolve(&list, &caller, rules::NEWEST);
+    let _ = acl::resolve(&list, &caller, cluster_version::NEWEST_VERSION);
     let _ = acl::permits(&list, Permissions::READ, &caller);
     let _ = acl::masked(&list);
 }

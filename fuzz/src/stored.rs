@@ -6,7 +6,7 @@ use std::path::Path;
 use bytes::Bytes;
 use quorate_cli::parsers;
 use quorate_core::batch::{Batch, BatchBuilder};
-use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
+use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::id::{MemberId, Timestamp};
 use quorate_core::record_file::{self, ChunkWriter, PieceReader};
 use quorate_core::state::{State, StateLoader};
@@ -50,7 +50,7 @@ pub fn commands(data: &[u8]) {
 }
 
 pub fn batch() -> Bytes {
-    let mut batch = BatchBuilder::new(Stamp { time: Timestamp(1), entropy: [1; 16] });
+    let mut batch = BatchBuilder::new(EntryHeader { time: Timestamp(1), entropy: [1; 16] });
     let create = Create {
         path: "/a".into(),
         data: Some(Bytes::from_static(b"x")),

@@ -16,7 +16,7 @@ pub fn transaction(data: &[u8]) {
         quorate_core::text::decode(data).unwrap_or_else(|_| String::from_utf8_lossy(data).into_owned());
     // Replace `@`, because `@FILE` would make the parser read a local file.
     parsers::is_transaction(&text.replace('@', "a"));
-    parsers::is_moment(&text);
+    parsers::is_restore_point(&text);
     parsers::is_backup_name(&text);
     let _ = CheckTargets::parse(&text);
     let _ = MemberNames::parse(&text);

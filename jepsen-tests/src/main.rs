@@ -5,15 +5,15 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
-use jepsen_tests::checkers::{Finding, Verdict, judge};
+use jepsen_tests::checkers::{Finding, Verdict, check_all};
 use jepsen_tests::cluster::{self, Release, Released};
 use jepsen_tests::history::History;
 use jepsen_tests::run::{self, LongFaults, Outcome, Plan, RunError};
 use jepsen_tests::scenarios::{self, Failure, Measured, many_services};
-use jepsen_tests::workloads::Door;
+use jepsen_tests::workloads::Protocol;
 use jepsen_tests::zookeeper::calibrate;
 use jepsen_tests::{differential, nemesis, parse_duration, run_local, series, simulation, workloads};
-use quorate_core::breaks::Break;
+use quorate_core::injected_bugs::InjectedBug;
 
 /// Inject faults into a cluster of real members, and check the client histories.
 #[derive(Parser)]
@@ -55,7 +55,7 @@ enum Command {
         rate: u32,
         /// Client protocol: grpc or zookeeper.
         #[arg(long = "door", default_value = "grpc", value_parser = parse_protocol)]
-        door: Door,
+        protocol: Protocol,
         /// Minimum duration of each long fault.
         #[arg(long, default_value = "15s", value_parser = parse_duration)]
         fault_time: Duration,
@@ -116,8 +116,8 @@ enum Command {
         #[arg(long)]
         fail_fast: bool,
         /// With --seed: inject this bug into the members.
-        #[arg(long, value_parser = simulation::breaks::parse)]
-        inject: Option<(Break, &'static str)>,
+        #[arg(long, value_parser = simulation::injected_bugs::parse)]
+        inject: Option<(InjectedBug, &'static str)>,
         /// With --seed: write the full trace to this file.
         #[arg(long)]
         trace: Option<PathBuf>,
@@ -140,8 +140,8 @@ enum Command {
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
         time: Duration,
         /// The bugs to inject, comma-separated. Default: all.
-        #[arg(long, value_delimiter = ',', value_parser = simulation::breaks::parse)]
-        bugs: Vec<(Break, &'static str)>,
+        #[arg(long, value_delimiter = ',', value_parser = simulation::injected_bugs::parse)]
+        bugs: Vec<(InjectedBug, &'static str)>,
     },
     /// Send the same random requests to a real ZooKeeper and to Quorate, and show differences.
     Differential(differential::Plan),
@@ -202,7 +202,7 @@ fn main() -> ExitCode {
             seed,
             workers,
             rate,
-            door,
+            protocol,
             fault_time,
             bound,
             dir,
@@ -211,7 +211,7 @@ fn main() -> ExitCode {
             let time_ms = time.as_millis() as u64;
             let bound_ms = bound.map(|bound| bound.as_millis() as u64);
             let long = LongFaults { fault_ms: fault_time.as_millis() as u64, bound_ms };
-            let plan = Plan { workload, nemesis, members, time_ms, seed, workers, rate, door, long };
+            let plan = Plan { workload, nemesis, members, time_ms, seed, workers, rate, protocol, long };
             start(&plan, dir)
         }
         Command::List => {
@@ -232,7 +232,7 @@ fn main() -> ExitCode {
         Command::Soak(arguments) => series::soak::run(&arguments).map_err(RunError::from),
         Command::Simulate { seed: Some(seed), time, inject, trace, json, log, .. } => {
             if let Some((bug, _)) = inject {
-                quorate_core::breaks::inject(bug);
+                quorate_core::injected_bugs::inject(bug);
             }
             return simulation::main::one(seed, time, trace.as_deref(), json, log);
         }
@@ -241,8 +241,8 @@ fn main() -> ExitCode {
         }
         Command::Breaks { seeds, jobs, time, bugs } => {
             let names: Vec<&str> = bugs.iter().map(|(_, name)| *name).collect();
-            let names = if names.is_empty() { simulation::breaks::all() } else { names };
-            return simulation::breaks::show(&names, &seeds, jobs, time);
+            let names = if names.is_empty() { simulation::injected_bugs::all() } else { names };
+            return simulation::injected_bugs::show(&names, &seeds, jobs, time);
         }
         Command::Differential(plan) => return differential::main(&plan),
         Command::Scenario { name, times, seed } => return scenario(name, times, seed),
@@ -317,7 +317,7 @@ fn recheck(path: &Path, with_report: bool) -> Result<bool, RunError> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let history = History::read(path)?;
     let mut outcome = run::load(dir)?;
-    outcome.findings = judge(&run::checkers(&outcome.plan)?, &history);
+    outcome.findings = check_all(&run::checkers(&outcome.plan)?, &history);
     if with_report {
         run::save(dir, &outcome, &history)?;
     }
@@ -344,6 +344,8 @@ fn list() {
 }
 
 fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
+    // With RUST_LOG=quorate=info, the clients log why they reconnect.
+    quorate_runtime::logging::install(false, "off");
     let started = std::time::Instant::now();
     let result: Result<Measured, Failure> = match name {
         Scenario::Failover => run_local(scenarios::failover::run(times.unwrap_or(20))),
@@ -364,7 +366,7 @@ fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
                 instances,
                 services,
                 followers,
-                audience: instances / 10,
+                subscribers: instances / 10,
                 changes: 200,
             };
             run_local(many_services::run(size))
@@ -397,11 +399,11 @@ fn rolling_upgrades(orders: u32, seed: u64) -> Result<Measured, Failure> {
     Ok(Measured(vec![format!("{orders} upgrade orders tested")]))
 }
 
-fn parse_protocol(text: &str) -> Result<Door, String> {
-    let known = [Door::Grpc, Door::Zookeeper];
+fn parse_protocol(text: &str) -> Result<Protocol, String> {
+    let known = [Protocol::Grpc, Protocol::Zookeeper];
     known
         .into_iter()
-        .find(|door| door.name() == text)
+        .find(|protocol| protocol.name() == text)
         .ok_or_else(|| format!("unknown protocol {text:?}: use grpc or zookeeper"))
 }
 

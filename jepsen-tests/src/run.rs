@@ -10,12 +10,12 @@ use serde::{Deserialize, Serialize};
 use crate::checkers::availability::Availability;
 use crate::checkers::digest::Digest;
 use crate::checkers::during_fault::{self, Bounds};
-use crate::checkers::{Checker, Finding, judge};
+use crate::checkers::{Checker, Finding, check_all};
 use crate::cluster::{Cluster, ClusterError, Options, admin};
 use crate::history::{HARNESS_PROCESS, History, HistoryError, NEMESIS, Operation, Recorder};
 use crate::nemesis::{self, Nemesis, Schedule};
 use crate::workloads::probes::Topology;
-use crate::workloads::{self, Arena, Door, Workload};
+use crate::workloads::{self, Protocol, Workload, WorkloadContext};
 use crate::{edn, report};
 
 /// The name of the history file in a run's directory.
@@ -46,7 +46,7 @@ pub struct Plan {
     pub rate: u32,
     /// The protocol of the clients.
     #[serde(default, rename = "door")]
-    pub door: Door,
+    pub protocol: Protocol,
     /// The timing of long faults.
     #[serde(default)]
     pub long: LongFaults,
@@ -90,7 +90,7 @@ impl Plan {
             ("--seed", self.seed.to_string()),
             ("--workers", self.workers.to_string()),
             ("--rate", self.rate.to_string()),
-            ("--door", self.door.name().to_owned()),
+            ("--door", self.protocol.name().to_owned()),
         ];
         let is_custom = self.long.fault_ms != LongFaults::default().fault_ms;
         let long =
@@ -141,12 +141,12 @@ pub enum RunError {
         name: String,
     },
     /// The workload does not support the requested protocol.
-    #[error("workload {workload} does not support the {door} protocol")]
+    #[error("workload {workload} does not support the {protocol} protocol")]
     UnsupportedProtocol {
         /// The workload's name.
         workload: String,
         /// The name of the requested protocol.
-        door: &'static str,
+        protocol: &'static str,
     },
     /// The output directory already contains another run, whose data the members would load.
     #[error("{} already contains a run; choose another directory with --folder", .0.display())]
@@ -175,10 +175,10 @@ pub enum RunError {
 pub async fn run(plan: &Plan, dir: &Path) -> Result<Outcome, RunError> {
     let workload: Rc<dyn Workload> = find_workload(&plan.workload)?.into();
     let nemeses = plan.nemesis.iter().map(|name| find_nemesis(name)).collect::<Result<Vec<_>, _>>()?;
-    if !workload.protocols().contains(&plan.door) {
+    if !workload.protocols().contains(&plan.protocol) {
         return Err(RunError::UnsupportedProtocol {
             workload: plan.workload.clone(),
-            door: plan.door.name(),
+            protocol: plan.protocol.name(),
         });
     }
     if dir.join(HISTORY_FILE).exists() || dir.join("members").exists() {
@@ -189,19 +189,19 @@ pub async fn run(plan: &Plan, dir: &Path) -> Result<Outcome, RunError> {
     // Checkpoint often and keep the log short, so that faults coincide with checkpoints and log purges.
     let options = options.flag("--checkpoint-seconds", 2).flag("--checkpoint-log-mb", 1);
     let guest = workload.needs_guest();
-    let zookeeper = plan.door == Door::Zookeeper || workload.checks_during_faults();
+    let zookeeper = plan.protocol == Protocol::Zookeeper || workload.checks_during_faults();
     let options = Options { zookeeper, guest, ..options };
     let options = nemeses.iter().fold(options, |options, nemesis| nemesis.needs().add_to(options));
     let mut cluster = Cluster::start(options).await?;
     let recorder = Recorder::start(Some(&dir.join(HISTORY_FILE)))?;
     let topology = Topology::default();
     topology.update(&cluster);
-    let arena = Arena {
+    let context = WorkloadContext {
         topology,
-        door: plan.door,
-        endpoints: match plan.door {
-            Door::Grpc => cluster.endpoints(),
-            Door::Zookeeper => cluster.zookeeper_endpoints(),
+        protocol: plan.protocol,
+        endpoints: match plan.protocol {
+            Protocol::Grpc => cluster.endpoints(),
+            Protocol::Zookeeper => cluster.zookeeper_endpoints(),
         },
         guest: cluster.guest().map(|member| member.client.clone()),
         recorder: recorder.clone(),
@@ -209,25 +209,25 @@ pub async fn run(plan: &Plan, dir: &Path) -> Result<Outcome, RunError> {
         rate: f64::from(plan.rate) / f64::from(plan.workers.max(1)),
         stop: Rc::new(Cell::new(false)),
     };
-    workload.prepare(arena.clone()).await?;
+    workload.prepare(context.clone()).await?;
     let workers: Vec<_> = (1..=plan.workers)
         .map(|process| {
-            let (workload, arena) = (workload.clone(), arena.clone());
+            let (workload, context) = (workload.clone(), context.clone());
             let random = fastrand::Rng::with_seed(plan.seed.wrapping_mul(1_000_003) ^ u64::from(process));
-            tokio::task::spawn_local(async move { workload.work(arena, process, random).await })
+            tokio::task::spawn_local(async move { workload.work(context, process, random).await })
         })
         .collect();
 
     let length = Duration::from_millis(plan.time_ms);
     let _progress = Progress::start(recorder.clone(), length);
-    let healed = inject_faults(&mut cluster, &arena, workload.as_ref(), &nemeses, plan).await?;
+    let healed = inject_faults(&mut cluster, &context, workload.as_ref(), &nemeses, plan).await?;
     // Extend the run if healing took long, so that recovery from the last fault can still be checked.
     let end = healed.map_or(length, |healed| length.max(healed + Schedule::quiet_end(length.max(healed))));
     if let Some(left) = end.checked_sub(recorder.elapsed()) {
         tokio::time::sleep(left).await;
     }
     recorder.info(NEMESIS, Operation::Stop, None);
-    arena.stop.set(true);
+    context.stop.set(true);
     for worker in workers {
         let ended =
             tokio::time::timeout(WORKER_STOP_TIMEOUT, worker).await.map_err(|_| RunError::WorkersHang)?;
@@ -235,14 +235,14 @@ pub async fn run(plan: &Plan, dir: &Path) -> Result<Outcome, RunError> {
             std::panic::resume_unwind(error.into_panic());
         }
     }
-    workload.finish(arena).await?;
+    workload.finish(context).await?;
     record_digests(&cluster, &recorder).await;
     cluster.detect_exits()?;
     let history = recorder.finish()?;
     let outcome = Outcome {
         plan: plan.clone(),
         network_description: cluster.network_description().to_owned(),
-        findings: judge(&checkers(plan)?, &history),
+        findings: check_all(&checkers(plan)?, &history),
         panics: cluster.panics(),
         operations: recorder.completed(),
         faults: history.faults().len() as u64,
@@ -288,12 +288,12 @@ impl Drop for Progress {
 /// one was healed.
 async fn inject_faults(
     cluster: &mut Cluster,
-    arena: &Arena,
+    context: &WorkloadContext,
     workload: &dyn Workload,
     nemeses: &[Box<dyn Nemesis>],
     plan: &Plan,
 ) -> Result<Option<Duration>, RunError> {
-    let (recorder, length) = (&arena.recorder, Duration::from_millis(plan.time_ms));
+    let (recorder, length) = (&context.recorder, Duration::from_millis(plan.time_ms));
     let mut faults = Schedule::draw(plan.seed, length, nemeses.len()).faults;
     // However short the run is, long faults hit both the leader and a follower.
     let required = if nemeses.iter().all(|nemesis| nemesis.is_long()) { 2 * nemeses.len() } else { 0 };
@@ -318,13 +318,13 @@ async fn inject_faults(
         if nemesis.is_long() {
             workload.settle().await?;
         }
-        arena.topology.begin_fault();
+        context.topology.begin_fault();
         let mut random = Schedule::choices(plan.seed, index);
         // Record the fault only after injection, so that earlier successes do not count as being under the
         // fault.
         let members = nemesis.inject(cluster, &mut random).await?;
         if members.is_empty() {
-            arena.topology.update(cluster);
+            context.topology.update(cluster);
             continue;
         }
         let fault_entry =
@@ -344,7 +344,7 @@ async fn inject_faults(
         recorder.info(NEMESIS, fault_entry(true), None);
         last = Some(recorder.elapsed());
         nemesis.settle(cluster, &members).await?;
-        arena.topology.update(cluster);
+        context.topology.update(cluster);
         if nemesis.is_long() {
             workload.settle().await?;
         }
@@ -362,7 +362,7 @@ async fn wait_for_reaction(
 ) -> Result<(), RunError> {
     const STEP: Duration = Duration::from_secs(1);
     while lasted < 2 * bounds.failover.max(bounds.report) {
-        let findings = judge(&during_fault::bounded(Bounds::uniform(lasted / 2)), &recorder.finish()?);
+        let findings = check_all(&during_fault::bounded(Bounds::uniform(lasted / 2)), &recorder.finish()?);
         if findings.iter().all(|finding| finding.verdict.is_valid()) {
             break;
         }
@@ -428,7 +428,7 @@ pub fn checkers(plan: &Plan) -> Result<Vec<Box<dyn Checker>>, RunError> {
 /// # Errors
 /// [`RunError::Unknown`] if the workload does not exist.
 pub fn check_with_workload(workload: &str, history: &History) -> Result<Vec<Finding>, RunError> {
-    Ok(judge(&checkers_of(workload, Bounds::TARGETS)?, history))
+    Ok(check_all(&checkers_of(workload, Bounds::TARGETS)?, history))
 }
 
 fn checkers_of(workload: &str, bounds: Bounds) -> Result<Vec<Box<dyn Checker>>, RunError> {

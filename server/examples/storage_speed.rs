@@ -17,7 +17,7 @@ use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderIdExt;
 use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
+use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::id::{MemberId, Timestamp};
 use quorate_core::record::RecordWrite;
 use quorate_core::state::State;
@@ -26,7 +26,7 @@ use quorate_storage::checkpoint::{
     CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource, SledCheckpoints, WorkMode, load_state,
 };
 use quorate_storage::files::DiskFiles;
-use quorate_storage::log_store::{Begin, LogOptions, LogStore};
+use quorate_storage::log_store::{LogOptions, LogStore, OpenMode};
 use quorate_storage::snapshot_store::SnapshotStore;
 use quorate_storage::types::{Entry, EntryPayload, LeaderId, LogId, Payload, StoredMembership, TypeConfig};
 
@@ -78,7 +78,8 @@ fn log(directory: &Path) {
     for in_flight in [1, 16, 64, 256] {
         remove(directory);
         std::fs::create_dir_all(directory).expect("a directory");
-        let (mut log, _) = LogStore::open(LogOptions::new(directory.join("log")), Begin::New).expect("a log");
+        let (mut log, _) =
+            LogStore::open(LogOptions::new(directory.join("log")), OpenMode::New).expect("a log");
         let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
         let mut waits = Vec::new();
         let begun = Instant::now();
@@ -123,8 +124,8 @@ impl Source {
                 Operation::Create(Create { path, data, acl: AclEntry::open(), mode: CreateMode::Persistent });
             let ticket = inner.1;
             let origin = Origin::Call { member: MemberId(1), ticket, request: None };
-            let stamp = Stamp { time: Timestamp(1_700_000_000_000 + number as i64), entropy: [0; 16] };
-            inner.0.apply(&stamp, &Command { origin, identities: vec![], operation });
+            let header = EntryHeader { time: Timestamp(1_700_000_000_000 + number as i64), entropy: [0; 16] };
+            inner.0.apply(&header, &Command { origin, identities: vec![], operation });
         }
     }
 
@@ -137,8 +138,8 @@ impl Source {
             let operation = Operation::SetData { path: format!("/n{number:010}"), data, version: -1 };
             let ticket = inner.1;
             let origin = Origin::Call { member: MemberId(1), ticket, request: None };
-            let stamp = Stamp { time: Timestamp(1_800_000_000_000 + step as i64), entropy: [0; 16] };
-            inner.0.apply(&stamp, &Command { origin, identities: vec![], operation });
+            let header = EntryHeader { time: Timestamp(1_800_000_000_000 + step as i64), entropy: [0; 16] };
+            inner.0.apply(&header, &Command { origin, identities: vec![], operation });
         }
     }
 }
@@ -152,7 +153,7 @@ impl FrozenSource for Source {
             membership: StoredMembership::default(),
             zxid: inner.0.zxid(),
             digest: inner.0.digest(),
-            rules: quorate_core::rules::Rules::FIRST,
+            cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
         })
     }
 

@@ -33,7 +33,7 @@ pub enum ServerError {
     Storage(#[from] StorageError),
     /// The member cannot bootstrap or join the cluster.
     #[error(transparent)]
-    Founding(#[from] bootstrap::FoundingError),
+    Bootstrap(#[from] bootstrap::BootstrapError),
     /// Raft stopped because of a disk failure or an inconsistent log.
     #[error("the member has stopped: {0}")]
     Stopped(String),

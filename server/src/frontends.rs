@@ -17,8 +17,8 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::admin_socket;
-use quorate_transport::listener::Reception;
-use quorate_transport::security::acceptor::Gate;
+use quorate_transport::listener::ListenerHandoff;
+use quorate_transport::security::acceptor::Acceptor;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
@@ -30,10 +30,10 @@ use crate::systemd;
 
 /// The frontends of a member that does not serve clients yet.
 pub struct Frontends {
-    clients: Reception,
-    zookeeper: Vec<(TcpListener, Option<Gate>)>,
+    clients: ListenerHandoff,
+    zookeeper: Vec<(TcpListener, Option<Acceptor>)>,
     dns: Option<dns::Sockets>,
-    console: console::Door,
+    console: console::ConsoleFrontend,
     /// Gives the HTTP frontend access to the backend. Set once the member has started.
     backend: Arc<OnceLock<Backend>>,
     /// The handles of the tasks that reject clients during bootstrap. Dropping them stops those tasks.
@@ -52,20 +52,20 @@ impl Frontends {
     ) -> Result<Frontends, ServerError> {
         let switch = &platform.switch;
         let backend = Arc::new(OnceLock::new());
-        let probes = http::Door {
+        let probes = http::HttpFrontend {
             metrics: metrics.clone(),
             backend: backend.clone(),
             switch: switch.clone(),
             stopping,
         };
-        let console = console::Door {
-            inside: Arc::default(),
+        let console = console::ConsoleFrontend {
+            components: Arc::default(),
             switch: switch.clone(),
             logins: Logins::new(platform.environment.clone()),
             may_write: config.console.as_ref().is_some_and(|console| console.may_write),
             samples: Samples::default(),
         };
-        let clients = Reception::open(listeners.clients);
+        let clients = ListenerHandoff::open(listeners.clients);
         let (started, has_started) = oneshot::channel();
         let mut tasks = vec![
             TaskGuard::spawn("systemd", systemd::report(probes.clone())),
@@ -73,7 +73,7 @@ impl Frontends {
             TaskGuard::spawn("peers", peer_port::serve(listeners.peers, switch.clone())),
             TaskGuard::spawn(
                 "grpc during bootstrap",
-                grpc::waiting::refuse(clients.next_server(), switch.clone(), has_started),
+                grpc::startup::serve(clients.next_server(), switch.clone(), has_started),
             ),
         ];
         if let Some((listener, settings)) = listeners.console.zip(config.console.as_ref()) {
@@ -86,7 +86,7 @@ impl Frontends {
         for (listener, _) in &listeners.zookeeper {
             rejecting.push(TaskGuard::spawn(
                 "zookeeper during bootstrap",
-                zookeeper::waiting::refuse(duplicate(listener)?),
+                zookeeper::startup::serve(duplicate(listener)?),
             ));
         }
         let Listeners { zookeeper, dns, .. } = listeners;
@@ -105,7 +105,7 @@ impl Frontends {
         let authenticator = &config.authenticator;
         self.backend.get_or_init(|| backend.clone());
         drop(self.rejecting);
-        self.console.inside.get_or_init(|| console::Inside {
+        self.console.components.get_or_init(|| console::ConsoleComponents {
             backend: backend.clone(),
             authenticator: authenticator.clone(),
             administration: administration.clone(),
@@ -122,7 +122,7 @@ impl Frontends {
             let _listener = self.clients;
             grpc.await;
         }));
-        let frontend = zookeeper::Door::new(
+        let frontend = zookeeper::ZooKeeperFrontend::new(
             backend,
             authenticator.clone(),
             administration,
@@ -133,9 +133,9 @@ impl Frontends {
             tasks.push(TaskGuard::spawn("zookeeper", zookeeper::serve(frontend.clone(), listener, acceptor)));
         }
         if let Some((sockets, settings)) = self.dns.zip(config.dns.clone()) {
-            let answers =
-                dns::answers::Answers::new(backend.discovery.clone(), settings, environment.clone());
-            tasks.push(TaskGuard::spawn("dns", dns::serve(sockets, answers)));
+            let responder =
+                dns::responder::Responder::new(backend.discovery.clone(), settings, environment.clone());
+            tasks.push(TaskGuard::spawn("dns", dns::serve(sockets, responder)));
         }
         tasks
     }

@@ -4,13 +4,13 @@ use quorate_frontends::dns;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_transport::listener::Arrivals;
+use quorate_transport::listener::Listener;
 use quorate_transport::security::TlsMode;
-use quorate_transport::security::acceptor::{Gate, Port};
+use quorate_transport::security::acceptor::{Acceptor, Port};
 use quorate_transport::security::certificates::{Certificates, Uses};
 use quorate_transport::security::dialer::Dialer;
 use quorate_transport::security::files::TlsError;
-use quorate_transport::security::metrics::{CertificateMeters, Refusals};
+use quorate_transport::security::metrics::{CertificateMetrics, RejectedConnections};
 use tokio::net::TcpListener;
 
 use crate::config::Config;
@@ -18,12 +18,12 @@ use crate::error::ServerError;
 
 /// All ports of a member, bound but not yet served.
 pub struct Listeners {
-    pub clients: Arrivals,
-    pub peers: Arrivals,
-    pub http: Arrivals,
-    pub console: Option<Arrivals>,
+    pub clients: Listener,
+    pub peers: Listener,
+    pub http: Listener,
+    pub console: Option<Listener>,
     /// The plaintext and TLS listeners for ZooKeeper clients, whichever are configured.
-    pub zookeeper: Vec<(TcpListener, Option<Gate>)>,
+    pub zookeeper: Vec<(TcpListener, Option<Acceptor>)>,
     pub dns: Option<dns::Sockets>,
 }
 
@@ -35,9 +35,9 @@ impl Listeners {
         let peers = listen("peer_listen", &config.peer_listen).await?;
         let http = listen("http_listen", &config.http_listen).await?;
         let mut listeners = Listeners {
-            clients: Arrivals::of_clients(clients, acceptors.for_port(Port::Clients, tls.clients)),
-            peers: Arrivals::of_anybody(peers, acceptors.for_port(Port::Members, tls.members)),
-            http: Arrivals::of_anybody(http, acceptors.for_port(Port::Http, tls.http)),
+            clients: Listener::for_clients(clients, acceptors.for_port(Port::Clients, tls.clients)),
+            peers: Listener::unlimited(peers, acceptors.for_port(Port::Members, tls.members)),
+            http: Listener::unlimited(http, acceptors.for_port(Port::Http, tls.http)),
             console: None,
             zookeeper: Vec::new(),
             dns: None,
@@ -58,7 +58,7 @@ impl Listeners {
             // The console exposes the same data as the client port, so it uses that port's TLS mode.
             let listener = listen("console_listen", &console.listen).await?;
             listeners.console =
-                Some(Arrivals::of_clients(listener, acceptors.for_port(Port::Console, tls.clients)));
+                Some(Listener::for_clients(listener, acceptors.for_port(Port::Console, tls.clients)));
         }
         Ok(listeners)
     }
@@ -67,7 +67,7 @@ impl Listeners {
 /// Creates the TLS acceptor of each port. All acceptors share the member's certificates.
 pub struct Acceptors {
     pub certificates: Option<Certificates>,
-    rejections: Refusals,
+    rejections: RejectedConnections,
 }
 
 impl Acceptors {
@@ -78,18 +78,18 @@ impl Acceptors {
             members: (tls.members != TlsMode::Off).then(|| tls.member_names.clone()),
         };
         let load =
-            |files| Certificates::load(files, uses, CertificateMeters::new(metrics), environment.clone());
+            |files| Certificates::load(files, uses, CertificateMetrics::new(metrics), environment.clone());
         let certificates = tls.files.clone().map(load).transpose()?;
         if tls.clients == TlsMode::Required && config.zookeeper_listen.is_some() {
             tracing::warn!(
                 "zookeeper_listen accepts plaintext although client_tls = \"required\"; use zookeeper_tls_listen instead"
             );
         }
-        Ok(Acceptors { certificates, rejections: Refusals::new(metrics) })
+        Ok(Acceptors { certificates, rejections: RejectedConnections::new(metrics) })
     }
 
-    fn for_port(&self, port: Port, mode: TlsMode) -> Gate {
-        Gate::new(port, mode, self.certificates.clone(), self.rejections.clone())
+    fn for_port(&self, port: Port, mode: TlsMode) -> Acceptor {
+        Acceptor::new(port, mode, self.certificates.clone(), self.rejections.clone())
     }
 
     pub fn dialer(&self, mode: TlsMode) -> Dialer {

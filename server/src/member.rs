@@ -4,8 +4,8 @@
 
 use std::sync::Arc;
 
-use quorate_consensus::bootstrap::{self, Founded};
-use quorate_consensus::peer_table::{Acquaintances, Introduction};
+use quorate_consensus::bootstrap::{self, Bootstrapped};
+use quorate_consensus::peer_table::{LocalMember, PeerTable};
 use quorate_consensus::startup::{self, Disk};
 use quorate_consensus::{Replica, Wiring, cluster_id};
 use quorate_coordination::Coordinator;
@@ -15,7 +15,7 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_state::local_state::{ApplyObserver, LocalState};
-use quorate_storage::boot_counter_file::StartsFile;
+use quorate_storage::boot_counter_file::BootCounterFile;
 use quorate_transport::peer::{PeerSwitch, PeerTransport};
 
 use crate::config::Config;
@@ -49,10 +49,10 @@ pub struct Member {
 
 /// Waits until this member may participate in Raft: it has existing data, has bootstrapped the cluster with
 /// the other initial members, or has been allowed to join.
-pub async fn bootstrap(config: &Config, platform: &Platform) -> Result<Founded, ServerError> {
+pub async fn bootstrap(config: &Config, platform: &Platform) -> Result<Bootstrapped, ServerError> {
     let Platform { environment, transport, switch, disk, .. } = platform;
     let files = disk.files.as_ref();
-    Ok(bootstrap::found_or_join(&config.replica, environment, transport.clone(), switch, files).await?)
+    Ok(bootstrap::bootstrap_or_join(&config.replica, environment, transport.clone(), switch, files).await?)
 }
 
 impl Member {
@@ -60,30 +60,30 @@ impl Member {
     pub async fn start(
         config: &Config,
         platform: &Platform,
-        founded: Founded,
+        bootstrapped: Bootstrapped,
         metrics: Metrics,
     ) -> Result<Member, ServerError> {
         let Config { replica: config, limits, .. } = config;
         let Platform { environment, transport, switch, disk, observer } = platform;
-        let starts_file = StartsFile::new(disk.files.clone(), &config.data_dir);
-        let starts = bootstrap::read_starts(&starts_file, config.member.0, &founded)?;
-        let acquaintances = Arc::new(Acquaintances::new(Introduction {
+        let boot_counter_file = BootCounterFile::new(disk.files.clone(), &config.data_dir);
+        let starts = bootstrap::read_boot_counter(&boot_counter_file, config.member.0, &bootstrapped)?;
+        let peer_table = Arc::new(PeerTable::new(LocalMember {
             member: config.member.0,
-            cluster: founded.cluster,
+            cluster: bootstrapped.cluster,
             starts,
-            is_verified: founded.is_verified,
+            is_verified: bootstrapped.is_verified,
             mark: environment.random_u64(),
-            address: config.present.clone(),
-            named: config.founders.clone(),
+            address: config.announced.clone(),
+            initial_members: config.initial_members.clone(),
         }));
-        let opened = startup::open(config, disk, founded.is_new, &metrics, environment.random_u64())?;
+        let opened = startup::open(config, disk, bootstrapped.is_new, &metrics, environment.random_u64())?;
         let local = LocalState::new(config.member, opened.state, opened.applied_index);
         let local = Arc::new(local.observed_by(observer.clone()));
         let deadlines = Arc::new(Deadlines::default());
         let started = startup::start_raft(
             config,
-            &founded,
-            acquaintances.clone(),
+            &bootstrapped,
+            peer_table.clone(),
             opened.stores,
             local.clone(),
             transport.clone(),
@@ -92,17 +92,17 @@ impl Member {
         .await?;
         let (replica, mut tasks) = Replica::start(Wiring {
             member: config.member,
-            cluster: founded.cluster,
+            cluster: bootstrapped.cluster,
             raft: started.raft,
             transport: transport.clone(),
             touches: deadlines.clone(),
             local: local.clone(),
             snapshots: started.snapshots,
-            births: founded.births,
+            incarnation_ids: bootstrapped.incarnation_ids,
             name_id: cluster_id::by_name(&config.cluster_name),
-            acquaintances,
-            starts_in_log: started.starts_in_log,
-            starts_file,
+            peer_table,
+            boots_in_log: started.boots_in_log,
+            boot_counter_file,
             log: started.log,
             suspension: started.suspension,
             lease: config.timing.election_max,
@@ -111,7 +111,7 @@ impl Member {
             metrics: metrics.clone(),
         });
         switch.set(Arc::new(replica.peer_service()));
-        replica.greet_everybody().await?;
+        replica.handshake_with_all().await?;
         let coordinator = Coordinator::new(
             config.member,
             local.clone(),
@@ -136,10 +136,10 @@ fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>) -> [TaskGuard; 10] {
         TaskGuard::spawn("serving", coordinator.clone().run_serving()),
         TaskGuard::spawn("resends", coordinator.clone().run_resends()),
         TaskGuard::spawn("expiry", coordinator.clone().run_expiry()),
-        TaskGuard::spawn("digests", admin.clone().run_comparisons()),
+        TaskGuard::spawn("digests", admin.clone().run_digest_comparisons()),
         TaskGuard::spawn("directory", discovery.clone().run_directory()),
         TaskGuard::spawn("first upgrade", admin.clone().run_first_upgrade()),
         TaskGuard::spawn("reports", discovery.clone().run_reports()),
-        TaskGuard::spawn("published membership", admin.clone().run_publication()),
+        TaskGuard::spawn("published membership", admin.clone().run_membership_publisher()),
     ]
 }

@@ -8,7 +8,7 @@ use quorate_core::id::MemberId;
 use crate::config::{Config, Settings};
 use crate::error::ServerError;
 use crate::stdout::print_output;
-use quorate_consensus::recover::{Reach, survivor};
+use quorate_consensus::recover::{LogEnd, survivor};
 use quorate_consensus::restore;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::logging;
@@ -35,31 +35,31 @@ pub fn run(
     let old: Config = old.into_config()?;
     let new = if is_dry_run { None } else { Some(settings.into_config()?) };
     let left = survivor(&old.replica)?;
-    let reach = left.reach;
+    let log_end = left.log_end;
     let made = match &new {
         None => None,
         Some(new) => {
             let restored =
-                restore::begin(&new.replica, &Environment::system(), || Ok(left.state), reach.cluster)?;
+                restore::begin(&new.replica, &Environment::system(), || Ok(left.state), log_end.cluster)?;
             Some((new, restored.znodes))
         }
     };
     match json {
-        true => print_output(&format!("{}\n", document(&reach, made))),
-        false => print_output(&to_text(&reach, made)),
+        true => print_output(&format!("{}\n", document(&log_end, made))),
+        false => print_output(&to_text(&log_end, made)),
     }
     Ok(())
 }
 
-fn document(reach: &Reach, made: Option<(&Config, u64)>) -> serde_json::Value {
+fn document(log_end: &LogEnd, made: Option<(&Config, u64)>) -> serde_json::Value {
     let mut document = serde_json::json!({
-        "member": reach.member,
-        "cluster_id": format!("{:032x}", reach.cluster),
-        "term": reach.term,
-        "last_log_index": reach.index,
-        "unconfirmed": reach.unconfirmed,
-        "zxid": reach.zxid.0,
-        "time_ms": reach.time.0,
+        "member": log_end.member,
+        "cluster_id": format!("{:032x}", log_end.cluster),
+        "term": log_end.term,
+        "last_log_index": log_end.index,
+        "unconfirmed": log_end.unconfirmed,
+        "zxid": log_end.zxid.0,
+        "time_ms": log_end.time.0,
     });
     if let Some((config, znodes)) = made {
         document["data_dir"] = config.replica.data_dir.display().to_string().into();
@@ -68,8 +68,8 @@ fn document(reach: &Reach, made: Option<(&Config, u64)>) -> serde_json::Value {
     document
 }
 
-fn to_text(reach: &Reach, made: Option<(&Config, u64)>) -> String {
-    let Reach { member, cluster, term, index, unconfirmed, zxid, time } = reach;
+fn to_text(log_end: &LogEnd, made: Option<(&Config, u64)>) -> String {
+    let LogEnd { member, cluster, term, index, unconfirmed, zxid, time } = log_end;
     let time = time.in_utc();
     let mut text = format!(
         "Member {member} of cluster {cluster:032x} has data up to {time} UTC, transaction {zxid} (term {term}, log entry {index}).\n"

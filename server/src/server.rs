@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_admin::audit::Audit;
 use quorate_consensus::startup::{Disk, StorageError};
+use quorate_core::cluster_version;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::rules;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_frontends::grpc::prober::NetworkProber;
@@ -51,20 +51,20 @@ pub async fn serve(
         environment: environment.clone(),
         transport: Arc::new(FrameTransport::new(acceptors.dialer(config.tls.members))),
         switch: PeerSwitch::default(),
-        disk: Disk::machine(),
+        disk: Disk::real(),
         observer: None,
     };
     let (stopping, is_stopping) = watch::channel(false);
     let frontends = Frontends::open(&config, listeners, &platform, &metrics, is_stopping)?;
-    let founded = tokio::select! {
-        founded = member::bootstrap(&config, &platform) => founded?,
+    let bootstrapped = tokio::select! {
+        bootstrapped = member::bootstrap(&config, &platform) => bootstrapped?,
         () = &mut shutdown => return Ok(()),
     };
 
-    let audit = open_audit_log(&config, founded.cluster, &metrics, &environment)?;
+    let audit = open_audit_log(&config, bootstrapped.cluster, &metrics, &environment)?;
     platform.observer = audit.clone().map(|audit| Arc::new(audit) as Arc<dyn ApplyObserver>);
     let xds = Clients::new(&metrics, environment.clone());
-    let mut member = Member::start(&config, &platform, founded, metrics).await?;
+    let mut member = Member::start(&config, &platform, bootstrapped, metrics).await?;
     let administration = Administration { access: config.admin_access, audit, xds };
     member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
     member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, ready));
@@ -77,7 +77,7 @@ pub async fn serve(
     stopping.send_replace(true);
     systemd::stopping();
     if outcome.is_ok() {
-        member.replica.hand_over().await;
+        member.replica.transfer_leadership_away().await;
     }
     stop(member).await;
     tracing::info!(member = %config.replica.member, "member stopped");
@@ -113,10 +113,10 @@ fn spawn_host_tasks(
     let prober = Arc::new(NetworkProber::new(config.limits.check_targets.clone()));
     let data_dir = config.replica.data_dir.clone();
     [
-        TaskGuard::spawn("resource guard", admin.run_room_guard(data_dir, config.disk_reserve_bytes)),
-        TaskGuard::spawn("monitor", monitor.run_monitor(acceptors.certificates.clone())),
+        TaskGuard::spawn("resource guard", admin.run_resource_guard(data_dir, config.disk_reserve_bytes)),
+        TaskGuard::spawn("monitor", monitor.run(acceptors.certificates.clone())),
         TaskGuard::spawn("health checks", discovery.run_checks(prober)),
-        TaskGuard::spawn("links", links.run_links(LinkDialer::new(acceptors.certificates.clone()))),
+        TaskGuard::spawn("links", links.run(LinkDialer::new(acceptors.certificates.clone()))),
         TaskGuard::spawn("ready", async move {
             coordinator.until_current().await;
             // The caller may not be waiting.
@@ -125,7 +125,7 @@ fn spawn_host_tasks(
         TaskGuard::spawn("memory release", async {
             loop {
                 tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
-                quorate_allocator::give_back();
+                quorate_allocator::release_memory();
             }
         }),
     ]
@@ -139,8 +139,8 @@ fn log_start(config: &Config, member: &Member) {
         http = %config.http_listen,
         cluster = %format!("{:032x}", member.replica.cluster()),
         release = env!("CARGO_PKG_VERSION"),
-        rules = %member.local.with_state(|state| state.rules()),
-        rules_known = %rules::NEWEST,
+        cluster_version = %member.local.with_state(|state| state.cluster_version()),
+        rules_known = %cluster_version::NEWEST_VERSION,
         "member started"
     );
 }
@@ -148,7 +148,7 @@ fn log_start(config: &Config, member: &Member) {
 /// Disconnects the clients, then stops the tasks and Raft.
 async fn stop(Member { replica, local, tasks, .. }: Member) {
     replica.stop_serving();
-    local.end_everything(&Error::new(ErrorKind::Unavailable, "this member is stopping; try another member"));
+    local.disconnect_all(&Error::new(ErrorKind::Unavailable, "this member is stopping; try another member"));
     tokio::time::sleep(DRAIN).await;
     drop(tasks);
     replica.shut_down().await;

@@ -8,14 +8,14 @@ use std::time::Duration;
 use sd_notify::{NotifyState, notify};
 use tokio::time::sleep;
 
-use quorate_frontends::http::Door;
+use quorate_frontends::http::HttpFrontend;
 
 /// How often the status line is refreshed.
 const STATUS_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reports readiness, then keeps the status line current until the future is dropped. Returns immediately if
 /// systemd did not start this process.
-pub async fn report(frontend: Door) {
+pub async fn report(frontend: HttpFrontend) {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return;
     }

@@ -48,7 +48,7 @@ pub fn client(endpoints: &[String]) -> ClientBuilder {
     match endpoints.iter().find_map(|endpoint| endpoint.split_once('#')) {
         Some((_, dir)) => {
             let dir = Path::new(dir);
-            let files = TlsFiles::new().authority(dir.join("ca.pem"));
+            let files = TlsFiles::new().ca_certificate(dir.join("ca.pem"));
             builder.tls_files(files.certificate(dir.join("client.pem"), dir.join("client-key.pem")))
         }
         None => builder,

@@ -97,7 +97,7 @@ async fn set(context: &mut Context, path: String, entries: Vec<AclEntry>, versio
     };
     let response = context
         .api
-        .znodes(Call::NamedWrite, &path, async |client| client.set_acl(request.clone()).await)
+        .znodes(Call::IdempotentWrite, &path, async |client| client.set_acl(request.clone()).await)
         .await?
         .into_inner();
     context.api.observe_zxid(response.zxid);

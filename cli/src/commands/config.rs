@@ -202,8 +202,9 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
             request_id: context.api.request_id().await?,
             credentials: context.api.credentials(),
         };
-        let response =
-            context.api.znodes(Call::NamedWrite, &path, async |client| client.multi(request.clone()).await);
+        let response = context
+            .api
+            .znodes(Call::IdempotentWrite, &path, async |client| client.multi(request.clone()).await);
         match response.await {
             Ok(response) => {
                 let zxid = response.into_inner().zxid;

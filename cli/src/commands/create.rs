@@ -104,7 +104,7 @@ pub(super) async fn create(
     };
     let response = context
         .api
-        .znodes(Call::NamedWrite, path, async |client| client.create(request.clone()).await)
+        .znodes(Call::IdempotentWrite, path, async |client| client.create(request.clone()).await)
         .await?
         .into_inner();
     context.api.observe_zxid(response.zxid);

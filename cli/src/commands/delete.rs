@@ -73,7 +73,7 @@ async fn delete(context: &mut Context, request: v1::DeleteRequest) -> Outcome<(u
     let path = request.path.clone();
     let response = context
         .api
-        .znodes(Call::NamedWrite, &path, async |client| client.delete(request.clone()).await)
+        .znodes(Call::IdempotentWrite, &path, async |client| client.delete(request.clone()).await)
         .await?
         .into_inner();
     context.api.observe_zxid(response.zxid);
@@ -134,7 +134,7 @@ impl BatchDelete {
         };
         let response = context
             .api
-            .znodes(Call::NamedWrite, "", async |client| client.multi(request.clone()).await)
+            .znodes(Call::IdempotentWrite, "", async |client| client.multi(request.clone()).await)
             .await;
         match response {
             Ok(response) => {

@@ -172,7 +172,7 @@ struct ExportJson {
 pub(super) async fn export(context: &mut Context, request: v1::ExportRequest) -> Outcome {
     let request = v1::ExportRequest { credentials: context.api.credentials(), ..request };
     // The request is idempotent, so it is safe to retry.
-    context.api.links(Call::NamedWrite, async |client| client.export(request.clone()).await).await?;
+    context.api.links(Call::IdempotentWrite, async |client| client.export(request.clone()).await).await?;
     let what = if request.service.is_empty() { request.configuration } else { request.service };
     let document = ExportJson { what, to: request.to, exported: !request.stop };
     context.output.show(&document, |_| match document.exported {

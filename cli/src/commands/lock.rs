@@ -108,7 +108,7 @@ pub async fn contend<T>(
         }
         *client = loop {
             outage.pause().await;
-            match client.successor().await {
+            match client.ensure_session().await {
                 Err(error) if error.is_retryable() => {}
                 successor => break successor?,
             }

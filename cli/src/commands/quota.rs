@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use quorate_core::acl::AclEntry;
-use quorate_core::tenants::{LIMITS, Limits, ROOM};
+use quorate_core::tenants::{LIMITS, Limits, QUOTA_ROOT};
 use quorate_core::znode::CreateMode;
 use quorate_proto::v1;
 use serde::Serialize;
@@ -128,7 +128,7 @@ pub async fn run(arguments: QuotaArguments, context: &mut Context) -> Outcome {
 
 fn quota_path(path: &str) -> Outcome<String> {
     quorate_core::path::validate(path).map_err(|error| Failure::from_cluster(&error, path))?;
-    Ok(format!("{ROOM}{}", path.trim_end_matches('/')))
+    Ok(format!("{QUOTA_ROOT}{}", path.trim_end_matches('/')))
 }
 
 async fn limit(context: &mut Context, requested: &SetArguments) -> Outcome {

@@ -47,7 +47,7 @@ pub(super) async fn set(
     };
     let response = context
         .api
-        .znodes(Call::NamedWrite, path, async |client| client.set(request.clone()).await)
+        .znodes(Call::IdempotentWrite, path, async |client| client.set(request.clone()).await)
         .await?
         .into_inner();
     context.api.observe_zxid(response.zxid);

@@ -67,7 +67,7 @@ pub async fn run(arguments: TxnArguments, context: &mut Context) -> Outcome {
     };
     let response = context
         .api
-        .znodes(Call::NamedWrite, "", async |client| client.multi(request.clone()).await)
+        .znodes(Call::IdempotentWrite, "", async |client| client.multi(request.clone()).await)
         .await?
         .into_inner();
     context.api.observe_zxid(response.zxid);

@@ -8,8 +8,8 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-pub use quorate_core::registry::nearness::Locale;
-use quorate_core::registry::nearness::tiers;
+pub use quorate_core::registry::locality::Locale;
+use quorate_core::registry::locality::tiers;
 use quorate_core::registry::{Balancing, Policy, Status};
 use quorate_core::ring::{Maglev, Placement};
 

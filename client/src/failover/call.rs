@@ -23,11 +23,11 @@ pub enum Retry {
     /// Always retried, because the request changes nothing.
     Read,
     /// Always retried, because the cluster deduplicates the write by its request id.
-    NamedWrite,
+    IdempotentWrite,
     /// Retried only after an error that guarantees that the write was not applied.
     Write,
     /// Never retried: the request has several steps, and some may have been applied even after an error.
-    LongWrite,
+    MultiStepWrite,
 }
 
 /// How long a call may go without progress. Transferring the request or response counts as progress.
@@ -154,7 +154,7 @@ impl Failover {
             }
         };
         let timeout = match attempts.retry {
-            Retry::Read | Retry::NamedWrite if self.targets.len() > 1 => {
+            Retry::Read | Retry::IdempotentWrite if self.targets.len() > 1 => {
                 attempts.time_left().min(attempts.timeouts.attempt)
             }
             _ => attempts.time_left(),
@@ -197,9 +197,9 @@ impl Failover {
             attempts.deadline = Instant::now() + attempts.timeouts.total.saturating_sub(stalled_for);
         }
         let may_repeat = match attempts.retry {
-            Retry::Read | Retry::NamedWrite => is_transient(&error),
+            Retry::Read | Retry::IdempotentWrite => is_transient(&error),
             Retry::Write => error.kind.is_retryable(),
-            Retry::LongWrite => false,
+            Retry::MultiStepWrite => false,
         };
         // The backoff grows once per pass over the endpoints, so the first pass is fast.
         let pause = backoff(attempts.failures / self.targets.len() as u32);

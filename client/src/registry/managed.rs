@@ -11,7 +11,7 @@ use super::task::RegistrationTask;
 use super::{Instance, Mode, Registry, ServiceName};
 use crate::error::{Error, Result};
 
-/// The state of a [`KeptRegistration`].
+/// The state of a [`ManagedRegistration`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RegistrationState {
@@ -44,7 +44,7 @@ impl RegistrationState {
 /// [`Registry::keep_registered`]. Dropping it removes the instance without waiting.
 #[derive(Debug)]
 #[must_use = "dropping it removes the instance"]
-pub struct KeptRegistration {
+pub struct ManagedRegistration {
     service: ServiceName,
     id: String,
     state: watch::Receiver<RegistrationState>,
@@ -76,17 +76,17 @@ impl Registry {
     ///
     /// # Cancel safety
     /// Same as [`Registry::register`].
-    pub async fn keep_registered(&self, service: &str, instance: Instance) -> Result<KeptRegistration> {
+    pub async fn keep_registered(&self, service: &str, instance: Instance) -> Result<ManagedRegistration> {
         let (service, id) = (self.name(service)?, instance.id.clone());
         let updater = RegistrationTask::register(self.clone(), service.clone(), instance).await?;
         let (state, latest) = (updater.state.subscribe(), updater.latest.subscribe());
         let (stop, stopped) = oneshot::channel();
         let task = self.client.handle.runtime().spawn(updater.run(stopped));
-        Ok(KeptRegistration { service, id, state, latest, stop, task })
+        Ok(ManagedRegistration { service, id, state, latest, stop, task })
     }
 }
 
-impl KeptRegistration {
+impl ManagedRegistration {
     /// Returns a receiver that tracks the registration's state.
     pub fn state(&self) -> watch::Receiver<RegistrationState> {
         self.state.clone()
@@ -113,10 +113,10 @@ impl KeptRegistration {
     /// Drains the instance: it gets no new work, and the cluster removes it after `window`.
     ///
     /// # Errors
-    /// Same as [`KeptRegistration::update`].
+    /// Same as [`ManagedRegistration::update`].
     ///
     /// # Cancel safety
-    /// Same as [`KeptRegistration::update`].
+    /// Same as [`ManagedRegistration::update`].
     pub async fn drain(&self, window: Duration) -> Result<()> {
         let window_ms = u32::try_from(window.as_millis()).unwrap_or(u32::MAX);
         self.update(|instance| instance.mode = Mode::Draining { window_ms }).await

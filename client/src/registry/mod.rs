@@ -39,7 +39,7 @@ use quorate_core::znode::CreateMode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-pub use managed::{KeptRegistration, RegistrationState};
+pub use managed::{ManagedRegistration, RegistrationState};
 
 use crate::calls::write_result;
 use crate::chroot::Chroot;
@@ -246,7 +246,7 @@ impl Registry {
         marker: Option<&str>,
     ) -> Result<Zxid> {
         let mut instance = instance.clone();
-        instance.begin(None);
+        instance.init_health(None);
         let instance = &instance;
         // The common case: the id is free, and the service exists.
         let create = registration::register(service, instance, session, None);

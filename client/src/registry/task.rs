@@ -198,7 +198,7 @@ impl RegistrationTask {
             (None, None) => {
                 self.registry.create_parents(&self.service).await?;
                 let mut instance = self.instance.clone();
-                instance.begin(None);
+                instance.init_health(None);
                 registration::register(&self.service, &instance, Some(session), None)
             }
         };

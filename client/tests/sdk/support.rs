@@ -12,11 +12,11 @@ use std::time::Duration;
 
 use quorate::{Client, ErrorKind, Rejection};
 use quorate_core::acl::Identity;
-use quorate_core::command::{CloseReason, Command, Operation, Origin, Stamp};
+use quorate_core::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use quorate_core::id::{AttachEpoch, MemberId, Position, SessionId, Timestamp, WriteNumber, Zxid};
 use quorate_core::reply::{Attachment, ReadReply, ReadResult, WriteReply, WriteResult};
 use quorate_core::request::{ReadRequest, WatchKind};
-use quorate_core::state::{Answer, Caller, State};
+use quorate_core::state::{Caller, CommandOutcome, State};
 use quorate_core::watches::{WatcherId, Watches};
 use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_write, status_from_error};
@@ -169,7 +169,7 @@ impl Member {
         let mut inner = self.lock();
         let epoch = inner.state.session(session).expect("the session exists").epoch;
         inner.apply(
-            Origin::House,
+            Origin::Internal,
             Vec::new(),
             Operation::CloseSession { session, reason: CloseReason::Expired { epoch } },
         );
@@ -177,13 +177,13 @@ impl Member {
 }
 
 impl Inner {
-    fn apply(&mut self, origin: Origin, identities: Vec<Identity>, operation: Operation) -> Answer {
+    fn apply(&mut self, origin: Origin, identities: Vec<Identity>, operation: Operation) -> CommandOutcome {
         self.clock += 1;
         let mut entropy = [7; 16];
         entropy[..8].copy_from_slice(&self.clock.to_be_bytes());
-        let stamp = Stamp { time: Timestamp(self.clock), entropy };
+        let header = EntryHeader { time: Timestamp(self.clock), entropy };
         let command = Command { origin, identities, operation };
-        let applied = self.state.apply(&stamp, &command);
+        let applied = self.state.apply(&header, &command);
         let connections = &self.connections;
         for change in &applied.changes {
             self.watches.trigger(change, &mut |watcher, event, _| {
@@ -194,10 +194,10 @@ impl Inner {
         }
         if let Some(ended) = applied.ended_session {
             let closed = matches!(
-                applied.answer,
-                Answer::Reply(WriteReply { result: Ok(WriteResult::SessionClosed), .. })
+                applied.outcome,
+                CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::SessionClosed), .. })
             );
-            let by_owner = closed && !matches!(command.origin, Origin::House);
+            let by_owner = closed && !matches!(command.origin, Origin::Internal);
             for connection in self.connections.values().filter(|connection| connection.session == ended) {
                 if !by_owner {
                     let expired = Rejection::from(ErrorKind::SessionExpired);
@@ -205,13 +205,13 @@ impl Inner {
                 }
             }
         }
-        applied.answer
+        applied.outcome
     }
 
     fn call(&mut self, operation: Operation) -> WriteReply {
         let origin = Origin::Call { member: MEMBER, ticket: 0, request: None };
         match self.apply(origin, Vec::new(), operation) {
-            Answer::Reply(reply) => reply,
+            CommandOutcome::Reply(reply) => reply,
             other => panic!("unexpected result of a call without a request id: {other:?}"),
         }
     }
@@ -392,14 +392,14 @@ impl Member {
                         (connection.epoch, connection.acknowledged, connection.identities.clone())
                     };
                     let origin = Origin::Session { session, epoch, number, acknowledged };
-                    let answer = inner.apply(origin, identities, operation);
+                    let outcome = inner.apply(origin, identities, operation);
                     // Withhold responses while a disconnect is scheduled, as if the disconnect had lost them.
                     let muted = left != u64::MAX || self.faults.drop_responses.load(Ordering::SeqCst);
-                    match answer {
-                        Answer::Reply(reply) | Answer::Repeat(reply) if !muted => {
+                    match outcome {
+                        CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) if !muted => {
                             inner.connections[&id].send(reply_to_write(number, reply).into());
                         }
-                        Answer::Reply(_) | Answer::Repeat(_) => {}
+                        CommandOutcome::Reply(_) | CommandOutcome::Repeat(_) => {}
                         other => panic!("unexpected result of write {}: {other:?}", number.0),
                     }
                 }
@@ -423,12 +423,12 @@ impl Member {
             && !self.faults.ignore_heartbeats.load(Ordering::SeqCst)
         {
             let zxid = inner.state.zxid();
-            let answer = v1::HeartbeatAnswer {
+            let outcome = v1::HeartbeatAnswer {
                 sequence: heartbeat.sequence,
                 zxid: zxid.0,
                 delivered_through: Some(Position::after(zxid).into()),
             };
-            let message = Some(v1::server_message::Message::Heartbeat(answer));
+            let message = Some(v1::server_message::Message::Heartbeat(outcome));
             inner.connections[&id].send(v1::ServerMessage { message });
         }
         Ok(())

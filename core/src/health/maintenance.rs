@@ -8,7 +8,7 @@ use crate::human::{duration, size};
 use crate::id::Timestamp;
 
 /// The smallest clock skew that is reported, in milliseconds.
-pub const CLOCK_WRONG_MS: u64 = 2_000;
+pub const CLOCK_SKEW_MS: u64 = 2_000;
 /// Renewal of a certificate is overdue this close to its expiry.
 const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
 /// A backup that has not advanced for this long has stalled.
@@ -41,7 +41,7 @@ pub(super) fn of_member(
     if fault.is_none() {
         findings.extend(unknown(view, member));
     }
-    if let Some(ahead) = member.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() >= CLOCK_WRONG_MS) {
+    if let Some(ahead) = member.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() >= CLOCK_SKEW_MS) {
         let side = if ahead > 0 { "ahead" } else { "behind" };
         let what = format!("the clock of member {id} is {} {side}", duration(ahead.unsigned_abs()));
         findings.push(Finding::new(

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 pub use self::faults::{DISK_STALL_MS, STALL_MS};
 pub use self::finding::{Cause, Finding, Severity};
-pub use self::maintenance::CLOCK_WRONG_MS;
+pub use self::maintenance::CLOCK_SKEW_MS;
 use self::quorum::Quorum;
 pub use self::view::ClusterView;
 use self::view::MemberView;

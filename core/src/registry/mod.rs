@@ -15,7 +15,7 @@
 //! - [`registration`]: the write that registers an instance;
 //! - [`service`]: a service at a version, its ring, and the difference to another version;
 //! - [`catalog`]: all services, kept up to date with the tree's changes;
-//! - [`import`]: instances of linked clusters; [`nearness`]: locality-aware failover tiers;
+//! - [`import`]: instances of linked clusters; [`locality`]: locality-aware failover tiers;
 //! - [`filter`]: instance filters; [`configuration`]: named values with a history.
 //!
 //! The server runs the health checks and manages leases.
@@ -26,8 +26,8 @@ pub mod filter;
 pub mod import;
 pub mod instance;
 pub mod layout;
+pub mod locality;
 pub mod names;
-pub mod nearness;
 pub mod policy;
 pub mod record;
 pub mod registration;

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
-use super::nearness::rank_of_cluster;
+use super::locality::rank_of_cluster;
 use super::{Filter, Instance, Policy, ServiceName, Status};
 use crate::id::{SessionId, Zxid};
 use crate::ring::{Member, Placement, Ring};

@@ -24,20 +24,20 @@ impl State {
     /// Returns whether roles grant these identities one of the `requested` permissions on a path. Does not check
     /// the node's ACL.
     fn roles_permit_path(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
-        !self.cluster.rules.knows_roles() || self.access.permits(path, requested, identities)
+        !self.cluster.cluster_version.supports_roles() || self.access.permits(path, requested, identities)
             // An admin who has restricted `/` must still be able to edit the roles to undo that.
             || roles::is_admin_only(path) && self.has_role(identities, Role::Admin)
     }
 
     /// Returns whether roles let these identities read `path`. Only operators may read the roles themselves,
     /// which can contain password hashes. Apply does not use this check.
-    pub fn roles_show(&self, path: &str, identities: &[Identity]) -> bool {
+    pub fn roles_permit_read(&self, path: &str, identities: &[Identity]) -> bool {
         !self.hides_role(path, identities) && self.roles_permit_path(path, Permissions::READ, identities)
     }
 
     pub(super) fn hides_role(&self, path: &str, identities: &[Identity]) -> bool {
         roles::is_in_roles_subtree(path)
-            && self.cluster.rules.knows_roles()
+            && self.cluster.cluster_version.supports_roles()
             && !self.has_role(identities, Role::Operator)
     }
 
@@ -56,7 +56,7 @@ impl State {
     ///
     /// # Errors
     /// `NoAuth`, with the path.
-    pub fn demand_of_roles(
+    pub fn check_role_permissions(
         &self,
         path: &str,
         requested: Permissions,
@@ -78,7 +78,7 @@ impl State {
     /// Rejects data for a role's node if it cannot be parsed.
     pub(super) fn check_role(&self, path: &str, data: Option<&Bytes>) -> Result<(), Error> {
         match data {
-            Some(data) if self.cluster.rules.knows_roles() => roles::check(path, data),
+            Some(data) if self.cluster.cluster_version.supports_roles() => roles::check(path, data),
             _ => Ok(()),
         }
     }

@@ -17,10 +17,10 @@ use super::records::{encode_acl, encode_node, encode_settings};
 use super::{Digest, State};
 use crate::acl::AclEntry;
 use crate::acl_table::AclId;
-use crate::breaks::{Break, is_broken};
 use crate::change_log::Block;
 use crate::command::RequestId;
 use crate::id::SessionId;
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::record::{RecordId, RecordWrite};
 use crate::tree::node::{Mark, Slot};
 use crate::tree::slab::SlotSet;
@@ -340,7 +340,7 @@ impl Frozen {
     }
 
     fn emit(&mut self, id: RecordId, parts_stored: u16, value: Option<Bytes>) {
-        if value.is_none() && is_broken(Break::DeletedRecordsStay) {
+        if value.is_none() && is_injected(InjectedBug::DeletedRecordsKept) {
             return;
         }
         let mut emitted = 0;

@@ -6,10 +6,10 @@
 use bytes::Bytes;
 
 use super::{CONFIG, State, Transaction};
+use crate::cluster_version::{self, ClusterVersion};
 use crate::command::Operation;
 use crate::id::Zxid;
 use crate::reply::WriteResult;
-use crate::rules::{self, Rules};
 use crate::settings::Setting;
 use crate::tree::node::Kind;
 
@@ -63,19 +63,21 @@ impl State {
     /// command.
     pub(super) fn update_cluster_record(&mut self, operation: &Operation) -> bool {
         match *operation {
-            Operation::Upgrade { rules, cluster, .. } => {
-                // A version above `NEWEST` stops the member before the entry is applied.
-                if Rules(rules) > self.cluster.rules && Rules(rules) <= rules::NEWEST {
-                    self.cluster.rules = Rules(rules);
+            Operation::Upgrade { cluster_version, cluster, .. } => {
+                // A version above `NEWEST_VERSION` stops the member before the entry is applied.
+                if ClusterVersion(cluster_version) > self.cluster.cluster_version
+                    && ClusterVersion(cluster_version) <= cluster_version::NEWEST_VERSION
+                {
+                    self.cluster.cluster_version = ClusterVersion(cluster_version);
                     self.cluster.id = cluster;
                     self.rehash_cluster();
                 }
                 true
             }
             Operation::Started { member, start } => {
-                let known = self.cluster.starts.get(&member.0).map_or(0, |known| known.number);
-                if self.cluster.rules.keeps_cluster_record() && start.number > known {
-                    self.cluster.starts.insert(member.0, start);
+                let known = self.cluster.boots.get(&member.0).map_or(0, |known| known.number);
+                if self.cluster.cluster_version.has_cluster_record() && start.number > known {
+                    self.cluster.boots.insert(member.0, start);
                     self.rehash_cluster();
                 }
                 true

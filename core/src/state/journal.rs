@@ -13,11 +13,11 @@ use super::records::{cluster_element, encode_node, encode_settings};
 use super::{Digest, State};
 use crate::acl::AclEntry;
 use crate::acl_table::AclId;
-use crate::breaks::{Break, is_broken};
 use crate::change::Change;
 use crate::change_log;
 use crate::command::RequestId;
 use crate::id::SessionId;
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::record::{ELEMENT_CHANGE, RecordId, element_hash, part_count};
 use crate::reply::WriteReply;
 use crate::request_table::request_element;
@@ -130,7 +130,7 @@ impl State {
             self.journal.dirty.nodes.insert(slot);
             if mark != Mark::Clean
                 && let Some(frozen) = &mut self.journal.frozen
-                && !is_broken(Break::FrozenViewMoves)
+                && !is_injected(InjectedBug::FrozenViewMoves)
             {
                 frozen.nodes.save(slot, || exists.then(|| scratch[prefix..].into()));
             }
@@ -265,7 +265,7 @@ impl State {
 
     /// Evicts the oldest blocks while the change log exceeds its size limit.
     pub(super) fn trim_change_log(&mut self) {
-        let with_acls = self.rules().counts_acls_in_change_log();
+        let with_acls = self.cluster_version().counts_acls_in_change_log();
         while let Some((number, block)) = self.changes.evict(self.settings.change_log_bytes, with_acls) {
             self.journal.subtract(block.hash);
             for (acl, uses) in block.acls() {

@@ -21,7 +21,7 @@ impl State {
 
     /// Returns how many locks and elections a session holds or waits for. Runs in time linear in the number
     /// of its ephemeral nodes.
-    pub fn places_in_queues(&self, session: SessionId) -> usize {
+    pub fn contender_count(&self, session: SessionId) -> usize {
         let owned = self.sessions.get(&session).into_iter().flat_map(|session| &session.ephemerals);
         self.contenders(owned).count()
     }

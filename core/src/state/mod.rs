@@ -39,16 +39,16 @@ use self::tenant_quota::TenantTable;
 use crate::access::Access;
 use crate::acl::{AclEntry, Permissions};
 use crate::acl_table::AclTable;
-use crate::breaks::{Break, is_broken};
 use crate::change::Change;
 use crate::change_log::ChangeLog;
 use crate::cluster::ClusterRecord;
-use crate::command::{Command, Operation, Origin, RequestId, Stamp};
+use crate::cluster_version::ClusterVersion;
+use crate::command::{Command, EntryHeader, Operation, Origin, RequestId};
 use crate::error::{Error, ErrorKind};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::reply::{WriteReply, WriteResult};
 use crate::request_table::RequestTable;
-use crate::rules::Rules;
 use crate::sessions::Sessions;
 use crate::settings::Settings;
 use crate::tree::node::{Kind, Slot};
@@ -59,7 +59,7 @@ pub use loader::{LoadError, StateLoader};
 pub use node_ops::EPHEMERALS_MAX;
 pub use tenant_quota::QuotaUse;
 use transaction::Transaction;
-pub use views::{Answer, Applied, Caller, Counts, Digest, Expirable, ExpirableNode, SessionView};
+pub use views::{Applied, Caller, CommandOutcome, Counts, Digest, Expirable, ExpirableNode, SessionView};
 
 /// The slot of `/zookeeper`.
 const ZOOKEEPER: Slot = 1;
@@ -174,22 +174,22 @@ impl State {
     }
 
     /// Applies one committed command.
-    pub fn apply(&mut self, stamp: &Stamp, command: &Command) -> Applied {
-        self.advance_time(stamp.time);
+    pub fn apply(&mut self, header: &EntryHeader, command: &Command) -> Applied {
+        self.advance_time(header.time);
         let outcome = match &command.origin {
             Origin::Session { session, epoch, number, acknowledged } => {
-                self.apply_numbered(stamp, command, *session, *epoch, *number, *acknowledged)
+                self.apply_numbered(header, command, *session, *epoch, *number, *acknowledged)
             }
-            Origin::Call { request: Some(request), .. } => self.apply_request(stamp, command, request),
-            Origin::Call { request: None, .. } | Origin::House => Ok(self.execute(stamp, command)),
+            Origin::Call { request: Some(request), .. } => self.apply_request(header, command, request),
+            Origin::Call { request: None, .. } | Origin::Internal => Ok(self.execute(header, command)),
         };
         self.finish_command();
         let zxid = self.zxid;
         match outcome {
             Ok(Executed { reply, changes, ended_session }) => {
-                Applied { zxid, answer: Answer::Reply(reply), changes, ended_session }
+                Applied { zxid, outcome: CommandOutcome::Reply(reply), changes, ended_session }
             }
-            Err(answer) => Applied { zxid, answer, changes: Vec::new(), ended_session: None },
+            Err(outcome) => Applied { zxid, outcome, changes: Vec::new(), ended_session: None },
         }
     }
 
@@ -214,8 +214,8 @@ impl State {
     }
 
     /// Returns the cluster version, which determines the behaviour of apply.
-    pub fn rules(&self) -> Rules {
-        self.cluster.rules
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.cluster.cluster_version
     }
 
     /// Returns the changes strictly after `position`, oldest first.
@@ -290,12 +290,12 @@ impl State {
     /// of a command that was not executed.
     fn apply_request(
         &mut self,
-        stamp: &Stamp,
+        header: &EntryHeader,
         command: &Command,
         request: &RequestId,
-    ) -> Result<Executed, Answer> {
+    ) -> Result<Executed, CommandOutcome> {
         if let Some(known) = self.requests.get(request) {
-            return Err(Answer::Repeat(decode_reply(&known.reply)));
+            return Err(CommandOutcome::Repeat(decode_reply(&known.reply)));
         }
         let rejected = if request.issued < self.requests.floor {
             Some(Error::new(ErrorKind::OutcomeUnknown, "the request id is older than the window"))
@@ -306,23 +306,23 @@ impl State {
         } else {
             // Do not cache a retryable error, or the client's retry would get the same error back.
             match &command.operation {
-                Operation::Refused(error) if error.kind.is_retryable() => Some(error.clone()),
+                Operation::Rejected(error) if error.kind.is_retryable() => Some(error.clone()),
                 _ => None,
             }
         };
         if let Some(error) = rejected {
-            return Err(Answer::Stale(error));
+            return Err(CommandOutcome::Stale(error));
         }
-        let executed = self.execute(stamp, command);
+        let executed = self.execute(header, command);
         self.cache_request(request, &executed.reply);
         Ok(executed)
     }
 
     /// Executes the command's operation. The caller has already handled ordering and deduplication.
-    fn execute(&mut self, stamp: &Stamp, command: &Command) -> Executed {
+    fn execute(&mut self, header: &EntryHeader, command: &Command) -> Executed {
         let session = match command.origin {
             Origin::Session { session, .. } => Some(session),
-            Origin::Call { .. } | Origin::House => None,
+            Origin::Call { .. } | Origin::Internal => None,
         };
         let operation = &command.operation;
         let is_for_sessions = !matches!(
@@ -361,9 +361,9 @@ impl State {
         let result = if session.is_some() && !is_for_sessions {
             Err(Error::new(ErrorKind::BadArguments, "not an operation of a session"))
         } else {
-            self.transact(&mut transaction, stamp, command)
+            self.transact(&mut transaction, header, command)
         };
-        if result.is_err() && is_broken(Break::RefusalsTakeNoNumber) {
+        if result.is_err() && is_injected(InjectedBug::RejectionsConsumeNoZxid) {
             transaction.zxid = self.zxid;
         }
         let reply = WriteReply { zxid: transaction.zxid, result };
@@ -380,7 +380,7 @@ impl State {
     fn transact(
         &mut self,
         transaction: &mut Transaction<'_>,
-        stamp: &Stamp,
+        header: &EntryHeader,
         command: &Command,
     ) -> Result<WriteResult, Error> {
         match &command.operation {
@@ -394,9 +394,9 @@ impl State {
             }
             Operation::SetAcl { path, acl, version } => self.set_acl(transaction, path, acl, *version),
             Operation::Multi(operations) => self.multi(transaction, operations),
-            Operation::Refused(error) => Err(error.clone()),
+            Operation::Rejected(error) => Err(error.clone()),
             Operation::OpenSession { timeout_ms, member } => {
-                Ok(self.open_session(&stamp.entropy, *timeout_ms, *member))
+                Ok(self.open_session(&header.entropy, *timeout_ms, *member))
             }
             Operation::CloseSession { session, reason } => {
                 self.close_session(transaction, &command.origin, *session, *reason)

@@ -12,9 +12,9 @@ use super::State;
 use super::transaction::{Transaction, next_version};
 use crate::acl::{self, AclEntry, Permissions};
 use crate::acl_table::AclId;
-use crate::breaks::{Break, is_broken};
 use crate::command::{CONTENDER, Create, Guard, is_contender, queue_number};
 use crate::error::{Error, ErrorKind};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::path;
 use crate::reply::WriteResult;
 use crate::roles::{self, Role};
@@ -56,7 +56,7 @@ impl State {
             return Err(Error::new(ErrorKind::BadArguments, "mode: an ephemeral needs a session"));
         }
         let (parent_path, _) = path::split_last(&create.path)?;
-        let acl = acl::resolve(&create.acl, transaction.identities, self.cluster.rules)?;
+        let acl = acl::resolve(&create.acl, transaction.identities, self.cluster.cluster_version)?;
         let parent = self.find(parent_path, &create.path)?;
         self.require(parent, Permissions::CREATE, transaction, &create.path)?;
         let numbered;
@@ -72,7 +72,7 @@ impl State {
         }
         // A role may restrict this node but not its parent. Callers that create missing parents need
         // `NodeExists` first.
-        self.demand_of_roles(path, Permissions::CREATE, transaction.identities)?;
+        self.check_role_permissions(path, Permissions::CREATE, transaction.identities)?;
         if matches!(self.tree.node(parent).kind(), Kind::Ephemeral(_)) {
             return Err(at(ErrorKind::NoChildrenForEphemerals, path));
         }
@@ -139,7 +139,7 @@ impl State {
             }
         }
         let mut guarded = roles::admin_only_below(path).filter(|root| self.tree.lookup(root).is_some());
-        if self.cluster.rules.knows_roles()
+        if self.cluster.cluster_version.supports_roles()
             && let Some(root) = guarded.next()
         {
             self.require_role(Role::Admin, transaction.identities, root)?;
@@ -180,7 +180,7 @@ impl State {
         version: i32,
     ) -> Result<WriteResult, Error> {
         path::validate(path)?;
-        let list = acl::resolve(list, transaction.identities, self.cluster.rules)?;
+        let list = acl::resolve(list, transaction.identities, self.cluster.cluster_version)?;
         let slot = self.find(path, path)?;
         self.require(slot, Permissions::ADMIN, transaction, path)?;
         expect_version(version, self.tree.node(slot).aversion, path)?;
@@ -225,7 +225,7 @@ impl State {
             (Guard::Lock { token, .. }, Some(slot)) => {
                 let holder = self.holder(slot);
                 holder.is_some_and(|holder| self.tree.node(holder).czxid == *token)
-                    || is_broken(Break::GuardsLetAllIn)
+                    || is_injected(InjectedBug::GuardsIgnoreToken)
             }
         };
         if holds { Ok(WriteResult::Checked) } else { Err(at(ErrorKind::GuardFailed, path)) }
@@ -234,7 +234,7 @@ impl State {
     /// Returns the holder of a lock: the first contender, or the first child if no child is named like a
     /// contender.
     fn holder(&self, lock: Slot) -> Option<Slot> {
-        if self.cluster.rules.handles_wrapped_lock_numbers() {
+        if self.cluster.cluster_version.handles_wrapped_lock_numbers() {
             let number = |child: &Slot| {
                 Some(self.tree.node(*child).name())
                     .filter(|name| name.starts_with(CONTENDER))
@@ -298,7 +298,10 @@ impl State {
         transaction: &Transaction<'_>,
         path: &str,
     ) -> Result<(), Error> {
-        if requested != Permissions::READ && roles::is_admin_only(path) && self.cluster.rules.knows_roles() {
+        if requested != Permissions::READ
+            && roles::is_admin_only(path)
+            && self.cluster.cluster_version.supports_roles()
+        {
             return self.require_role(Role::Admin, transaction.identities, path);
         }
         if self.permits_cached(slot, requested, transaction.identities, &transaction.acl_cache) {
@@ -316,7 +319,7 @@ impl State {
         let parent = self.find(parent_path, path)?;
         // Check permissions first, so that a caller without DELETE cannot learn whether the node exists.
         self.require(parent, Permissions::DELETE, transaction, path)?;
-        self.demand_of_roles(path, Permissions::DELETE, transaction.identities)?;
+        self.check_role_permissions(path, Permissions::DELETE, transaction.identities)?;
         // Look up the full path instead of a child of `parent`, so that "//a" does not resolve to "/a".
         let slot = self.find(path, path)?;
         expect_version(version, self.tree.node(slot).version, path)?;
@@ -325,7 +328,7 @@ impl State {
 }
 
 fn expect_version(expected: i32, version: i32, path: &str) -> Result<(), Error> {
-    if expected == -1 || expected == version || is_broken(Break::VersionsDoNotCount) {
+    if expected == -1 || expected == version || is_injected(InjectedBug::VersionsIgnored) {
         return Ok(());
     }
     let detail = format!("{} has version {version}, expected {expected}", path::excerpt(path));
@@ -340,18 +343,19 @@ pub(super) fn at(kind: ErrorKind, path: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, MultiOperation, Operation, Origin, Stamp};
+    use crate::command::{Command, EntryHeader, MultiOperation, Operation, Origin};
     use crate::id::MemberId;
     use crate::reply::WriteReply;
-    use crate::state::Answer;
+    use crate::state::CommandOutcome;
     use crate::znode::CreateMode;
 
     fn write(state: &mut State, operation: MultiOperation) -> WriteResult {
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
         let operation = Operation::Multi(vec![operation]);
-        let applied = state.apply(&Stamp::default(), &Command { origin, identities: Vec::new(), operation });
-        match applied.answer {
-            Answer::Reply(WriteReply { result: Ok(WriteResult::Multi(mut results)), .. }) => {
+        let applied =
+            state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+        match applied.outcome {
+            CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::Multi(mut results)), .. }) => {
                 results.remove(0)
             }
             other => panic!("unexpected outcome of a valid write: {other:?}"),
@@ -391,9 +395,9 @@ mod tests {
     #[test]
     fn a_lock_has_its_first_contender_as_holder_after_its_numbers_have_wrapped() {
         let mut state = State::new();
-        let upgrade = Operation::Upgrade { rules: 2, release: String::new(), cluster: 7 };
-        let command = Command { origin: Origin::House, identities: Vec::new(), operation: upgrade };
-        state.apply(&Stamp::default(), &command);
+        let upgrade = Operation::Upgrade { cluster_version: 2, release: String::new(), cluster: 7 };
+        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation: upgrade };
+        state.apply(&EntryHeader::default(), &command);
         write(&mut state, create("/l", CreateMode::Persistent));
         let slot = state.tree.lookup("/l").expect("just created");
         state.touch_node(slot);
@@ -423,8 +427,8 @@ mod tests {
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
         let mut apply = |operation| {
             let command = Command { origin: origin.clone(), identities: Vec::new(), operation };
-            match state.apply(&Stamp::default(), &command).answer {
-                Answer::Reply(reply) => reply.result,
+            match state.apply(&EntryHeader::default(), &command).outcome {
+                CommandOutcome::Reply(reply) => reply.result,
                 other => panic!("unexpected outcome of a call: {other:?}"),
             }
         };

@@ -8,7 +8,7 @@ use super::transaction::Transaction;
 use super::{QUOTA, State};
 use crate::error::{Error, ErrorKind};
 use crate::path;
-use crate::tenants::{ROOM, exceeded};
+use crate::tenants::{QUOTA_ROOT, exceeded};
 use crate::tree::node::Slot;
 
 const LIMITS: &str = "zookeeper_limits";
@@ -54,7 +54,7 @@ impl State {
         } else {
             return Ok(());
         };
-        if !self.cluster.rules.supports_tenants() {
+        if !self.cluster.cluster_version.supports_tenants() {
             return Err(Error::new(ErrorKind::QuotaExceeded, path::excerpt(path)));
         }
         Err(exceeded(&self.limited_path(quota.limits), max.unsigned_abs(), kind))
@@ -63,13 +63,13 @@ impl State {
     /// Returns the path of the subtree that a limits node applies to.
     pub(super) fn limited_path(&self, limits: Slot) -> String {
         let path = self.tree.path(self.tree.node(limits).parent);
-        path.strip_prefix(ROOM).filter(|path| !path.is_empty()).unwrap_or("/").into()
+        path.strip_prefix(QUOTA_ROOT).filter(|path| !path.is_empty()).unwrap_or("/").into()
     }
 
     /// Returns (usage, hard limit) for the nodes and for the bytes of the subtree at `path`, if it has a
     /// ZooKeeper quota.
     pub(super) fn quota_usage(&self, path: &str) -> Option<[(Option<u64>, Option<u64>); 2]> {
-        let quota_path = format!("{ROOM}{}", path.trim_end_matches('/'));
+        let quota_path = format!("{QUOTA_ROOT}{}", path.trim_end_matches('/'));
         let limits = self.amounts(self.tree.lookup(&format!("{quota_path}/{LIMITS}"))?);
         let used = self.tree.lookup(&format!("{quota_path}/{STATS}")).map(|stats| self.amounts(stats));
         let amount = |amount: i64| u64::try_from(amount).ok();
@@ -160,7 +160,7 @@ impl State {
 
 /// Returns the root of the subtree that a stats node describes, or `None` if `path` is not a stats node.
 fn stats_subtree(path: &str) -> Option<&str> {
-    match path.strip_prefix(ROOM)?.rsplit_once('/')? {
+    match path.strip_prefix(QUOTA_ROOT)?.rsplit_once('/')? {
         (top, STATS) => Some(top),
         _ => None,
     }

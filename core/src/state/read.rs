@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::node_ops::at;
 use super::{Caller, State};
 use crate::acl::{self, Permissions};
-use crate::breaks::{Break, is_broken};
 use crate::error::{Error, ErrorKind};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::reply::{Child, ReadResult, SessionInfo};
 use crate::request::ReadRequest;
 use crate::tree::ROOT;
@@ -16,7 +16,7 @@ use crate::tree::node::Slot;
 
 /// The maximum size of a response in bytes, so that it fits within clients' message size limit. A read is
 /// rejected as soon as it exceeds this, before the whole response is built.
-pub const ANSWER_BYTES_MAX: usize = 32 << 20;
+pub const RESPONSE_BYTES_MAX: usize = 32 << 20;
 /// The estimated bytes per child in a response, excluding its name and data: with and without its Stat.
 const CHILD_BYTES: [usize; 2] = [64, 16];
 
@@ -30,9 +30,13 @@ impl State {
     ///
     /// # Errors
     /// The read's own error, such as `NoNode` or `NoAuth`; [`ErrorKind::TooLarge`] for a response above
-    /// [`ANSWER_BYTES_MAX`]; [`ErrorKind::Unimplemented`] for watch requests.
+    /// [`RESPONSE_BYTES_MAX`]; [`ErrorKind::Unimplemented`] for watch requests.
     pub fn read(&self, request: &ReadRequest, caller: &Caller<'_>) -> Result<ReadResult, Error> {
-        self.read_within(request, caller, &mut ResponseBudget { bytes: ANSWER_BYTES_MAX, is_exceeded: false })
+        self.read_within(
+            request,
+            caller,
+            &mut ResponseBudget { bytes: RESPONSE_BYTES_MAX, is_exceeded: false },
+        )
     }
 
     fn read_within(
@@ -160,7 +164,7 @@ impl State {
             budget.take(child_bytes + name.len() + length)?;
             children.push(Child { name: name.into(), stat, data });
         }
-        if children.len() > 20 && is_broken(Break::ListsEndEarly) {
+        if children.len() > 20 && is_injected(InjectedBug::ListsEndEarly) {
             children.pop();
         }
         Ok(ReadResult::Children { children, stat: self.tree.stat(parent), more })
@@ -203,7 +207,7 @@ impl ResponseBudget {
             None => {
                 self.is_exceeded = true;
                 let detail =
-                    format!("the response exceeds {ANSWER_BYTES_MAX} bytes; paginate with limit and after");
+                    format!("the response exceeds {RESPONSE_BYTES_MAX} bytes; paginate with limit and after");
                 return Err(Error::new(ErrorKind::TooLarge, detail));
             }
         }
@@ -215,7 +219,7 @@ impl ResponseBudget {
 mod tests {
     use super::*;
     use crate::acl::AclEntry;
-    use crate::command::{Command, Create, MultiOperation, Operation, Origin, Stamp};
+    use crate::command::{Command, Create, EntryHeader, MultiOperation, Operation, Origin};
     use crate::id::MemberId;
     use crate::znode::CreateMode;
 
@@ -228,7 +232,7 @@ mod tests {
         let creates = all.map(|path| MultiOperation::Create(create(path, CreateMode::Persistent)));
         let operation = Operation::Multi(creates.collect());
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-        state.apply(&Stamp::default(), &Command { origin, identities: Vec::new(), operation });
+        state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
         let read = |request: &ReadRequest| state.read(request, &Caller { identities: &[], session: None });
         let list = ReadRequest::List {
             path: "/many".into(),

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use super::{LoadError, State, StateLoader};
 use crate::change_log::ChangeLog;
 use crate::cluster::ClusterRecord;
-use crate::command::{CloseReason, Command, Operation, Origin, Stamp};
+use crate::cluster_version;
+use crate::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::request_table::RequestTable;
-use crate::rules;
 
 /// How far the zxid jumps on restore: twelve days of writes at one million per second.
 const ZXID_JUMP: u64 = 1 << 40;
@@ -28,11 +28,11 @@ impl State {
     /// # Errors
     /// [`LoadError`] only if the state is internally inconsistent.
     pub fn into_restored(mut self, id: u128, old: u128) -> Result<State, LoadError> {
-        let stamp = Stamp { time: self.time, entropy: [0; 16] };
+        let header = EntryHeader { time: self.time, entropy: [0; 16] };
         let sessions: Vec<SessionId> = self.sessions().map(|session| session.session).collect();
         for session in sessions {
             let operation = Operation::CloseSession { session, reason: CloseReason::ByOperator };
-            self.apply(&stamp, &Command { origin: Origin::House, identities: Vec::new(), operation });
+            self.apply(&header, &Command { origin: Origin::Internal, identities: Vec::new(), operation });
         }
         self.zxid = Zxid(self.zxid.0 + ZXID_JUMP);
         // Empty the change log through normal eviction, so that ACLs referenced only by changes are released.
@@ -48,7 +48,12 @@ impl State {
         let mut came_from = std::mem::take(&mut self.cluster.came_from);
         came_from.push(old);
         came_from.drain(..came_from.len().saturating_sub(ANCESTORS_MAX));
-        self.cluster = ClusterRecord { rules: rules::NEWEST, id, came_from, starts: BTreeMap::new() };
+        self.cluster = ClusterRecord {
+            cluster_version: cluster_version::NEWEST_VERSION,
+            id,
+            came_from,
+            boots: BTreeMap::new(),
+        };
         // Reload the state from its records to recompute the digest.
         let mut loader = StateLoader::new();
         for record in self.all_records() {
@@ -67,7 +72,7 @@ mod tests {
     use crate::id::{AttachEpoch, MemberId, WriteNumber};
     use crate::reply::{ReadResult, WriteResult};
     use crate::request::ReadRequest;
-    use crate::state::{Answer, Caller};
+    use crate::state::{Caller, CommandOutcome};
     use crate::znode::CreateMode;
 
     fn create(path: &str, mode: CreateMode) -> Operation {
@@ -77,13 +82,13 @@ mod tests {
     #[test]
     fn a_restored_state_keeps_the_tree_and_drops_client_state() {
         let mut state = State::new();
-        let stamp = Stamp::default();
+        let header = EntryHeader::default();
         let call = |ticket| Origin::Call { member: MemberId(1), ticket, request: None };
         let mut apply = |origin, operation| {
-            state.apply(&stamp, &Command { origin, identities: Vec::new(), operation }).answer
+            state.apply(&header, &Command { origin, identities: Vec::new(), operation }).outcome
         };
         let opened = apply(call(1), Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) });
-        let Answer::Reply(reply) = opened else { panic!("failed to open a session: {opened:?}") };
+        let CommandOutcome::Reply(reply) = opened else { panic!("failed to open a session: {opened:?}") };
         let Ok(WriteResult::SessionOpened(attachment)) = reply.result else {
             panic!("expected SessionOpened")
         };
@@ -126,7 +131,7 @@ mod tests {
         };
         assert_eq!(members(&restored), None, "the old cluster's membership is cleared");
         let operation = published(1);
-        restored.apply(&stamp, &Command { origin: call(1), identities: Vec::new(), operation });
+        restored.apply(&header, &Command { origin: call(1), identities: Vec::new(), operation });
         assert!(members(&restored).is_some(), "the new cluster's first membership is published");
         assert_eq!(restored.digest(), restored.recompute_digest());
         let gap = restored.changes_since(Position::after(Zxid(before.0 + 5))).err();

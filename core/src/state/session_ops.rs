@@ -3,11 +3,11 @@
 use sha2::{Digest as _, Sha256};
 
 use super::transaction::Transaction;
-use super::{Answer, Executed, SessionView, State, decode_reply};
-use crate::breaks::{Break, is_broken};
-use crate::command::{CloseReason, Command, Operation, Origin, Stamp};
+use super::{CommandOutcome, Executed, SessionView, State, decode_reply};
+use crate::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use crate::error::{Error, ErrorKind};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::reply::{Attachment, WriteReply, WriteResult};
 use crate::sessions::Session;
 
@@ -42,42 +42,42 @@ impl State {
     }
 
     /// Returns whether the session has so many unacknowledged replies that it must not submit more writes.
-    pub fn is_crowded(&self, id: SessionId, acknowledged: WriteNumber) -> bool {
-        self.sessions.get(&id).is_some_and(|session| session.is_crowded(acknowledged))
+    pub fn is_reply_cache_full(&self, id: SessionId, acknowledged: WriteNumber) -> bool {
+        self.sessions.get(&id).is_some_and(|session| session.is_reply_cache_full(acknowledged))
     }
 
     /// Applies a session's write in order, at most once, and only if it comes from the session's latest
     /// connection. `Err` is the outcome of a command that was not executed.
     pub(super) fn apply_numbered(
         &mut self,
-        stamp: &Stamp,
+        header: &EntryHeader,
         command: &Command,
         id: SessionId,
         epoch: AttachEpoch,
         number: WriteNumber,
         acknowledged: WriteNumber,
-    ) -> Result<Executed, Answer> {
+    ) -> Result<Executed, CommandOutcome> {
         let Some(session) = self.sessions.get(&id) else {
-            return Err(Answer::Stale(expired()));
+            return Err(CommandOutcome::Stale(expired()));
         };
-        if session.epoch != epoch && !is_broken(Break::OldEpochWrites) {
+        if session.epoch != epoch && !is_injected(InjectedBug::OldEpochWrites) {
             let detail = "the session was attached to another connection";
-            return Err(Answer::Stale(Error::new(ErrorKind::SessionMoved, detail)));
+            return Err(CommandOutcome::Stale(Error::new(ErrorKind::SessionMoved, detail)));
         }
         let expected = session.last_applied.next();
-        if number < expected && is_broken(Break::DropReplyTable) {
-            return Ok(self.execute(stamp, command));
+        if number < expected && is_injected(InjectedBug::DropReplyTable) {
+            return Ok(self.execute(header, command));
         }
         if number < expected {
             return Err(match session.reply(number) {
-                Some(reply) => Answer::Repeat(decode_reply(reply)),
-                None => Answer::Forgotten,
+                Some(reply) => CommandOutcome::Repeat(decode_reply(reply)),
+                None => CommandOutcome::Forgotten,
             });
         }
-        if number > expected && !is_broken(Break::GapsPass) {
-            return Err(Answer::Gap { expected });
+        if number > expected && !is_injected(InjectedBug::WriteGapsAccepted) {
+            return Err(CommandOutcome::Gap { expected });
         }
-        let executed = self.execute(stamp, command);
+        let executed = self.execute(header, command);
         let reply = &executed.reply;
         self.edit_session(id, |session, scratch| {
             session.acknowledge(id, acknowledged, scratch);
@@ -93,7 +93,7 @@ impl State {
         member: MemberId,
     ) -> WriteResult {
         self.session_last += 1;
-        if is_broken(Break::SessionIdsRepeat) {
+        if is_injected(InjectedBug::SessionIdsRepeat) {
             self.session_last = self.sessions.len() as u64 + 1;
         }
         let id = SessionId(self.session_last);
@@ -114,7 +114,7 @@ impl State {
             return Err(expired());
         }
         self.edit_session(id, |session, _| {
-            if !is_broken(Break::AttachKeepsEpoch) {
+            if !is_injected(InjectedBug::AttachKeepsEpoch) {
                 session.epoch = AttachEpoch(session.epoch.0 + 1);
             }
             session.member = member;
@@ -145,7 +145,7 @@ impl State {
         let is_allowed = match (reason, origin) {
             (CloseReason::ByOwner, Origin::Session { session, .. }) => *session == id,
             (CloseReason::ByOwner, _) | (_, Origin::Session { .. }) => false,
-            (CloseReason::Expired { .. }, origin) => *origin == Origin::House,
+            (CloseReason::Expired { .. }, origin) => *origin == Origin::Internal,
             (CloseReason::ByPassword(password), _) => {
                 if !self.check_password(id, &password) {
                     return Err(expired());
@@ -164,7 +164,7 @@ impl State {
         let slots = session.ephemerals.iter().copied();
         let mut to_delete: Vec<_> = slots.map(|slot| (self.tree.path(slot), slot)).collect();
         to_delete.sort_unstable();
-        if is_broken(Break::EphemeralsStay) {
+        if is_injected(InjectedBug::EphemeralsNotDeleted) {
             to_delete.clear();
         }
         for (path, slot) in to_delete {
@@ -201,7 +201,7 @@ fn view(id: SessionId, session: &Session) -> SessionView {
 }
 
 fn attachment(id: SessionId, session: &Session) -> Attachment {
-    let is_forgetful = is_broken(Break::LastWriteForgotten) && session.last_applied.0 > 0;
+    let is_forgetful = is_injected(InjectedBug::LastWriteForgotten) && session.last_applied.0 > 0;
     Attachment {
         session: id,
         password: session.password,

@@ -1,15 +1,15 @@
 //! Tests that are too large for scenario scripts: the limit on a session's ephemeral nodes, and the expiry of
 //! a session that owns many.
 
-use super::{Answer, Applied, EPHEMERALS_MAX, State};
+use super::{Applied, CommandOutcome, EPHEMERALS_MAX, State};
 use crate::acl::AclEntry;
-use crate::command::{CloseReason, Command, Create, MultiOperation, Operation, Origin, Stamp};
+use crate::command::{CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin};
 use crate::error::ErrorKind;
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::znode::CreateMode;
 
 fn apply(state: &mut State, origin: Origin, operation: Operation) -> Applied {
-    state.apply(&Stamp::default(), &Command { origin, identities: vec![], operation })
+    state.apply(&EntryHeader::default(), &Command { origin, identities: vec![], operation })
 }
 
 fn write(state: &mut State, number: u64, operation: Operation) -> Applied {
@@ -37,17 +37,19 @@ fn ephemerals_are_limited_per_session_and_deleted_in_one_transaction() {
         let start = round * EPHEMERALS_MAX / 10;
         let creates = (start..start + EPHEMERALS_MAX / 10).map(|n| MultiOperation::Create(ephemeral(n)));
         let applied = write(&mut state, round as u64 + 1, Operation::Multi(creates.collect()));
-        assert!(matches!(applied.answer, Answer::Reply(reply) if reply.result.is_ok()));
+        assert!(matches!(applied.outcome, CommandOutcome::Reply(reply) if reply.result.is_ok()));
     }
     let applied = write(&mut state, 11, Operation::Create(ephemeral(EPHEMERALS_MAX)));
-    let Answer::Reply(reply) = applied.answer else { panic!("a rejected write must still get a reply") };
+    let CommandOutcome::Reply(reply) = applied.outcome else {
+        panic!("a rejected write must still get a reply")
+    };
     assert_eq!(reply.result.map_err(|error| error.kind), Err(ErrorKind::TooLarge));
     assert_eq!(state.counts().ephemerals, EPHEMERALS_MAX as u64);
 
     let zxid = state.zxid();
     let reason = CloseReason::Expired { epoch: AttachEpoch(1) };
     let end = Operation::CloseSession { session: SessionId(1), reason };
-    let applied = apply(&mut state, Origin::House, end);
+    let applied = apply(&mut state, Origin::Internal, end);
     assert_eq!(applied.ended_session, Some(SessionId(1)));
     assert_eq!(applied.zxid.0, zxid.0 + 1);
     assert_eq!(applied.changes.len(), EPHEMERALS_MAX);

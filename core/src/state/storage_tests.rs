@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Answer, Applied, State, StateLoader};
+use super::{Applied, CommandOutcome, State, StateLoader};
 use crate::acl::{AclEntry, Permissions};
-use crate::cluster::Start;
+use crate::cluster::Boot;
 use crate::command::{
-    CloseReason, Command, Create, Guard, MultiOperation, Operation, Origin, RequestId, Stamp,
+    CloseReason, Command, Create, EntryHeader, Guard, MultiOperation, Operation, Origin, RequestId,
 };
 use crate::id::{AttachEpoch, MemberId, Timestamp, WriteNumber, Zxid};
 use crate::settings::Setting;
@@ -136,10 +136,10 @@ impl World {
         }
         let mut entropy = [0; 16];
         entropy[0] = self.random.below(256) as u8;
-        let stamp = Stamp { time: Timestamp(self.time), entropy };
+        let header = EntryHeader { time: Timestamp(self.time), entropy };
         let command = self.command();
-        let applied = self.state.apply(&stamp, &command);
-        assert_eq!(applied, self.twin.apply(&stamp, &command), "the twin's result differs for {command:?}");
+        let applied = self.state.apply(&header, &command);
+        assert_eq!(applied, self.twin.apply(&header, &command), "the twin's result differs for {command:?}");
         assert_eq!(self.state.digest(), self.twin.digest(), "after {command:?}");
         applied
     }
@@ -174,12 +174,14 @@ impl World {
                     None => Operation::DigestMark,
                 }
             }
-            90 => {
-                Operation::Upgrade { rules: 1 + random.below(2) as u32, release: String::new(), cluster: 7 }
-            }
+            90 => Operation::Upgrade {
+                cluster_version: 1 + random.below(2) as u32,
+                release: String::new(),
+                cluster: 7,
+            },
             91 => Operation::Started {
                 member: MemberId(random.below(3)),
-                start: Start { number: random.below(100), mark: random.below(9) },
+                start: Boot { number: random.below(100), mark: random.below(9) },
             },
             92 => Operation::PublishConfig { text: data(random).unwrap_or_default() },
             93..95 => match sessions.first() {
@@ -221,7 +223,7 @@ impl World {
                 Origin::Call { member: MemberId(1), ticket: 1, request }
             }
             8 => Origin::Call { member: MemberId(1), ticket: 1, request: None },
-            _ => Origin::House,
+            _ => Origin::Internal,
         };
         let attach = sessions.first().filter(|_| matches!(origin, Origin::Call { .. }) && random.one_in(4));
         let operation = match attach {
@@ -255,11 +257,13 @@ fn the_digest_follows_every_change() {
     for seed in 0..4 {
         let mut world = World::new(seed);
         for step in 0..1500 {
-            match world.step().answer {
-                Answer::Reply(reply) if reply.result.is_ok() => replies += 1,
-                Answer::Reply(_) => rejections += 1,
-                Answer::Repeat(_) => repeats += 1,
-                Answer::Forgotten | Answer::Gap { .. } | Answer::Stale(_) => not_executed += 1,
+            match world.step().outcome {
+                CommandOutcome::Reply(reply) if reply.result.is_ok() => replies += 1,
+                CommandOutcome::Reply(_) => rejections += 1,
+                CommandOutcome::Repeat(_) => repeats += 1,
+                CommandOutcome::Forgotten | CommandOutcome::Gap { .. } | CommandOutcome::Stale(_) => {
+                    not_executed += 1
+                }
             }
             if step % 8 == 0 {
                 assert_eq!(world.state.digest(), world.state.recompute_digest(), "seed {seed} step {step}");
@@ -437,9 +441,9 @@ fn trimming_during_a_transaction_equals_trimming_at_its_end() {
         let mut state = State::new();
         let create =
             Create { path: "/a".into(), data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
-        let origin = Origin::House;
+        let origin = Origin::Internal;
         let command = Command { origin, identities: Vec::new(), operation: Operation::Create(create) };
-        let mut change = state.apply(&Stamp::default(), &command).changes.remove(0);
+        let mut change = state.apply(&EntryHeader::default(), &command).changes.remove(0);
         let acl = state.tree.node(state.tree.lookup("/a").expect("just created")).acl;
         state.settings.change_log_bytes = bytes_max;
         for ordinal in 1..20_000 {
@@ -466,12 +470,14 @@ fn referenced_acls_count_towards_the_change_log_limit() {
     let mut state = State::new();
     state.settings.change_log_bytes = BYTES_MAX;
     let mut run = |operation| {
-        let applied = state
-            .apply(&Stamp::default(), &Command { origin: Origin::House, identities: Vec::new(), operation });
-        assert!(matches!(applied.answer, Answer::Reply(reply) if reply.result.is_ok()));
+        let applied = state.apply(
+            &EntryHeader::default(),
+            &Command { origin: Origin::Internal, identities: Vec::new(), operation },
+        );
+        assert!(matches!(applied.outcome, CommandOutcome::Reply(reply) if reply.result.is_ok()));
         state.acls.ids().count()
     };
-    run(Operation::Upgrade { rules: 2, release: String::new(), cluster: 7 });
+    run(Operation::Upgrade { cluster_version: 2, release: String::new(), cluster: 7 });
     let mut lists_max = 0;
     for number in 0..200 {
         let mut acl = AclEntry::open();

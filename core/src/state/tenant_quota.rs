@@ -9,10 +9,10 @@ use super::{QUOTA, State};
 use crate::command::Create;
 use crate::error::Error;
 use crate::id::SessionId;
-use crate::tenants::{LIMITS, Limits, ROOM, Tenants, deepest, exceeded};
+use crate::tenants::{LIMITS, Limits, QUOTA_ROOT, Tenants, deepest, exceeded};
 use crate::tree::node::Kind;
 
-/// The limits parsed from the nodes below [`ROOM`], and the sessions that count towards them.
+/// The limits parsed from the nodes below [`QUOTA_ROOT`], and the sessions that count towards them.
 #[derive(Debug, Default)]
 pub(super) struct TenantTable {
     tenants: Arc<Tenants>,
@@ -31,12 +31,12 @@ pub struct QuotaUse {
     /// The current usage, if the state tracks it.
     pub used: Option<u64>,
     /// The limit, if there is one.
-    pub most: Option<u64>,
+    pub limit: Option<u64>,
 }
 
 /// Returns whether `path` is a node that defines quota limits.
 pub(super) fn is_quota(path: &str) -> bool {
-    path.strip_prefix(ROOM).is_some_and(|rest| rest.starts_with('/') && rest.ends_with("_limits"))
+    path.strip_prefix(QUOTA_ROOT).is_some_and(|rest| rest.starts_with('/') && rest.ends_with("_limits"))
 }
 
 impl State {
@@ -47,7 +47,8 @@ impl State {
 
     /// Rejects data for a `quorate_limits` node if it cannot be parsed.
     pub(super) fn check_limits(&self, path: &str, data: Option<&Bytes>) -> Result<(), Error> {
-        let is_ours = is_quota(path) && path.ends_with(LIMITS) && self.cluster.rules.supports_tenants();
+        let is_ours =
+            is_quota(path) && path.ends_with(LIMITS) && self.cluster.cluster_version.supports_tenants();
         match data.filter(|_| is_ours) {
             Some(data) => String::from_utf8_lossy(data).parse::<Limits>().map(drop),
             None => Ok(()),
@@ -62,16 +63,16 @@ impl State {
         session: Option<SessionId>,
     ) -> Result<(), Error> {
         let Some(session) = session.filter(|_| create.mode.is_ephemeral()) else { return Ok(()) };
-        let Some((tenant, most)) = deepest(&self.tenants.tenants, path, |limits| limits.sessions) else {
+        let Some((tenant, limit)) = deepest(&self.tenants.tenants, path, |limits| limits.sessions) else {
             return Ok(());
         };
         let exceeds_limit = self
             .tenants
             .sessions
             .get(tenant)
-            .is_some_and(|counts| !counts.contains_key(&session) && counts.len() as u64 >= most);
-        if exceeds_limit && self.cluster.rules.supports_tenants() {
-            return Err(exceeded(tenant, most, "sessions with ephemeral nodes"));
+            .is_some_and(|counts| !counts.contains_key(&session) && counts.len() as u64 >= limit);
+        if exceeds_limit && self.cluster.cluster_version.supports_tenants() {
+            return Err(exceeded(tenant, limit, "sessions with ephemeral nodes"));
         }
         Ok(())
     }
@@ -130,19 +131,19 @@ impl State {
     pub fn quotas(&self) -> Vec<QuotaUse> {
         let mut all = Vec::new();
         for (path, limits) in self.tenants.tenants.iter() {
-            let mut add = |kind, used, most| all.push(QuotaUse { path: path.clone(), kind, used, most });
+            let mut add = |kind, used, limit| all.push(QuotaUse { path: path.clone(), kind, used, limit });
             if let Some([nodes, bytes]) = self.quota_usage(path) {
                 add("nodes", nodes.0, nodes.1);
                 add("bytes", bytes.0, bytes.1);
             }
             let sessions = self.tenants.sessions.get(path).map(|counts| counts.len() as u64);
-            for (kind, used, most) in [
+            for (kind, used, limit) in [
                 ("sessions", sessions, limits.sessions),
                 ("watches", None, limits.watches),
                 ("writes", None, limits.writes),
             ] {
-                if most.is_some() {
-                    add(kind, used, most);
+                if limit.is_some() {
+                    add(kind, used, limit);
                 }
             }
         }

@@ -12,11 +12,11 @@ use super::node_ops::AclCache;
 use super::tenant_quota::is_quota;
 use crate::acl::Identity;
 use crate::acl_table::AclId;
-use crate::breaks::{Break, is_broken};
 use crate::change::{Change, ChangeKind, Value};
 use crate::change_log::VALUE_BYTES_MAX;
 use crate::command::Create;
 use crate::id::{Position, SessionId, Timestamp, Zxid};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::roles;
 use crate::tree::node::{Kind, Slot};
 use crate::tree::{NewNode, Removed};
@@ -86,7 +86,7 @@ impl State {
         self.tree.insert(slot, &NewNode { parent, name, kind, acl, data, zxid, time });
         let node = self.tree.node_mut(parent);
         let parent_pzxid = std::mem::replace(&mut node.pzxid, zxid);
-        if !is_broken(Break::CountersStay) {
+        if !is_injected(InjectedBug::CountersNotIncremented) {
             node.creates = node.creates.wrapping_add(1);
         }
         self.own(kind, slot);
@@ -150,7 +150,7 @@ impl State {
 
     /// Rolls back all changes of a failed multi.
     pub(super) fn roll_back(&mut self, transaction: &mut Transaction<'_>) {
-        if is_broken(Break::HalfTransactionsStay) {
+        if is_injected(InjectedBug::MultiNotRolledBack) {
             return;
         }
         for undo in transaction.undo.take().into_iter().flatten().rev() {

@@ -21,7 +21,7 @@ pub struct Applied {
     /// The state's last zxid after the command.
     pub zxid: Zxid,
     /// The outcome to report to the caller.
-    pub answer: Answer,
+    pub outcome: CommandOutcome,
     /// The changes, in the order in which watches receive them.
     pub changes: Vec<Change>,
     /// The session that the command ended, if any.
@@ -30,7 +30,7 @@ pub struct Applied {
 
 /// The outcome of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum CommandOutcome {
     /// The command was executed. The reply holds its result or error.
     Reply(WriteReply),
     /// The write number or request id was seen before. Holds the cached reply.

@@ -50,7 +50,7 @@ pub struct Watches {
     matched: Vec<trigger::MatchedWatch>,
 }
 
-/// The maximum number of watches per connection, which bounds memory use. [`Watches::check_room`] rejects
+/// The maximum number of watches per connection, which bounds memory use. [`Watches::check_watch_limit`] rejects
 /// further watches with [`ErrorKind::TooLarge`].
 pub const WATCHES_MAX: usize = 100_000;
 
@@ -137,7 +137,7 @@ impl Watches {
     ///
     /// # Errors
     /// [`ErrorKind::TooLarge`] beyond [`WATCHES_MAX`].
-    pub fn check_room(&self, watcher: WatcherId, more: usize) -> Result<(), Error> {
+    pub fn check_watch_limit(&self, watcher: WatcherId, more: usize) -> Result<(), Error> {
         let left = self.watchers.get(&watcher).map_or(0, HashSet::len);
         if left + more > WATCHES_MAX {
             let detail = format!(

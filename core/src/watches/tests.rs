@@ -307,14 +307,14 @@ fn watches_are_limited_per_connection() {
     let mut watches = Watches::new();
     let (greedy, other) = (WatcherId(1), WatcherId(2));
     for number in 0..WATCHES_MAX {
-        watches.check_room(greedy, 1).expect("the connection is below the limit");
+        watches.check_watch_limit(greedy, 1).expect("the connection is below the limit");
         watches.add(greedy, WatchId(0), &format!("/{number}"), WatchKind::Exists, false);
     }
-    let rejected = watches.check_room(greedy, 1).expect_err("the connection is at the limit");
+    let rejected = watches.check_watch_limit(greedy, 1).expect_err("the connection is at the limit");
     assert_eq!(rejected.kind, ErrorKind::TooLarge);
-    watches.check_room(other, WATCHES_MAX).expect("the limit is per connection");
+    watches.check_watch_limit(other, WATCHES_MAX).expect("the limit is per connection");
     watches.remove(greedy, None, "/0", None).expect("the watch exists");
-    watches.check_room(greedy, 1).expect("the connection is below the limit again");
+    watches.check_watch_limit(greedy, 1).expect("the connection is below the limit again");
 }
 
 #[test]

@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use super::{Watch, WatcherId, Watches};
 use crate::acl::AclEntry;
-use crate::breaks::{Break, is_broken};
 use crate::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
+use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::path;
 use crate::request::{WatchId, WatchKind};
 use crate::znode::Stat;
@@ -110,7 +110,7 @@ pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
     let (event, watch_kinds): (_, &'static [WatchKind]) = match change.kind {
         ChangeKind::Created => (EventKind::NodeCreated, &[Data, Persistent, Recursive]),
         ChangeKind::Deleted => (EventKind::NodeDeleted, &[Data, Child, Persistent, Recursive]),
-        ChangeKind::DataChanged if is_broken(Break::ChangesGoUnheard) => {
+        ChangeKind::DataChanged if is_injected(InjectedBug::RecursiveWatchesMissChanges) => {
             (EventKind::NodeDataChanged, &[Data, Persistent])
         }
         ChangeKind::DataChanged => (EventKind::NodeDataChanged, &[Data, Persistent, Recursive]),

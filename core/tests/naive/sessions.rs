@@ -1,11 +1,11 @@
 //! The model of command execution: checks a command's session and write number, and deduplicates retries.
 
-use quorate_core::command::{CloseReason, Command, Operation, Origin, Stamp};
+use quorate_core::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, WriteNumber, Zxid};
 use quorate_core::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::settings::Setting;
-use quorate_core::state::{Answer, Applied};
+use quorate_core::state::{Applied, CommandOutcome};
 
 use super::{Kind, Model, Rejection, Session, Transaction};
 
@@ -19,40 +19,40 @@ struct Executed {
 impl Model {
     /// Applies a command and returns the result that the core must produce, except for error details and
     /// passwords.
-    pub fn apply(&mut self, stamp: &Stamp, command: &Command) -> Applied {
-        self.time = self.time.max(stamp.time.0);
+    pub fn apply(&mut self, header: &EntryHeader, command: &Command) -> Applied {
+        self.time = self.time.max(header.time.0);
         self.forgotten_before = self.forgotten_before.max(self.time - self.settings.request_window_ms);
         let floor = self.forgotten_before;
         self.requests.retain(|id, _| id.issued.0 >= floor);
-        let (answer, executed) = match &command.origin {
+        let (outcome, executed) = match &command.origin {
             Origin::Session { session, epoch, number, acknowledged } => {
                 self.apply_session_write(command, session.0, epoch.0, number.0, acknowledged.0)
             }
             Origin::Call { request: Some(id), .. } => {
                 if let Some(reply) = self.requests.get(id) {
-                    (Answer::Repeat(reply.clone()), None)
+                    (CommandOutcome::Repeat(reply.clone()), None)
                 } else if id.issued.0 < floor {
-                    (Answer::Stale(Rejection::OutcomeUnknown.into()), None)
+                    (CommandOutcome::Stale(Rejection::OutcomeUnknown.into()), None)
                 } else if id.issued.0 > self.time + self.settings.request_window_ms {
-                    (Answer::Stale(Rejection::BadArguments.into()), None)
-                } else if matches!(&command.operation, Operation::Refused(error) if error.kind == Rejection::Overloaded)
+                    (CommandOutcome::Stale(Rejection::BadArguments.into()), None)
+                } else if matches!(&command.operation, Operation::Rejected(error) if error.kind == Rejection::Overloaded)
                 {
-                    (Answer::Stale(Rejection::Overloaded.into()), None)
+                    (CommandOutcome::Stale(Rejection::Overloaded.into()), None)
                 } else {
                     let executed = self.execute(command);
                     self.requests.insert(id.clone(), executed.reply.clone());
-                    (Answer::Reply(executed.reply.clone()), Some(executed))
+                    (CommandOutcome::Reply(executed.reply.clone()), Some(executed))
                 }
             }
-            Origin::Call { request: None, .. } | Origin::House => {
+            Origin::Call { request: None, .. } | Origin::Internal => {
                 let executed = self.execute(command);
-                (Answer::Reply(executed.reply.clone()), Some(executed))
+                (CommandOutcome::Reply(executed.reply.clone()), Some(executed))
             }
         };
         let (changes, ended) =
             executed.map_or((Vec::new(), None), |executed| (executed.changes, executed.ended));
         self.changes += changes.len() as u64;
-        Applied { zxid: Zxid(self.zxid), answer, changes, ended_session: ended.map(SessionId) }
+        Applied { zxid: Zxid(self.zxid), outcome, changes, ended_session: ended.map(SessionId) }
     }
 
     fn apply_session_write(
@@ -62,19 +62,19 @@ impl Model {
         epoch: u64,
         number: u64,
         acknowledged: u64,
-    ) -> (Answer, Option<Executed>) {
+    ) -> (CommandOutcome, Option<Executed>) {
         let Some(session) = self.sessions.get(&id) else {
-            return (Answer::Stale(Rejection::SessionExpired.into()), None);
+            return (CommandOutcome::Stale(Rejection::SessionExpired.into()), None);
         };
         if session.epoch != epoch {
-            return (Answer::Stale(Rejection::SessionMoved.into()), None);
+            return (CommandOutcome::Stale(Rejection::SessionMoved.into()), None);
         }
         if number <= session.last_applied {
             let first = session.replies.get(&number).cloned();
-            return (first.map_or(Answer::Forgotten, Answer::Repeat), None);
+            return (first.map_or(CommandOutcome::Forgotten, CommandOutcome::Repeat), None);
         }
         if number > session.last_applied + 1 {
-            return (Answer::Gap { expected: WriteNumber(session.last_applied + 1) }, None);
+            return (CommandOutcome::Gap { expected: WriteNumber(session.last_applied + 1) }, None);
         }
         let executed = self.execute(command);
         if let Some(session) = self.sessions.get_mut(&id) {
@@ -82,7 +82,7 @@ impl Model {
             session.replies.retain(|number, _| *number > acknowledged);
             session.replies.insert(number, executed.reply.clone());
         }
-        (Answer::Reply(executed.reply.clone()), Some(executed))
+        (CommandOutcome::Reply(executed.reply.clone()), Some(executed))
     }
 
     fn execute(&mut self, command: &Command) -> Executed {
@@ -153,7 +153,7 @@ impl Model {
             }
             Operation::SetAcl { path, acl, version } => self.set_acl(transaction, path, acl, *version),
             Operation::Multi(operations) => return self.multi(transaction, operations),
-            Operation::Refused(error) => Err(error.kind),
+            Operation::Rejected(error) => Err(error.kind),
             Operation::OpenSession { timeout_ms, member } => Ok(self.open(*timeout_ms, *member)),
             Operation::CloseSession { session, reason } => self.close(transaction, session.0, reason, ended),
             Operation::ExpireNode { path, .. } => {

@@ -2,7 +2,7 @@
 //! state.
 
 use quorate_core::acl::Identity;
-use quorate_core::cluster::Start;
+use quorate_core::cluster::Boot;
 use quorate_core::command::{CloseReason, Operation, Origin};
 use quorate_core::id::{AttachEpoch, MemberId};
 use quorate_core::settings::Setting;
@@ -37,18 +37,18 @@ impl World {
             "publish" => Operation::PublishConfig { text: words.next().into() },
             "mark" => Operation::DigestMark,
             "upgrade" => Operation::Upgrade {
-                rules: words.number("version").expect("upgrade needs version="),
+                cluster_version: words.number("version").expect("upgrade needs version="),
                 release: "test".into(),
                 cluster: words.number("cluster").expect("upgrade needs cluster="),
             },
             "started" => Operation::Started {
                 member: MemberId(words.number("member").expect("started needs member=")),
-                start: Start { number: words.number("number").expect("started needs number="), mark: 5 },
+                start: Boot { number: words.number("number").expect("started needs number="), mark: 5 },
             },
             verb => panic!("unknown leader command: {verb}"),
         };
-        let applied = self.apply(Origin::House, Vec::<Identity>::new(), operation);
-        self.print("leader", outcome(&applied.answer, Detail::Short));
+        let applied = self.apply(Origin::Internal, Vec::<Identity>::new(), operation);
+        self.print("leader", outcome(&applied.outcome, Detail::Short));
         self.close_ended_session(applied.ended_session);
     }
 
@@ -89,9 +89,9 @@ impl World {
     /// Runs `cluster`: prints the cluster version, the cluster id and each member's boot counter.
     pub fn show_cluster(&mut self) {
         let record = self.state.cluster();
-        let starts: Vec<String> =
-            record.starts.iter().map(|(member, start)| format!("{member}:{}", start.number)).collect();
-        let text = format!("version={} id={} boots={}", record.rules, record.id, starts.join(","));
+        let boots: Vec<String> =
+            record.boots.iter().map(|(member, start)| format!("{member}:{}", start.number)).collect();
+        let text = format!("version={} id={} boots={}", record.cluster_version, record.id, boots.join(","));
         self.print("cluster", text);
     }
 

@@ -27,7 +27,7 @@ pub fn operation(verb: &str, words: &mut Words) -> Option<Operation> {
             let path = words.next();
             Operation::SetAcl { path, acl: acl(words), version: version(words) }
         }
-        "rejected" => Operation::Refused(Error::new(ErrorKind::TooLarge, words.next())),
+        "rejected" => Operation::Rejected(Error::new(ErrorKind::TooLarge, words.next())),
         "multi" => {
             let parts = std::iter::from_fn(|| words.next_part());
             Operation::Multi(parts.map(multi_operation).collect())

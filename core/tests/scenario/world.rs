@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use quorate_core::acl::{self, Identity, Permissions};
-use quorate_core::command::{Command, Operation, Origin, RequestId, Stamp};
+use quorate_core::command::{Command, EntryHeader, Operation, Origin, RequestId};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
 use quorate_core::reply::{Attachment, WriteReply, WriteResult};
-use quorate_core::state::{Answer, Applied, ExpirableNode, State, StateLoader};
+use quorate_core::state::{Applied, CommandOutcome, ExpirableNode, State, StateLoader};
 use quorate_core::watches::{WatcherId, Watches};
 
 use super::client::{Client, Connection, initial_identities};
@@ -110,8 +110,8 @@ impl World {
         self.commands += 1;
         let mut entropy = [0; 16];
         entropy[..8].copy_from_slice(&self.commands.to_be_bytes());
-        let stamp = Stamp { time: Timestamp(self.clock), entropy };
-        let applied = self.state.apply(&stamp, &Command { origin, identities, operation });
+        let header = EntryHeader { time: Timestamp(self.clock), entropy };
+        let applied = self.state.apply(&header, &Command { origin, identities, operation });
         let World { watches, clients, output, .. } = self;
         for change in &applied.changes {
             watches.trigger(change, &mut |watcher, event, list| {
@@ -282,11 +282,11 @@ impl World {
         let origin = Origin::Session { session, epoch, number, acknowledged: WriteNumber(acknowledged) };
         let applied = self.apply(origin, identities, operation);
         let client = self.clients.get_mut(name).expect("looked up above");
-        if matches!(applied.answer, Answer::Reply(_) | Answer::Repeat(_)) {
+        if matches!(applied.outcome, CommandOutcome::Reply(_) | CommandOutcome::Repeat(_)) {
             client.last_number = client.last_number.max(number);
             client.last_replied = client.last_replied.max(number);
         }
-        self.print(name, outcome(&applied.answer, detail));
+        self.print(name, outcome(&applied.outcome, detail));
         self.close_ended_session(applied.ended_session);
     }
 
@@ -299,9 +299,9 @@ impl World {
     ) -> Result<WriteReply, Error> {
         let origin = Origin::Call { member: MemberId(1), ticket: self.commands, request };
         let applied = self.apply(origin, identities, operation);
-        match applied.answer {
-            Answer::Reply(reply) => Ok(reply),
-            Answer::Stale(error) => Err(error),
+        match applied.outcome {
+            CommandOutcome::Reply(reply) => Ok(reply),
+            CommandOutcome::Stale(error) => Err(error),
             other => panic!("unexpected outcome of a call: {other:?}"),
         }
     }
@@ -322,18 +322,18 @@ impl World {
         };
         let origin = Origin::Call { member: MemberId(1), ticket: self.commands, request };
         let applied = self.apply(origin, initial_identities(), operation);
-        self.print("unary", outcome(&applied.answer, detail));
+        self.print("unary", outcome(&applied.outcome, detail));
         self.close_ended_session(applied.ended_session);
     }
 }
 
 /// Formats the outcome of applying a command.
-pub fn outcome(answer: &Answer, detail: Detail) -> String {
-    match answer {
-        Answer::Reply(reply) => show::write_reply(reply, detail),
-        Answer::Repeat(reply) => format!("duplicate: {}", show::write_reply(reply, detail)),
-        Answer::Forgotten => "forgotten: the client had acknowledged the reply".into(),
-        Answer::Gap { expected } => format!("gap: resend from {}", expected.0),
-        Answer::Stale(error) => format!("not applied: {}", show::error_code(error)),
+pub fn outcome(outcome: &CommandOutcome, detail: Detail) -> String {
+    match outcome {
+        CommandOutcome::Reply(reply) => show::write_reply(reply, detail),
+        CommandOutcome::Repeat(reply) => format!("duplicate: {}", show::write_reply(reply, detail)),
+        CommandOutcome::Forgotten => "forgotten: the client had acknowledged the reply".into(),
+        CommandOutcome::Gap { expected } => format!("gap: resend from {}", expected.0),
+        CommandOutcome::Stale(error) => format!("not applied: {}", show::error_code(error)),
     }
 }

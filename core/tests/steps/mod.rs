@@ -11,7 +11,7 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 use quorate_core::acl::{AclEntry, Identity, Permissions};
 use quorate_core::command::{
-    CloseReason, Command, Create, Guard, MultiOperation, Operation, Origin, RequestId, Stamp,
+    CloseReason, Command, Create, EntryHeader, Guard, MultiOperation, Operation, Origin, RequestId,
 };
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber, Zxid};
@@ -117,7 +117,7 @@ fn operation() -> impl Strategy<Value = Operation> {
         2 => (path(), acl(), version()).prop_map(|(path, acl, version)| Operation::SetAcl { path, acl, version }),
         5 => vec(multi_operation(), 0..6).prop_map(Operation::Multi),
         1 => prop_oneof![Just(ErrorKind::TooLarge), Just(ErrorKind::Overloaded)]
-            .prop_map(|kind| Operation::Refused(kind.into())),
+            .prop_map(|kind| Operation::Rejected(kind.into())),
     ]
 }
 
@@ -241,11 +241,11 @@ pub fn identities(caller: u8) -> Vec<Identity> {
 }
 
 /// Resolves a step to a command against the current model. Returns `None` if the step has no possible target.
-pub fn resolve(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(Stamp, Command)> {
+pub fn resolve(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(EntryHeader, Command)> {
     *clock = (*clock + step.tick).max(1);
     let mut entropy = [0; 16];
     entropy[..8].copy_from_slice(&count.to_le_bytes());
-    let stamp = Stamp { time: Timestamp(*clock), entropy };
+    let header = EntryHeader { time: Timestamp(*clock), entropy };
     let call = |request| Origin::Call { member: MemberId(1), ticket: count, request };
     let (origin, operation) = match &step.action {
         Action::Open { member, timeout_ms } => {
@@ -289,21 +289,21 @@ pub fn resolve(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Optio
             let id = pick_session(model, *session)?;
             let epoch = model.sessions.get(&id).map_or(1, |session| session.epoch) - u64::from(*is_late);
             let reason = CloseReason::Expired { epoch: AttachEpoch(epoch) };
-            (Origin::House, Operation::CloseSession { session: SessionId(id), reason })
+            (Origin::Internal, Operation::CloseSession { session: SessionId(id), reason })
         }
         Action::ExpireNode { node, is_late } => {
             let path = pick_expirable(model, *node)?;
             let node = &model.nodes[&path];
             let (czxid, mzxid) = (Zxid(node.czxid), Zxid(node.mzxid));
             let pzxid = Zxid(node.pzxid + u64::from(*is_late));
-            (Origin::House, Operation::ExpireNode { path, czxid, mzxid, pzxid })
+            (Origin::Internal, Operation::ExpireNode { path, czxid, mzxid, pzxid })
         }
-        Action::Set(setting) => (Origin::House, Operation::Set(setting.clone())),
-        Action::Publish(text) => (Origin::House, Operation::PublishConfig { text: vec![*text; 3].into() }),
-        Action::Mark => (Origin::House, Operation::DigestMark),
+        Action::Set(setting) => (Origin::Internal, Operation::Set(setting.clone())),
+        Action::Publish(text) => (Origin::Internal, Operation::PublishConfig { text: vec![*text; 3].into() }),
+        Action::Mark => (Origin::Internal, Operation::DigestMark),
     };
     let operation = resolve_operation(operation, model);
-    Some((stamp, Command { origin, identities: identities(step.caller), operation }))
+    Some((header, Command { origin, identities: identities(step.caller), operation }))
 }
 
 fn origin(model: &Model, id: u64, number: Numbering, is_late: bool, acknowledges: u8) -> Origin {

@@ -6,8 +6,8 @@
 //! generator. Only jepsen-tests may link this crate, because a real member needs unpredictable randomness.
 //!
 //! Bytes drawn before seeding are not affected. A simulation starts a new thread after [`seed`], because hash
-//! maps and generators cache their keys per thread. [`is_in_force`] checks that the override works.
-//! maps and generators keep their keys for each thread. [`is_in_force`] checks that it works.
+//! maps and generators cache their keys per thread. [`is_active`] checks that the override works.
+//! maps and generators keep their keys for each thread. [`is_active`] checks that it works.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;
@@ -23,7 +23,7 @@ pub fn seed(seed: u64) {
 
 /// Returns whether the seed determines the hash map keys of a new thread: equal seeds must give equal keys,
 /// and different seeds different keys. Leaves the process seeded.
-pub fn is_in_force() -> bool {
+pub fn is_active() -> bool {
     let keys = |number| {
         seed(number);
         let drawn = std::thread::spawn(|| RandomState::new().hash_one(1)).join();
@@ -83,6 +83,6 @@ pub unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) 
 mod tests {
     #[test]
     fn the_seed_decides_hash_maps_of_new_threads() {
-        assert!(super::is_in_force());
+        assert!(super::is_active());
     }
 }

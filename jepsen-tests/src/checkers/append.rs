@@ -43,12 +43,12 @@ impl Checker for Append {
         if known == 0 {
             return Verdict::Unknown { reason: "no transaction was acknowledged".into() };
         }
-        let mut judge = Analysis { transactions: &transactions, anomalies: Vec::new() };
-        let lists = judge.lists();
-        judge.elements(&lists);
-        judge.check_atomicity(&lists);
-        judge.cycles(&lists);
-        Verdict::of(judge.anomalies, format!("{known} transactions on {} lists", lists.len()))
+        let mut check_all = Analysis { transactions: &transactions, anomalies: Vec::new() };
+        let lists = check_all.lists();
+        check_all.elements(&lists);
+        check_all.check_atomicity(&lists);
+        check_all.cycles(&lists);
+        Verdict::of(check_all.anomalies, format!("{known} transactions on {} lists", lists.len()))
     }
 }
 

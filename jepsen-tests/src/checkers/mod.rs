@@ -111,7 +111,7 @@ pub struct Finding {
 }
 
 /// Runs every checker on the history and returns their verdicts.
-pub fn judge(checkers: &[Box<dyn Checker>], history: &History) -> Vec<Finding> {
+pub fn check_all(checkers: &[Box<dyn Checker>], history: &History) -> Vec<Finding> {
     let check = |checker: &dyn Checker| Finding {
         checker: checker.name().to_owned(),
         verdict: checker.check(history),

@@ -26,7 +26,7 @@ pub(super) fn mount(block: u16, id: u64, dir: &Path, megabytes: u64) -> Result<(
         .map_err(|source| ClusterError::Spawn { program: "mount".into(), source })?;
     match output.status.success() {
         true => Ok(()),
-        false => Err(ClusterError::Impossible(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
+        false => Err(ClusterError::Unsupported(String::from_utf8_lossy(&output.stderr).trim().to_owned())),
     }
 }
 

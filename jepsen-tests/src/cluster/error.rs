@@ -20,7 +20,7 @@ pub enum ClusterError {
     Network(String),
     /// A fault needs a capability that this machine or cluster lacks.
     #[error("fault injection is unavailable: {0}")]
-    Impossible(String),
+    Unsupported(String),
     /// A file or directory could not be created, written or removed.
     #[error("{path}: {source}")]
     Files {
@@ -52,20 +52,20 @@ pub enum ClusterError {
         member: u64,
     },
     /// The member's process did not exit in time.
-    #[error("member {member} is still running after {patience:?}")]
+    #[error("member {member} is still running after {timeout:?}")]
     StillRunning {
         /// The member's id.
         member: u64,
         /// How long the harness waited.
-        patience: Duration,
+        timeout: Duration,
     },
     /// An expected condition was not met in time.
-    #[error("timed out after {patience:?} waiting for {what}; {detail}")]
-    TooLate {
+    #[error("timed out after {timeout:?} waiting for {what}; {detail}")]
+    Timeout {
         /// The expected condition, as a phrase that follows "waiting for".
         what: String,
         /// How long the harness waited.
-        patience: Duration,
+        timeout: Duration,
         /// The last observed state or error.
         detail: String,
     },

@@ -121,7 +121,7 @@ impl Faults {
     ///
     /// # Errors
     /// [`ClusterError::Files`] if the control page cannot be written.
-    pub fn calm(&mut self) -> Result<(), ClusterError> {
+    pub fn clear_faults(&mut self) -> Result<(), ClusterError> {
         self.jump(0)?;
         self.drift(0)?;
         self.slow_sync(Duration::ZERO)?;

@@ -39,7 +39,7 @@ pub use error::ClusterError;
 pub use faults::Faults;
 pub use member::Member;
 use network::Hosts;
-pub use network::{ConnectionKind, Network, Weather};
+pub use network::{ConnectionKind, Network, NetworkConditions};
 pub use options::Options;
 pub use ports::PortBlock;
 pub use released::{Build, Release, Released, VARIABLE as RELEASED};
@@ -139,7 +139,7 @@ impl Cluster {
         };
         let library = match options.faults {
             true if !Faults::are_possible() => {
-                return Err(ClusterError::Impossible(
+                return Err(ClusterError::Unsupported(
                     "no C compiler was found to build the fault shim".into(),
                 ));
             }
@@ -288,7 +288,7 @@ impl Cluster {
             data_dir,
             log: self.dir.join(format!("member-{id}.log")),
             join,
-            build: Build::Today,
+            build: Build::Current,
             namespace,
             library: self.library.clone(),
             faults,
@@ -317,23 +317,23 @@ impl Cluster {
     /// Returns the handle for injecting clock and fsync faults into a member.
     ///
     /// # Errors
-    /// [`ClusterError::Impossible`] if the members run without the fault shim.
+    /// [`ClusterError::Unsupported`] if the members run without the fault shim.
     pub fn faults(&mut self, id: u64) -> Result<&mut Faults, ClusterError> {
         let faults = self.member_mut(id).faults.as_mut();
-        faults.ok_or_else(|| ClusterError::Impossible("the members run without the fault shim".into()))
+        faults.ok_or_else(|| ClusterError::Unsupported("the members run without the fault shim".into()))
     }
 
     /// Clears all network faults, and the clock and fsync faults of these members.
     ///
     /// # Errors
     /// [`ClusterError::Files`] if a control page cannot be written.
-    pub fn calm(&mut self, members: &[u64]) -> Result<(), ClusterError> {
+    pub fn clear_faults(&mut self, members: &[u64]) -> Result<(), ClusterError> {
         if let Some(network) = &self.network {
-            network.calm();
+            network.clear_faults();
         }
         for id in members {
             if let Some(faults) = &mut self.member_mut(*id).faults {
-                faults.calm()?;
+                faults.clear_faults()?;
             }
         }
         Ok(())
@@ -372,7 +372,7 @@ impl Cluster {
     }
 
     /// Returns the directory with the members' data and logs.
-    pub fn folder(&self) -> &Path {
+    pub fn base_dir(&self) -> &Path {
         &self.dir
     }
 }

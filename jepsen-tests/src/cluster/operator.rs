@@ -50,7 +50,7 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError`], with the command's last error message.
-    pub async fn take_out(&mut self, id: u64) -> Result<(), ClusterError> {
+    pub async fn remove_member(&mut self, id: u64) -> Result<(), ClusterError> {
         self.remove_running(id).await?;
         self.retire(id)
     }
@@ -94,9 +94,9 @@ impl Cluster {
                 return Ok(());
             }
             if started.elapsed() > READY_TIMEOUT {
-                return Err(ClusterError::TooLate {
+                return Err(ClusterError::Timeout {
                     what: format!("`quorate cluster {}` to succeed", arguments.join(" ")),
-                    patience: READY_TIMEOUT,
+                    timeout: READY_TIMEOUT,
                     detail: String::from_utf8_lossy(&output.stderr).into_owned(),
                 });
             }

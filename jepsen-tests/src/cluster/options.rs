@@ -43,12 +43,12 @@ impl Options {
             faults: false,
             disk_mb: None,
             zookeeper: false,
-            build: Build::Today,
+            build: Build::Current,
         }
     }
 
     /// Enables the injection of network, clock and fsync faults.
-    pub fn hurtable(mut self) -> Options {
+    pub fn with_fault_injection(mut self) -> Options {
         (self.network, self.faults) = (true, true);
         self
     }

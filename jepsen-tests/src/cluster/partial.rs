@@ -1,12 +1,12 @@
 //! Partial failures: faults after which a member still runs, or still appears to.
 //!
-//! They need a cluster started with [`Options::hurtable`](super::Options::hurtable), and work both in network
+//! They need a cluster started with [`Options::with_fault_injection`](super::Options::with_fault_injection), and work both in network
 //! namespaces and behind the unprivileged proxies. [`Cluster::heal`] ends them. A network fault replaces an
 //! earlier one on the same route.
 
 use std::time::Instant;
 
-use super::{Cluster, ClusterError, ConnectionKind, POLL_INTERVAL, READY_TIMEOUT, Weather};
+use super::{Cluster, ClusterError, ConnectionKind, NetworkConditions, POLL_INTERVAL, READY_TIMEOUT};
 
 /// The largest IP packet that passes [`Cluster::drop_large_packets`]. Members send up to 1,500 bytes.
 const PACKET_BYTES_MAX: usize = 1400;
@@ -17,7 +17,7 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Network`] if the cluster has no network of its own.
     pub fn cut_off(&self, id: u64) -> Result<(), ClusterError> {
-        self.set_peer_routes(id, Weather::cut())
+        self.set_peer_routes(id, NetworkConditions::cut())
     }
 
     /// Drops packets above 1,400 bytes between a member and its peers, as a wrong MTU does. A connection stalls
@@ -26,7 +26,10 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Network`] if the cluster has no network of its own.
     pub fn drop_large_packets(&self, id: u64) -> Result<(), ClusterError> {
-        self.set_peer_routes(id, Weather { packet_bytes_max: Some(PACKET_BYTES_MAX), ..Weather::default() })
+        self.set_peer_routes(
+            id,
+            NetworkConditions { packet_bytes_max: Some(PACKET_BYTES_MAX), ..NetworkConditions::default() },
+        )
     }
 
     /// Limits the bandwidth between these members and their peers, in each direction. What a member sends to
@@ -35,7 +38,8 @@ impl Cluster {
     /// # Errors
     /// [`ClusterError::Network`] if the cluster has no network of its own.
     pub fn limit_bandwidth(&self, ids: &[u64], bits_per_second: u64) -> Result<(), ClusterError> {
-        let limited = Weather { bits_per_second: Some(bits_per_second), ..Weather::default() };
+        let limited =
+            NetworkConditions { bits_per_second: Some(bits_per_second), ..NetworkConditions::default() };
         ids.iter().try_for_each(|id| self.set_peer_routes(*id, limited))
     }
 
@@ -43,7 +47,7 @@ impl Cluster {
     /// number. Waits until there is one. New connections work.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`] if no such connection is opened.
+    /// [`ClusterError::Timeout`] if no such connection is opened.
     pub async fn drop_connection(
         &self,
         from: u64,
@@ -57,9 +61,9 @@ impl Cluster {
                 count => return Ok(count),
             }
         }
-        Err(ClusterError::TooLate {
+        Err(ClusterError::Timeout {
             what: format!("a connection of kind {kind:?} from member {from} to member {to}"),
-            patience: READY_TIMEOUT,
+            timeout: READY_TIMEOUT,
             detail: "no such connection was open".into(),
         })
     }
@@ -83,7 +87,7 @@ impl Cluster {
     /// Blocks every fsync of a member until the cluster is healed.
     ///
     /// # Errors
-    /// [`ClusterError::Impossible`] if the members run without the fault shim.
+    /// [`ClusterError::Unsupported`] if the members run without the fault shim.
     pub fn hang_fsync(&mut self, id: u64) -> Result<(), ClusterError> {
         self.faults(id)?.hang_sync(true)
     }
@@ -95,7 +99,7 @@ impl Cluster {
     /// [`ClusterError`] if the cluster has no network of its own, or the process does not end.
     pub fn power_off(&mut self, id: u64) -> Result<(), ClusterError> {
         self.cut_off(id)?;
-        self.network()?.set_clients(id, Weather::cut());
+        self.network()?.set_clients(id, NetworkConditions::cut());
         self.kill(id)
     }
 
@@ -105,10 +109,10 @@ impl Cluster {
     /// [`ClusterError::Files`] if a control page cannot be written.
     pub fn heal(&mut self) -> Result<(), ClusterError> {
         let all: Vec<u64> = self.members.iter().map(|member| member.id).collect();
-        self.calm(&all)
+        self.clear_faults(&all)
     }
 
-    fn set_peer_routes(&self, id: u64, conditions: Weather) -> Result<(), ClusterError> {
+    fn set_peer_routes(&self, id: u64, conditions: NetworkConditions) -> Result<(), ClusterError> {
         let network = self.network()?;
         for peer in self.ids().into_iter().filter(|peer| *peer != id) {
             network.set(id, peer, conditions);

@@ -41,7 +41,7 @@ impl Cluster {
         }
         arguments.extend(self.flags.iter().cloned());
         let program = match member.build {
-            Build::Today => self.binaries.quorated.clone(),
+            Build::Current => self.binaries.quorated.clone(),
             Build::Released(release) => {
                 let released = Released::find(release)?;
                 arguments = released.supported_flags(&arguments);
@@ -98,7 +98,7 @@ impl Cluster {
                 return Ok(());
             }
             if started.elapsed() > KILL_TIMEOUT {
-                return Err(ClusterError::StillRunning { member: id, patience: KILL_TIMEOUT });
+                return Err(ClusterError::StillRunning { member: id, timeout: KILL_TIMEOUT });
             }
             std::thread::sleep(Duration::from_millis(1));
         }
@@ -109,12 +109,12 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError::StillRunning`] if the process does not exit in time.
-    pub async fn terminate(&mut self, id: u64, patience: Duration) -> Result<ExitStatus, ClusterError> {
+    pub async fn terminate(&mut self, id: u64, timeout: Duration) -> Result<ExitStatus, ClusterError> {
         if let Some(status) = self.detect_exit(id)? {
             return Ok(status);
         }
         self.member(id).signal(Signal::TERM)?;
-        let status = self.reap(id, patience).await?;
+        let status = self.reap(id, timeout).await?;
         if !status.success() {
             self.ended.push(format!("member {id} did not exit cleanly after SIGTERM: {status}"));
         }
@@ -125,14 +125,14 @@ impl Cluster {
     ///
     /// # Errors
     /// [`ClusterError::StillRunning`] if the process does not exit in time.
-    pub async fn reap(&mut self, id: u64, patience: Duration) -> Result<ExitStatus, ClusterError> {
+    pub async fn reap(&mut self, id: u64, timeout: Duration) -> Result<ExitStatus, ClusterError> {
         let started = Instant::now();
         loop {
             if let Some(status) = self.has_exited(id)? {
                 return Ok(status);
             }
-            if started.elapsed() > patience {
-                return Err(ClusterError::StillRunning { member: id, patience });
+            if started.elapsed() > timeout {
+                return Err(ClusterError::StillRunning { member: id, timeout });
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }

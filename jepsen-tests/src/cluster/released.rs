@@ -30,7 +30,7 @@ static CONFIGURED_DIR: OnceLock<PathBuf> = OnceLock::new();
 pub enum Build {
     /// The binaries built from this checkout.
     #[default]
-    Today,
+    Current,
     /// The binaries of a published release.
     Released(Release),
 }
@@ -107,7 +107,7 @@ impl Released {
     ///
     /// # Errors
     /// [`ClusterError::NoReleased`] if a directory was specified and does not contain them.
-    pub fn find_or_say(release: Release, what: &str) -> Result<Option<&'static Released>, ClusterError> {
+    pub fn find_or_skip(release: Release, what: &str) -> Result<Option<&'static Released>, ClusterError> {
         match Released::find(release) {
             Ok(released) => Ok(Some(released)),
             Err(error) if CONFIGURED_DIR.get().is_some() || std::env::var_os(VARIABLE).is_some() => {

@@ -9,7 +9,7 @@ impl Cluster {
     /// Waits until a member's /readyz returns 200, which requires a quorum.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`], with the end of the member's log, if it exits or does not become ready in
+    /// [`ClusterError::Timeout`], with the end of the member's log, if it exits or does not become ready in
     /// time.
     pub async fn wait_ready(&mut self, id: u64) -> Result<(), ClusterError> {
         let started = Instant::now();
@@ -23,9 +23,9 @@ impl Cluster {
             if has_exited || started.elapsed() > READY_TIMEOUT {
                 let ended = if has_exited { " (its process has exited)" } else { "" };
                 let tail = self.member(id).log_tail(20);
-                return Err(ClusterError::TooLate {
+                return Err(ClusterError::Timeout {
                     what: format!("member {id} to become ready{ended}"),
-                    patience: started.elapsed(),
+                    timeout: started.elapsed(),
                     detail: format!("{detail}\n{tail}"),
                 });
             }
@@ -36,7 +36,7 @@ impl Cluster {
     /// Waits until every running member is ready.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`] if a member does not become ready in time.
+    /// [`ClusterError::Timeout`] if a member does not become ready in time.
     pub async fn wait_all_ready(&mut self) -> Result<(), ClusterError> {
         for id in self.running() {
             self.wait_ready(id).await?;
@@ -47,7 +47,7 @@ impl Cluster {
     /// Waits until there is a leader and returns its id.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`] if no leader is elected in time.
+    /// [`ClusterError::Timeout`] if no leader is elected in time.
     pub async fn leader(&self) -> Result<u64, ClusterError> {
         self.leader_except(None).await
     }
@@ -55,7 +55,7 @@ impl Cluster {
     /// Waits until a running member other than `except` is the leader, and returns its id.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`] if no such leader is elected in time.
+    /// [`ClusterError::Timeout`] if no such leader is elected in time.
     pub async fn leader_except(&self, except: Option<u64>) -> Result<u64, ClusterError> {
         let started = Instant::now();
         let mut detail = String::new();
@@ -80,15 +80,15 @@ impl Cluster {
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        Err(ClusterError::TooLate { what: "a leader".into(), patience: READY_TIMEOUT, detail })
+        Err(ClusterError::Timeout { what: "a leader".into(), timeout: READY_TIMEOUT, detail })
     }
 
     /// Waits until the digests of all running members, recomputed from their records, agree. Returns the zxid
     /// compared.
     ///
     /// # Errors
-    /// [`ClusterError::TooLate`] with the digests that differ.
-    pub async fn wait_digests_agree(&self, patience: Duration) -> Result<u64, ClusterError> {
+    /// [`ClusterError::Timeout`] with the digests that differ.
+    pub async fn wait_digests_agree(&self, timeout: Duration) -> Result<u64, ClusterError> {
         let started = Instant::now();
         loop {
             let Some(id) = self.running().first().copied() else {
@@ -99,8 +99,8 @@ impl Cluster {
                 Ok(response) => format!("{response:?}"),
                 Err(error) => error,
             };
-            if started.elapsed() > patience {
-                return Err(ClusterError::TooLate { what: "equal digests".into(), patience, detail });
+            if started.elapsed() > timeout {
+                return Err(ClusterError::Timeout { what: "equal digests".into(), timeout, detail });
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }

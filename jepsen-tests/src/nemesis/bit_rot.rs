@@ -55,11 +55,11 @@ impl Nemesis for BitRot {
                 let status = cluster.reap(*id, STOP_TIMEOUT).await?;
                 let output = cluster.member(*id).log_tail(10);
                 if status.success() || !(output.contains(".seg") && output.contains("offset")) {
-                    return Err(ClusterError::TooLate {
+                    return Err(ClusterError::Timeout {
                         what: format!(
                             "member {id} to reject its corrupt log and report the file and offset ({status})"
                         ),
-                        patience: STOP_TIMEOUT,
+                        timeout: STOP_TIMEOUT,
                         detail: output,
                     });
                 }

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, GUEST, Weather};
+use crate::cluster::{Cluster, ClusterError, GUEST, NetworkConditions};
 
 /// The nemesis that partitions the cluster from its linked cluster.
 #[derive(Clone, Copy, Debug)]
@@ -32,9 +32,9 @@ impl Nemesis for CutLink {
         async move {
             let (members, is_one_way) = (cluster.ids(), random.bool());
             for id in &members {
-                cluster.network()?.set(GUEST, *id, Weather::cut());
+                cluster.network()?.set(GUEST, *id, NetworkConditions::cut());
                 if !is_one_way {
-                    cluster.network()?.set(*id, GUEST, Weather::cut());
+                    cluster.network()?.set(*id, GUEST, NetworkConditions::cut());
                 }
             }
             Ok(members)

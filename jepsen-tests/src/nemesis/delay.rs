@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, Weather};
+use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
 /// The nemesis that adds random network latency.
 #[derive(Clone, Copy, Debug)]
@@ -31,7 +31,7 @@ impl Nemesis for Delay {
         async move {
             let conditions = {
                 let min = random.u64(5..40);
-                Weather { delay_ms: (min, min + random.u64(1..80)), ..Weather::default() }
+                NetworkConditions { delay_ms: (min, min + random.u64(1..80)), ..NetworkConditions::default() }
             };
             super::set_conditions_everywhere(cluster, conditions)
         }

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, Weather};
+use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
 /// The nemesis that duplicates network frames.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,10 @@ impl Nemesis for Duplication {
             if !cluster.network()?.forwards_frames() {
                 return Ok(Vec::new());
             }
-            let conditions = Weather { duplicate_permille: random.u32(300..700), ..Weather::default() };
+            let conditions = NetworkConditions {
+                duplicate_permille: random.u32(300..700),
+                ..NetworkConditions::default()
+            };
             super::set_conditions_everywhere(cluster, conditions)
         }
         .boxed_local()

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, Weather};
+use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
 /// The nemesis that partitions the leader from its peers.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl Nemesis for IsolateLeader {
             let others: Vec<u64> = cluster.running().into_iter().filter(|id| *id != leader).collect();
             super::cut_between(cluster.network()?, &[leader], &others);
             if random.u32(..3) == 0 {
-                cluster.network()?.set_clients(leader, Weather::cut());
+                cluster.network()?.set_clients(leader, NetworkConditions::cut());
             }
             Ok(vec![leader])
         }

@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, Weather};
+use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
 /// The nemesis that causes packet loss.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,8 @@ impl Nemesis for Loss {
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
-            let conditions = Weather { loss_permille: random.u32(50..300), ..Weather::default() };
+            let conditions =
+                NetworkConditions { loss_permille: random.u32(50..300), ..NetworkConditions::default() };
             super::set_conditions_everywhere(cluster, conditions)
         }
         .boxed_local()

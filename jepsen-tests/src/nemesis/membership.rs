@@ -40,7 +40,7 @@ impl Nemesis for Membership {
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
         async move {
             for id in members {
-                cluster.take_out(*id).await?;
+                cluster.remove_member(*id).await?;
             }
             Ok(())
         }

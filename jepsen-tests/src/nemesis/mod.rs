@@ -40,7 +40,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use crate::cluster::{Build, Cluster, ClusterError, Network, Options, Release, Released, Weather};
+use crate::cluster::{Build, Cluster, ClusterError, Network, NetworkConditions, Options, Release, Released};
 use crate::observation::Impairment;
 
 /// The cluster options that a nemesis requires.
@@ -65,7 +65,7 @@ impl Needs {
         options.faults |= self.faults;
         options.guest |= self.guest;
         options.disk_mb = options.disk_mb.max(self.disk_mb);
-        if self.build != Build::Today {
+        if self.build != Build::Current {
             options.build = self.build;
         }
         options
@@ -104,7 +104,7 @@ pub trait Nemesis {
         cluster: &'a mut Cluster,
         members: &'a [u64],
     ) -> LocalBoxFuture<'a, Result<(), ClusterError>> {
-        async move { cluster.calm(members) }.boxed_local()
+        async move { cluster.clear_faults(members) }.boxed_local()
     }
     /// Waits until the cluster has recovered after healing.
     fn settle<'a>(
@@ -161,8 +161,8 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
 /// [`ClusterError::NoReleased`] if a directory was specified and does not contain the released binaries.
 pub fn available() -> Result<Vec<Box<dyn Nemesis>>, ClusterError> {
     let mut nemeses = all();
-    if Released::find_or_say(Release::selected(), "nemesis versions")?.is_none() {
-        nemeses.retain(|nemesis| nemesis.needs().build == Build::Today);
+    if Released::find_or_skip(Release::selected(), "nemesis versions")?.is_none() {
+        nemeses.retain(|nemesis| nemesis.needs().build == Build::Current);
     }
     Ok(nemeses)
 }
@@ -225,15 +225,18 @@ async fn abandon_fault(cluster: &mut Cluster, member: u64) -> Result<Vec<u64>, C
 fn cut_between(network: &Network, one: &[u64], other: &[u64]) {
     for left in one {
         for right in other {
-            network.set(*left, *right, Weather::cut());
-            network.set(*right, *left, Weather::cut());
+            network.set(*left, *right, NetworkConditions::cut());
+            network.set(*right, *left, NetworkConditions::cut());
         }
     }
 }
 
 /// Applies the same network conditions to all routes between members and to clients. Returns the running
 /// members.
-fn set_conditions_everywhere(cluster: &Cluster, conditions: Weather) -> Result<Vec<u64>, ClusterError> {
+fn set_conditions_everywhere(
+    cluster: &Cluster,
+    conditions: NetworkConditions,
+) -> Result<Vec<u64>, ClusterError> {
     let network = cluster.network()?;
     let ids = cluster.running();
     for from in &ids {

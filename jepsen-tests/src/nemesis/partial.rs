@@ -64,7 +64,7 @@ impl Partial {
         let leader = cluster.leader().await?;
         let followers: Vec<u64> = cluster.running().into_iter().filter(|id| *id != leader).collect();
         if followers.len() < 2 {
-            return Err(ClusterError::Impossible(format!("{} needs three members", self.name())));
+            return Err(ClusterError::Unsupported(format!("{} needs three members", self.name())));
         }
         let follower = followers[random.usize(..followers.len())];
         // A dropped connection affects the follower, whichever side opened it.

@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, Weather};
+use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
 /// The nemesis that partitions one member from the clients.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +30,7 @@ impl Nemesis for PartitionClients {
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
             let victim = super::any(cluster, random);
-            cluster.network()?.set_clients(victim, Weather::cut());
+            cluster.network()?.set_clients(victim, NetworkConditions::cut());
             Ok(vec![victim])
         }
         .boxed_local()

@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, Weather};
+use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
 /// The nemesis that creates an asymmetric partition around one member.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ impl Nemesis for PartitionOneWay {
             let network = cluster.network()?;
             for other in cluster.running().into_iter().filter(|id| *id != victim) {
                 let (from, to) = if drops_outbound { (victim, other) } else { (other, victim) };
-                network.set(from, to, Weather::cut());
+                network.set(from, to, NetworkConditions::cut());
             }
             Ok(vec![victim])
         }

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, Weather};
+use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
 /// The nemesis that gives each member a different majority.
 #[derive(Clone, Copy, Debug)]
@@ -35,7 +35,7 @@ impl Nemesis for PartitionRing {
             let cuts = cuts(ids.len());
             let network = cluster.network()?;
             for (one, other) in &cuts {
-                network.set(ids[*one], ids[*other], Weather::cut());
+                network.set(ids[*one], ids[*other], NetworkConditions::cut());
             }
             // With fewer than three members no route is cut, so report no fault.
             Ok(if cuts.is_empty() { Vec::new() } else { ids })

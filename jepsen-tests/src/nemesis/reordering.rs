@@ -4,7 +4,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
 use super::{Needs, Nemesis};
-use crate::cluster::{Cluster, ClusterError, Weather};
+use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
 /// The nemesis that reorders network frames.
 #[derive(Clone, Copy, Debug)]
@@ -29,7 +29,8 @@ impl Nemesis for Reordering {
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
-            let conditions = Weather { reorder_permille: random.u32(100..400), ..Weather::default() };
+            let conditions =
+                NetworkConditions { reorder_permille: random.u32(100..400), ..NetworkConditions::default() };
             super::set_conditions_everywhere(cluster, conditions)
         }
         .boxed_local()

@@ -38,7 +38,7 @@ impl Nemesis for Snapshot {
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>> {
         async move {
             let victim = super::any(cluster, random);
-            match leave_behind(cluster, victim).await? {
+            match kill_and_purge_log(cluster, victim).await? {
                 true => Ok(vec![victim]),
                 // The log was not purged, so the member would not need a snapshot. Abandon the fault.
                 false if cluster.member(victim).pid().is_none() => {
@@ -61,15 +61,15 @@ impl Nemesis for Snapshot {
 
 /// Kills a member and writes until the others have purged the log entries that it needs. Returns whether they
 /// did. If the member's status cannot be read, returns `false` without killing it.
-pub(crate) async fn leave_behind(cluster: &mut Cluster, victim: u64) -> Result<bool, ClusterError> {
+pub(crate) async fn kill_and_purge_log(cluster: &mut Cluster, victim: u64) -> Result<bool, ClusterError> {
     // The others must purge beyond the member's last log index.
     let had = admin::status(&cluster.member(victim).client).await;
     let Ok(had) = had.map(|status| status.last_log_index) else { return Ok(false) };
     cluster.kill(victim)?;
     let others = cluster.running().iter().map(|id| cluster.member(*id).client.clone()).collect();
-    write_until_purged(others, had).await.map_err(|detail| ClusterError::TooLate {
+    write_until_purged(others, had).await.map_err(|detail| ClusterError::Timeout {
         what: "the other members to purge their logs".into(),
-        patience: WRITE_TIMEOUT,
+        timeout: WRITE_TIMEOUT,
         detail,
     })
 }

@@ -56,8 +56,8 @@ impl Nemesis for Versions {
 
 fn change(cluster: &mut Cluster, id: u64) {
     let other = match cluster.member(id).build {
-        Build::Today => Build::Released(Release::selected()),
-        Build::Released(_) => Build::Today,
+        Build::Current => Build::Released(Release::selected()),
+        Build::Released(_) => Build::Current,
     };
     cluster.install(id, other);
 }

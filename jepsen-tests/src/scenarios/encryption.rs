@@ -124,7 +124,7 @@ impl Files {
 
     fn tls(&self) -> TlsFiles {
         let own = self.path("client.pem");
-        TlsFiles::new().authority(self.path("ca.pem")).certificate(&own, &own)
+        TlsFiles::new().ca_certificate(self.path("ca.pem")).certificate(&own, &own)
     }
 }
 

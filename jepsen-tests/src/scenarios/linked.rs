@@ -20,7 +20,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 use super::{Failure, Measured, ensure, median_and_worst, with_timeout};
-use crate::cluster::{Cluster, Options, Weather, admin};
+use crate::cluster::{Cluster, NetworkConditions, Options, admin};
 
 /// The link names of the three clusters.
 const SITES: [&str; 3] = ["a", "b", "c"];
@@ -146,9 +146,12 @@ impl Cut {
 fn set_links(cluster: &Cluster, cuts: &[Cut]) -> Result<(), Failure> {
     let network = cluster.network()?;
     let conditions = |from: usize, to: usize| match cuts.iter().any(|cut| cut.holds(from, to)) {
-        true => Weather::cut(),
-        false if from == to => Weather::default(),
-        false => Weather { delay_ms: (ONE_WAY_DELAY_MS, ONE_WAY_DELAY_MS), ..Weather::default() },
+        true => NetworkConditions::cut(),
+        false if from == to => NetworkConditions::default(),
+        false => NetworkConditions {
+            delay_ms: (ONE_WAY_DELAY_MS, ONE_WAY_DELAY_MS),
+            ..NetworkConditions::default()
+        },
     };
     for from in 1..=3 * MEMBERS {
         for to in (1..=3 * MEMBERS).filter(|to| *to != from) {
@@ -156,7 +159,7 @@ fn set_links(cluster: &Cluster, cuts: &[Cut]) -> Result<(), Failure> {
         }
         if site(from) > 0 {
             let is_cut = cuts.iter().any(|cut| cut.holds(0, site(from)) || cut.holds(site(from), 0));
-            let conditions = if is_cut { Weather::cut() } else { conditions(0, site(from)) };
+            let conditions = if is_cut { NetworkConditions::cut() } else { conditions(0, site(from)) };
             network.set_clients(from, conditions);
         }
     }
@@ -189,7 +192,7 @@ async fn link(cluster: &Cluster) -> Result<Vec<Client>, Failure> {
         for id in ids(own) {
             let (address, port) = cluster.member(id).client.rsplit_once(':').unwrap_or_default();
             let instance = Instance::new(name(id), address, port.parse().unwrap_or_default());
-            client.registry().register_lasting(SERVICE, instance).await?;
+            client.registry().register_persistent(SERVICE, instance).await?;
         }
         let others = SITES.iter().filter(|other| **other != own_name).map(ToString::to_string);
         let failover_clusters = others.collect();
@@ -224,7 +227,7 @@ async fn join(cluster: &Cluster, follower: &mut ServiceFollower) -> Result<Durat
     let guest = Instance::new("guest", address, port.parse().unwrap_or_default());
     // Use a new session, because no session survives a long cut.
     let there = connect(cluster, 1).await?;
-    there.registry().register_lasting(SERVICE, guest).await?;
+    there.registry().register_persistent(SERVICE, guest).await?;
     let began = Instant::now();
     with_timeout(
         "the new instance to be imported",
@@ -310,7 +313,7 @@ impl Caller {
     const RECENT: usize = 20;
 
     async fn start(client: &Client) -> Result<Caller, Failure> {
-        let channel = Builder::new(client, SERVICE).retry_unanswered().connect().await?;
+        let channel = Builder::new(client, SERVICE).assume_idempotent().connect().await?;
         let calls: Rc<RefCell<Calls>> = Rc::default();
         let noted = calls.clone();
         let task = spawn_local(async move {

@@ -42,7 +42,7 @@ pub struct Size {
     /// The total number of subscribers, spread across all services.
     pub followers: usize,
     /// The number of subscribers to a single service in the fan-out measurements.
-    pub audience: usize,
+    pub subscribers: usize,
     /// The number of weight changes whose propagation latency is measured. The fan-out measurement uses a
     /// fifth as many.
     pub changes: usize,
@@ -92,36 +92,36 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
     let mut times = Vec::new();
     for change in 0..size.changes.min(size.instances) {
         let changed = service(size, change);
-        let audience: Vec<&mut ServiceFollower> = followers
+        let subscribers: Vec<&mut ServiceFollower> = followers
             .iter_mut()
             .filter(|follower| follower.current().name().to_string() == changed)
             .collect();
-        times.extend(weight_change(of(change), &changed, change, audience).await?);
+        times.extend(weight_change(of(change), &changed, change, subscribers).await?);
     }
     measured.note(format!("latency of a weight change to the service's subscribers: {}", spread(&mut times)));
-    let mut audience = follow(size.audience, |number| (of(number), service(size, 0))).await?;
+    let mut subscribers = follow(size.subscribers, |number| (of(number), service(size, 0))).await?;
     let mut times = Vec::new();
     for _ in 0..size.changes.div_ceil(5) {
-        times.extend(weight_change(of(0), &service(size, 0), 0, audience.iter_mut().collect()).await?);
+        times.extend(weight_change(of(0), &service(size, 0), 0, subscribers.iter_mut().collect()).await?);
     }
     measured.note(format!(
         "latency of a weight change to {} subscribers: {}",
-        size.audience,
+        size.subscribers,
         spread(&mut times)
     ));
     let mut times = Vec::new();
     let channel = admin::channel(&cluster.member(1).client).await.map_err(Failure::Broken)?;
     for change in 0..HEALTH_CHANGES {
         let health = if change % 2 == 0 { Health::Critical } else { Health::Passing };
-        times.extend(health_change(channel.clone(), size, health, &mut audience).await?);
+        times.extend(health_change(channel.clone(), size, health, &mut subscribers).await?);
         tokio::time::sleep(HEALTH_INTERVAL).await;
     }
     measured.note(format!(
         "latency of a health change to {} subscribers: {}",
-        size.audience,
+        size.subscribers,
         spread(&mut times)
     ));
-    drop(audience);
+    drop(subscribers);
 
     let before = read_all_services(of(0), size).await?;
     let count: usize = before.values().map(|known| known.1.len()).sum();
@@ -198,11 +198,11 @@ async fn weight_change(
     registry: &Registry,
     service: &str,
     number: usize,
-    audience: Vec<&mut ServiceFollower>,
+    subscribers: Vec<&mut ServiceFollower>,
 ) -> Result<Vec<Duration>, Failure> {
     let id = format!("i{number}");
     let weight = 2 + fastrand::u32(..60_000);
-    let waiting = propagation_times(&id, audience, |instance| instance.weight == weight);
+    let waiting = propagation_times(&id, subscribers, |instance| instance.weight == weight);
     let update = registry.update(service, &id, |instance| instance.weight = weight);
     let (updated, times) = tokio::join!(update, waiting);
     updated?;
@@ -215,7 +215,7 @@ async fn health_change(
     channel: Channel,
     size: Size,
     health: Health,
-    audience: &mut [ServiceFollower],
+    subscribers: &mut [ServiceFollower],
 ) -> Result<Vec<Duration>, Failure> {
     let name = service(size, 0);
     let (namespace, service) = name.split_once('/').unwrap_or_default();
@@ -236,7 +236,7 @@ async fn health_change(
     };
     let mut client = RegistryClient::new(channel);
     let waiting =
-        propagation_times("i0", audience.iter_mut().collect(), |instance| instance.health == health);
+        propagation_times("i0", subscribers.iter_mut().collect(), |instance| instance.health == health);
     let (reported, times) = tokio::join!(client.report(request), waiting);
     reported.map_err(|status| Failure::Broken(status.to_string()))?;
     Ok(times?)
@@ -245,12 +245,12 @@ async fn health_change(
 /// Waits until every subscriber sees instance `id` satisfy the predicate. Returns how long each one took.
 async fn propagation_times(
     id: &str,
-    audience: Vec<&mut ServiceFollower>,
+    subscribers: Vec<&mut ServiceFollower>,
     predicate: impl Fn(&Instance) -> bool,
 ) -> quorate::Result<Vec<Duration>> {
     let started = Instant::now();
     let predicate = &predicate;
-    let waiting = audience.into_iter().map(|follower| async move {
+    let waiting = subscribers.into_iter().map(|follower| async move {
         let knows = |service: &Service| service.entry(id).is_some_and(|entry| predicate(&entry.instance));
         while !knows(&follower.current()) {
             follower.changed().await?;

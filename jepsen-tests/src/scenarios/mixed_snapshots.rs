@@ -3,7 +3,7 @@
 
 use super::{Failure, Measured, STEP_TIMEOUT, ensure};
 use crate::cluster::{Build, Cluster, Options, Release};
-use crate::nemesis::snapshot::leave_behind;
+use crate::nemesis::snapshot::kill_and_purge_log;
 
 /// The message that a member logs after receiving a snapshot.
 const RECEIVED: &str = "received a snapshot from the leader";
@@ -18,9 +18,9 @@ pub async fn run(release: Release) -> Result<Measured, Failure> {
     let mut cluster = Cluster::start(options).await?;
     let mut measured = Measured::default();
     // While the lagging member is down, the other two run the other build, so the leader does too.
-    change(&mut cluster, 1, Build::Today).await?;
+    change(&mut cluster, 1, Build::Current).await?;
     take_snapshot(&mut cluster, 1, &mut measured).await?;
-    change(&mut cluster, 2, Build::Today).await?;
+    change(&mut cluster, 2, Build::Current).await?;
     take_snapshot(&mut cluster, 3, &mut measured).await?;
     ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
     Ok(measured)
@@ -33,7 +33,7 @@ async fn change(cluster: &mut Cluster, id: u64, build: Build) -> Result<(), Fail
 }
 
 async fn take_snapshot(cluster: &mut Cluster, id: u64, measured: &mut Measured) -> Result<(), Failure> {
-    let is_purged = leave_behind(cluster, id).await?;
+    let is_purged = kill_and_purge_log(cluster, id).await?;
     ensure(is_purged, || "the other members did not purge their logs".into())?;
     let leader = cluster.leader().await?;
     cluster.restart(id).await?;

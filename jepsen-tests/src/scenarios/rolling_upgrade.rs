@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate::recipes::{Lock, LockGuard};
 use quorate::{Client, CreateMode, SessionId};
-use quorate_core::rules::NEWEST;
+use quorate_core::cluster_version::NEWEST_VERSION;
 
 use super::failover::wait_for_successes;
 use super::load::Load;
@@ -38,9 +38,9 @@ pub async fn run(release: Release, seed: u64) -> Result<Measured, Failure> {
     let holder = Holder::start(&cluster).await?;
 
     // If the release already has the newest cluster version, there is nothing to raise.
-    let is_raisable = release.cluster_version < NEWEST.0;
+    let is_raisable = release.cluster_version < NEWEST_VERSION.0;
     let mut steps = Vec::new();
-    let builds = [Build::Today, Build::Released(release), Build::Today];
+    let builds = [Build::Current, Build::Released(release), Build::Current];
     for (pass, build) in builds.into_iter().enumerate() {
         let mut order = cluster.ids();
         random.shuffle(&mut order);
@@ -144,7 +144,7 @@ async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<
 async fn raise(cluster: &Cluster, release: Release) -> Result<(), Failure> {
     let output = cluster.quorate(&["cluster", "upgrade"]).await?;
     let output_text = text(&output);
-    let expected = format!("follows rules {}; before it was {}", NEWEST.0, release.cluster_version);
+    let expected = format!("follows rules {}; before it was {}", NEWEST_VERSION.0, release.cluster_version);
     let is_raised = output.status.success() && output_text.contains(&expected);
     ensure(is_raised, || format!("the cluster version was not raised:\n{output_text}"))
 }
@@ -166,7 +166,7 @@ async fn check_old_build_fails(
     ensure(!status.success(), || {
         format!("the old build should have failed, but exited with {status}: {output_text}")
     })?;
-    cluster.install(id, Build::Today);
+    cluster.install(id, Build::Current);
     cluster.restart(id).await?;
     Ok(output_text)
 }

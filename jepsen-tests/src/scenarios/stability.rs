@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::{Failure, Measured, ensure};
-use crate::cluster::{Cluster, Options, Weather, admin};
+use crate::cluster::{Cluster, NetworkConditions, Options, admin};
 use crate::history::{Operation, Recorder};
 use crate::observation::Observation;
 use crate::workloads::probes::{ProbeSet, Scope, Topology};
@@ -25,7 +25,7 @@ pub async fn run(time: Duration) -> Result<Measured, Failure> {
     let options =
         options.flag("--heartbeat-ms", 200).flag("--election-min-ms", 600).flag("--election-max-ms", 1000);
     let cluster = Cluster::start(options).await?;
-    let delayed = Weather { delay_ms: (LATENCY_MS, LATENCY_MS), ..Weather::default() };
+    let delayed = NetworkConditions { delay_ms: (LATENCY_MS, LATENCY_MS), ..NetworkConditions::default() };
     for from in cluster.ids() {
         for to in cluster.ids() {
             cluster.network()?.set(from, to, delayed);

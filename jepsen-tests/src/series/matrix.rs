@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::Build;
 use crate::nemesis::Nemesis;
 use crate::run::{Plan, RunError, find_nemesis, find_workload};
-use crate::workloads::{Door, Workload};
+use crate::workloads::{Protocol, Workload};
 use crate::{nemesis, workloads};
 
 const RESULTS_FILE: &str = "results.jsonl";
@@ -147,7 +147,7 @@ impl Matrix {
             seed: arguments.seed,
             workers: 6,
             rate: arguments.rate,
-            door: Door::Grpc,
+            protocol: Protocol::Grpc,
             long: Default::default(),
         };
         let dir = self.dir.join(format!("{}-{}-{}-{at}", plan.workload, plan.nemesis[0], plan.seed));
@@ -214,7 +214,7 @@ fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
     if nemesis.is_long() {
         return workload.name() == SAFETY_WORKLOAD;
     }
-    !workload.needs_guest() || nemesis.needs().build == Build::Today
+    !workload.needs_guest() || nemesis.needs().build == Build::Current
 }
 
 /// Returns the pairs without a valid result, those without any result first.

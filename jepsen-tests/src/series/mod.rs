@@ -63,7 +63,7 @@ fn verdict(plan: &Plan, outcome: &Result<Outcome, String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::workloads::Door;
+    use crate::workloads::Protocol;
 
     fn summary(nemesis: &[&str], faults: u64, panics: &[&str]) -> String {
         let plan = Plan {
@@ -74,7 +74,7 @@ mod tests {
             seed: 1,
             workers: 1,
             rate: 1,
-            door: Door::Grpc,
+            protocol: Protocol::Grpc,
             long: Default::default(),
         };
         let panics = panics.iter().map(|line| (*line).to_owned()).collect();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::cluster::ClusterError;
 use crate::run::Plan;
-use crate::workloads::Door;
+use crate::workloads::Protocol;
 use crate::{nemesis, workloads};
 
 /// The command-line arguments of `soak`.
@@ -86,7 +86,7 @@ fn draw(seed: u64, time: Duration, rate: u32, mut nemeses: Vec<&'static str>) ->
         seed,
         workers: 6,
         rate,
-        door: Door::Grpc,
+        protocol: Protocol::Grpc,
         long: Default::default(),
     }
 }

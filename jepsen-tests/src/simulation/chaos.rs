@@ -311,12 +311,12 @@ impl Chaos {
 
     /// Crashes the leader during joint consensus, between the two steps of a membership change.
     fn crash_in_joint_consensus(&mut self) {
-        if self.is_replaced() && !self.is_between_members() {
+        if self.is_replaced() && !self.is_in_joint_consensus() {
             return;
         }
-        let leader = self.hosts.iter().position(|host| host.leads() && is_between_members(host));
+        let leader = self.hosts.iter().position(|host| host.leads() && is_in_joint_consensus(host));
         // If only the leader has the joint configuration, its crash would discard that entry.
-        let is_known = self.hosts.iter().filter(|host| is_between_members(host)).count() > 1;
+        let is_known = self.hosts.iter().filter(|host| is_in_joint_consensus(host)).count() > 1;
         match leader {
             Some(leader) if is_known && self.random.bool() => {
                 self.record_fault("crash during joint consensus");
@@ -346,7 +346,7 @@ impl Chaos {
             address: self.spare.setup.config(node, true).replica.advertise,
         };
         let mut open = self.hosts.iter().filter(|host| host.is_open());
-        let through = open.find_map(|host| host.with_rooms(|rooms| rooms.replica.clone()));
+        let through = open.find_map(|host| host.with_components(|components| components.replica.clone()));
         if let Some(replica) = through {
             let trace = self.network.trace.clone();
             self.network.spawn_detached(async move {
@@ -380,8 +380,8 @@ impl Chaos {
     }
 
     /// Returns true if any member is still in a joint membership configuration.
-    pub fn is_between_members(&self) -> bool {
-        self.hosts.iter().any(is_between_members)
+    pub fn is_in_joint_consensus(&self) -> bool {
+        self.hosts.iter().any(is_in_joint_consensus)
     }
 
     fn partition(&mut self) {
@@ -467,7 +467,7 @@ impl Chaos {
 
     fn coordinator(&self, one: Node) -> Option<Coordinator> {
         let host = self.hosts.iter().find(|host| host.node == one)?;
-        host.with_rooms(|rooms| rooms.backend.coordinator.clone())
+        host.with_components(|components| components.backend.coordinator.clone())
     }
 
     /// Cuts the outbound links of a member whose inbound links are already cut, then heals its links one by
@@ -552,6 +552,6 @@ impl Chaos {
     }
 }
 
-fn is_between_members(host: &Host) -> bool {
-    host.with_rooms(|rooms| rooms.replica.is_between_members()).unwrap_or(false)
+fn is_in_joint_consensus(host: &Host) -> bool {
+    host.with_components(|components| components.replica.is_in_joint_consensus()).unwrap_or(false)
 }

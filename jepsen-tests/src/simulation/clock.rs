@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_core::id::Timestamp;
-use quorate_runtime::environment::World;
+use quorate_runtime::environment::EnvironmentSource;
 use tokio::time::Instant;
 
 /// The wall-clock time at the start of a simulation, in Unix milliseconds.
@@ -40,7 +40,7 @@ impl Clock {
     }
 }
 
-impl World for Clock {
+impl EnvironmentSource for Clock {
     fn wall_clock(&self) -> Timestamp {
         let elapsed = self.started.elapsed().as_millis() as i64;
         Timestamp(EPOCH_MS + elapsed + self.ahead_ms.load(Ordering::Relaxed))

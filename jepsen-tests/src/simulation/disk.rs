@@ -13,10 +13,10 @@ use std::time::Duration;
 use quorate_consensus::startup::{Disk, SegmentSizes};
 use quorate_core::record::RecordWrite;
 use quorate_storage::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, Replacement, Ticket, Visitor, WorkMode,
+    CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket, WorkMode,
 };
 use quorate_storage::files::{File, Files};
-use quorate_storage::log_store::{Pace, WriterMode};
+use quorate_storage::log_store::{TaskHooks, WriterMode};
 use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 use tokio::sync::Notify;
 
@@ -120,7 +120,7 @@ impl DiskContents {
         let incarnation = wire.incarnation.clone();
         let random = Mutex::new(random);
         let slowest = slowest.as_micros() as u64;
-        let pace = Pace {
+        let pace = TaskHooks {
             spawn: Arc::new(move |task| incarnation.spawn(task)),
             pause: Arc::new(move || {
                 let mut random = random.lock().unwrap_or_else(PoisonError::into_inner);
@@ -252,7 +252,7 @@ impl CheckpointStore for CrashableCheckpoints {
         self.wire.pass_checkpoint(|| self.store.commit(ticket, meta))
     }
 
-    fn visit(&self, visitor: Visitor<'_>) -> Result<(), CheckpointError> {
+    fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
         self.check()?;
         self.store.visit(visitor)
     }

@@ -4,9 +4,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_consensus::bootstrap::FoundingError;
+use quorate_consensus::bootstrap::BootstrapError;
 use quorate_consensus::startup::SegmentSizes;
 use quorate_core::id::MemberId;
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
@@ -20,6 +21,7 @@ use tokio::sync::Notify;
 
 use super::clock::Clock;
 use super::disk::{DiskContents, Tripwire, data_dir};
+use super::early_acks::EarlyAcks;
 use super::incarnation::{Incarnation, Node};
 use super::invariants::Inspector;
 use super::linked_cluster::LinkedCluster;
@@ -113,7 +115,7 @@ struct Loss {
 struct Running {
     incarnation: Incarnation,
     wire: Arc<Tripwire>,
-    rooms: Arc<Mutex<Option<Member>>>,
+    components: Arc<Mutex<Option<Member>>>,
 }
 
 impl Host {
@@ -153,18 +155,21 @@ impl Host {
         }
         let incarnation = Incarnation::begin(self.node);
         let wire = Arc::new(Tripwire::new(incarnation.clone(), self.tripped.clone()));
-        let rooms = Arc::new(Mutex::new(None));
+        let components = Arc::new(Mutex::new(None));
         let is_released = self.crashes < self.upgraded_after;
         let network = self.shared.network.clone();
         let grpc =
             Arc::new(Transport { network: network.clone(), incarnation: incarnation.clone(), is_released });
-        let transport: Arc<dyn PeerTransport> = match is_released {
+        let mut transport: Arc<dyn PeerTransport> = match is_released {
             true => grpc,
             false => Arc::new(FrameTransport::over(
                 Arc::new(Sockets { network, incarnation: incarnation.clone() }),
                 grpc,
             )),
         };
+        if is_injected(InjectedBug::ReplyBeforeCommit) {
+            transport = Arc::new(EarlyAcks(transport));
+        }
         let platform = Platform {
             environment: Environment::new(self.clock.clone()),
             transport,
@@ -185,18 +190,18 @@ impl Host {
             platform,
             incarnation: incarnation.clone(),
             shared: self.shared.clone(),
-            rooms: rooms.clone(),
+            components: components.clone(),
             lost: self.lost.clone(),
             is_released,
         };
         let booting = boot.run();
         incarnation.spawn(booting);
-        self.running = Some(Running { incarnation, wire, rooms });
+        self.running = Some(Running { incarnation, wire, components });
     }
 
     /// Crashes the member with a power loss: unsynced writes are lost or torn.
     pub fn crash(&mut self) {
-        let Some(Running { incarnation, wire, rooms }) = self.running.take() else { return };
+        let Some(Running { incarnation, wire, components }) = self.running.take() else { return };
         incarnation.end();
         self.crashes += 1;
         self.operations += wire.operations();
@@ -205,7 +210,7 @@ impl Host {
         // One crash in three loses all unsynced data, as a power loss does on most disks.
         let spared = [0, 50, 90][random.usize(..3)];
         self.media.crash(|| random.u32(..100) < spared);
-        let Some(Member { replica, tasks, .. }) = lock(&rooms).take() else { return };
+        let Some(Member { replica, tasks, .. }) = lock(&components).take() else { return };
         drop(tasks);
         // The replica can no longer reach the disk or the network. Shutting it down only frees its memory.
         self.shared.network.spawn_detached(async move { replica.shut_down().await });
@@ -247,31 +252,35 @@ impl Host {
 
     /// Returns true if the member has finished starting: its log is open and it accepts clients.
     pub fn is_open(&self) -> bool {
-        self.is_running() && self.with_rooms(|_| ()).is_some()
+        self.is_running() && self.with_components(|_| ()).is_some()
     }
 
     /// Calls `inspect` with the components of the member. Returns `None` if it has not finished starting.
-    pub fn with_rooms<T>(&self, inspect: impl FnOnce(&Member) -> T) -> Option<T> {
+    pub fn with_components<T>(&self, inspect: impl FnOnce(&Member) -> T) -> Option<T> {
         let running = self.running.as_ref()?;
-        let rooms = lock(&running.rooms);
-        rooms.as_ref().map(inspect)
+        let components = lock(&running.components);
+        components.as_ref().map(inspect)
     }
 
     /// Returns true if the member considers itself the leader.
     pub fn leads(&self) -> bool {
-        self.with_rooms(|rooms| rooms.replica.leadership().borrow().leader == Some(MemberId(self.node)))
-            .unwrap_or(false)
+        self.with_components(|components| {
+            components.replica.leadership().borrow().leader == Some(MemberId(self.node))
+        })
+        .unwrap_or(false)
     }
 
     /// Returns the last log index that the member has applied.
     pub fn applied(&self) -> u64 {
-        self.with_rooms(|rooms| rooms.local.progress_now().index).unwrap_or(0)
+        self.with_components(|components| components.local.progress_now().index).unwrap_or(0)
     }
 
     /// Returns true if the incrementally updated digest equals the digest recomputed from all records.
     pub fn is_digest_consistent(&self) -> bool {
-        self.with_rooms(|rooms| rooms.local.with_state(|state| state.recompute_digest() == state.digest()))
-            .unwrap_or(true)
+        self.with_components(|components| {
+            components.local.with_state(|state| state.recompute_digest() == state.digest())
+        })
+        .unwrap_or(true)
     }
 
     /// Returns the number of disk operations across all restarts.
@@ -286,7 +295,7 @@ struct Boot {
     platform: Platform,
     incarnation: Incarnation,
     shared: Shared,
-    rooms: Arc<Mutex<Option<Member>>>,
+    components: Arc<Mutex<Option<Member>>>,
     lost: Arc<Loss>,
     is_released: bool,
 }
@@ -294,17 +303,17 @@ struct Boot {
 impl Boot {
     /// Starts the member like `server::serve`, but without listeners. Returns when the member stops.
     async fn run(self) {
-        let Boot { config, platform, incarnation, shared, rooms: slot, lost, is_released } = self;
+        let Boot { config, platform, incarnation, shared, components: slot, lost, is_released } = self;
         let node = incarnation.node();
         let is_lost = lost.is_lost.load(Ordering::Relaxed);
         let opened = async {
             let founded = bootstrap(&config, &platform).await?;
             Member::start(&config, &platform, founded, Metrics::new()).await
         };
-        let mut rooms = match opened.await {
+        let mut components = match opened.await {
             _ if !incarnation.is_alive() => return,
-            Ok(rooms) => rooms,
-            Err(ServerError::Founding(FoundingError::DiskLost { .. })) if is_lost => {
+            Ok(components) => components,
+            Err(ServerError::Bootstrap(BootstrapError::DiskLost { .. })) if is_lost => {
                 shared.network.trace.note(format_args!("{node} failed to start: its disk was lost"));
                 lost.is_noticed.store(true, Ordering::Relaxed);
                 return;
@@ -322,16 +331,16 @@ impl Boot {
             );
         }
         let linked = LinkedCluster { network: shared.network.clone(), member: node };
-        rooms.tasks.push(TaskGuard::spawn("links", rooms.backend.links.clone().run_links(linked)));
-        let replica = rooms.replica.clone();
+        components.tasks.push(TaskGuard::spawn("links", components.backend.links.clone().run(linked)));
+        let replica = components.replica.clone();
         shared.network.listen(Endpoint {
             incarnation: incarnation.clone(),
             peers: platform.switch.clone(),
-            clients: Some(rooms.backend.coordinator.clone()),
+            clients: Some(components.backend.coordinator.clone()),
             is_released,
         });
         shared.network.trace.note(format_args!("open {node}"));
-        *lock(&slot) = Some(rooms);
+        *lock(&slot) = Some(components);
         let reason = replica.failed().await;
         if incarnation.is_alive() {
             shared.violations.violated("member stopped unexpectedly", format_args!("{node}: {reason}"));

@@ -10,7 +10,7 @@ use futures_util::future::BoxFuture;
 use quorate_coordination::Coordinator;
 use quorate_core::registry::Instance;
 use quorate_discovery::links::record::Link;
-use quorate_discovery::links::stream::{End, LinkConnector, Responses};
+use quorate_discovery::links::stream::{LinkConnector, Responses, StreamError};
 use quorate_discovery::{Discovery, Links};
 use quorate_proto::v1;
 use tokio::time::sleep;
@@ -57,7 +57,7 @@ impl LinkConnector for LinkedCluster {
         _: &'a str,
         _: &'a Link,
         _: v1::FollowRequest,
-    ) -> BoxFuture<'a, Result<Responses, End>> {
+    ) -> BoxFuture<'a, Result<Responses, StreamError>> {
         Box::pin(async move {
             self.transmit(self.member, NODE).await?;
             let responses =
@@ -75,9 +75,9 @@ impl LinkConnector for LinkedCluster {
 }
 
 impl LinkedCluster {
-    async fn transmit(&self, from: Node, to: Node) -> Result<(), End> {
+    async fn transmit(&self, from: Node, to: Node) -> Result<(), StreamError> {
         let arrived = self.network.arrive(from, to, self.network.arrival()).await;
-        arrived.map_err(|_| End::Silent("connection reset".into()))
+        arrived.map_err(|_| StreamError::Unreachable("connection reset".into()))
     }
 }
 

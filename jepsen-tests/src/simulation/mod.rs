@@ -16,19 +16,20 @@
 //!   connections;
 //! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic; [`chaos`]: faults;
 //! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events;
-//! - [`breaks`]: injected bugs, which test the simulation itself.
+//! - [`injected_bugs`]: injected bugs, which test the simulation itself.
 //!
 //! Time is tokio's paused clock, which advances to the next timer when no task can run. [`simulated_entropy`]
 //! supplies all random bytes of the process. HTTP/2, sled and threads are not simulated: the rest of this
 //! crate covers them with real processes.
 
-pub mod breaks;
 pub mod chaos;
 pub mod client;
 pub mod clock;
 pub mod disk;
+mod early_acks;
 pub mod host;
 pub mod incarnation;
+pub mod injected_bugs;
 pub mod invariants;
 pub mod link;
 pub mod linked_cluster;

@@ -24,7 +24,7 @@ use super::violations::{Recorder, Violations};
 use super::watcher::Watcher;
 use super::workload::{Worker, prepare, probe};
 use crate::checkers::{
-    Checker, Verdict, fencing, judge, linearizable, sequence, set, watch as watch_checker,
+    Checker, Verdict, check_all, fencing, linearizable, sequence, set, watch as watch_checker,
 };
 use crate::history::Process;
 
@@ -71,7 +71,7 @@ pub struct Outcome {
 /// # Panics
 /// Panics if the process's random source cannot be seeded, because the run would not be reproducible.
 pub fn run(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Write + Send>>) -> Outcome {
-    assert!(simulated_entropy::is_in_force(), "the random source of this process cannot be seeded");
+    assert!(simulated_entropy::is_active(), "the random source of this process cannot be seeded");
     simulated_entropy::seed(seed);
     let simulating = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread()
@@ -123,7 +123,7 @@ async fn simulate(seed: u64, faults_for: Duration, trace_file: Option<Box<dyn Wr
             Box::new(fencing::Fencing),
             Box::new(watch_checker::Watch),
         ];
-        for finding in judge(&checkers, &history) {
+        for finding in check_all(&checkers, &history) {
             match finding.verdict {
                 Verdict::Valid { .. } => checked_by.push(finding.checker),
                 Verdict::Unknown { reason } => {
@@ -258,8 +258,9 @@ async fn run_scenario(
         return;
     }
     // Members of release 0.1.0 do not support links.
-    let importer =
-        chaos.hosts[0].with_rooms(|rooms| rooms.backend.coordinator.clone()).filter(|_| !setup.is_mixed);
+    let importer = chaos.hosts[0]
+        .with_components(|components| components.backend.coordinator.clone())
+        .filter(|_| !setup.is_mixed);
     let is_linked = importer.is_some();
     if let Some(importer) = importer
         && !within(chaos, create_link(importer)).await
@@ -295,13 +296,13 @@ async fn run_scenario(
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     let is_healed = |chaos: &Chaos| {
         chaos.is_replaced()
-            && !chaos.is_between_members()
+            && !chaos.is_in_joint_consensus()
             && is_converged(&chaos.hosts, shared.inspector.highest_index())
     };
     while !is_healed(chaos) {
         if Instant::now() >= deadline {
             let applied: Vec<u64> = chaos.hosts.iter().map(Host::applied).collect();
-            let (replaced, between) = (chaos.is_replaced(), chaos.is_between_members());
+            let (replaced, between) = (chaos.is_replaced(), chaos.is_in_joint_consensus());
             violations.violated(
                 "healing",
                 format_args!(
@@ -334,7 +335,8 @@ async fn run_scenario(
                 format_args!("the recomputed digest of member {} differs from its stored digest", host.node),
             );
         }
-        let agreed = host.with_rooms(|rooms| rooms.replica.agreed_members().0).unwrap_or_default();
+        let agreed =
+            host.with_components(|components| components.replica.committed_members().0).unwrap_or_default();
         let is_lost = |id| chaos.hosts.iter().any(|other| other.node == id && other.is_lost());
         for member in agreed.iter().filter(|member| is_lost(member.id.0)) {
             violations.violated(
@@ -358,7 +360,7 @@ async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool 
         }
         let node = chaos.hosts[index].node;
         let coordinator = loop {
-            match chaos.hosts[index].with_rooms(|rooms| rooms.backend.coordinator.clone()) {
+            match chaos.hosts[index].with_components(|components| components.backend.coordinator.clone()) {
                 Some(coordinator) => break coordinator,
                 None if Instant::now() >= deadline => {
                     violations.violated("healing", format_args!("member {node} did not finish starting"));

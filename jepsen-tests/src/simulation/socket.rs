@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use futures_util::future::BoxFuture;
 use quorate_transport::frames::ByteStream;
 use quorate_transport::frames::client::Connector;
-use quorate_transport::frames::server::answer;
+use quorate_transport::frames::server::serve_connection;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, join};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -111,7 +111,7 @@ async fn accept(target: Endpoint, mut socket: impl ByteStream) {
         // Release 0.1.0 serves only gRPC, so the dialing side falls back to `super::transport`.
         let _ = socket.write_all(&HTTP2_SETTINGS).await;
     } else {
-        answer(socket, &target.peers).await;
+        serve_connection(socket, &target.peers).await;
     }
 }
 

@@ -37,10 +37,10 @@ pub struct Transport {
 /// Returns the error with which release 0.1.0 rejects a request type that was added later. A simulated 0.1.0
 /// member also gets this error when it sends such a request, so it treats all peers as 0.1.0.
 fn unsupported_in_release(request: &[u8]) -> Option<PeerError> {
-    use PeerRequest::{Confirm, Greet, LinkLags, ReplaceHealthy, Sessions};
+    use PeerRequest::{Confirm, Handshake, LinkLags, ReplaceHealthy, Sessions};
     match decode::<PeerRequest>(request) {
-        Ok((_, Greet(_) | ReplaceHealthy { .. } | Confirm(_) | LinkLags | Sessions(_))) => {
-            Some(PeerError::Refused(format!("{MALFORMED}: not known to release 0.1.0")))
+        Ok((_, Handshake(_) | ReplaceHealthy { .. } | Confirm(_) | LinkLags | Sessions(_))) => {
+            Some(PeerError::rejected(format!("{MALFORMED}: not known to release 0.1.0")))
         }
         _ => None,
     }

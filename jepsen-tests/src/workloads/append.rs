@@ -7,8 +7,8 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use quorate::{CreateMode, ErrorKind};
 
-use super::door::{Change, Session};
-use super::{Arena, Noted, Workload};
+use super::protocol::{Change, Session};
+use super::{Recorded, Workload, WorkloadContext};
 use crate::checkers::{Checker, append};
 use crate::history::{Operation, Process, Step};
 
@@ -31,15 +31,20 @@ impl Workload for Append {
         "transactions that read lists and append to them (checker: append: strictly serializable)"
     }
 
-    fn protocols(&self) -> &'static [super::Door] {
+    fn protocols(&self) -> &'static [super::Protocol] {
         super::BOTH_PROTOCOLS
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
-        async move { super::prepare_path(&arena, PARENT).await }.boxed_local()
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
+        async move { super::prepare_path(&context, PARENT).await }.boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let mut count = 0;
             let step = async |session: &Session, random: &mut fastrand::Rng| {
@@ -55,21 +60,21 @@ impl Workload for Append {
                     Step { list, before: None, append: (random.u32(..3) > 0).then_some(element) }
                 });
                 let invocation = Operation::Transaction { steps: steps.collect() };
-                transact(&arena, session, process, invocation).await
+                transact(&context, session, process, invocation).await
             };
-            arena.operate(&mut random, step).await;
+            context.operate(&mut random, step).await;
         }
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let session = arena.open().await?;
+            let session = context.open().await?;
             session.sync(PARENT).await?;
             let (names, _) = session.list(PARENT).await?;
             for list in names.iter().filter_map(|name| name.parse().ok()) {
                 let steps = vec![Step { list, before: None, append: None }];
-                transact(&arena, &session, 0, Operation::Transaction { steps }).await;
+                transact(&context, &session, 0, Operation::Transaction { steps }).await;
             }
             session.close().await
         }
@@ -82,7 +87,12 @@ impl Workload for Append {
 }
 
 /// Runs and records one transaction. Returns whether the session must be replaced.
-async fn transact(arena: &Arena, session: &Session, process: Process, invocation: Operation) -> bool {
+async fn transact(
+    context: &WorkloadContext,
+    session: &Session,
+    process: Process,
+    invocation: Operation,
+) -> bool {
     let Operation::Transaction { steps } = invocation.clone() else { return false };
     let call = async {
         let mut completion = Vec::new();
@@ -101,9 +111,10 @@ async fn transact(arena: &Arena, session: &Session, process: Process, invocation
         }
         Ok((Operation::Transaction { steps: completion }, session.transaction(changes).await?))
     };
-    let recorded =
-        arena.note(process, invocation, call, |(completion, zxid)| (completion.clone(), Some(*zxid))).await;
-    matches!(recorded, Noted::Ended)
+    let recorded = context
+        .record(process, invocation, call, |(completion, zxid)| (completion.clone(), Some(*zxid)))
+        .await;
+    matches!(recorded, Recorded::Ended)
 }
 
 /// Reads a list and its version. Creates the list if it does not exist.

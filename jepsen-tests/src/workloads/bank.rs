@@ -4,8 +4,8 @@
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use super::door::{Change, Session};
-use super::{Arena, Noted, Workload, parse};
+use super::protocol::{Change, Session};
+use super::{Recorded, Workload, WorkloadContext, parse};
 use crate::checkers::{Checker, bank};
 use crate::history::{Operation, Process};
 
@@ -27,14 +27,14 @@ impl Workload for Bank {
         "transfers between accounts (checker: bank: constant total, no overdraft)"
     }
 
-    fn protocols(&self) -> &'static [super::Door] {
+    fn protocols(&self) -> &'static [super::Protocol] {
         super::BOTH_PROTOCOLS
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            super::prepare_path(&arena, PARENT).await?;
-            let session = arena.open().await?;
+            super::prepare_path(&context, PARENT).await?;
+            let session = context.open().await?;
             for account in 0..ACCOUNTS {
                 let mode = quorate::CreateMode::Persistent;
                 session.create(&path(account), BALANCE.to_string(), mode).await?;
@@ -44,25 +44,30 @@ impl Workload for Bank {
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let step = async |session: &Session, random: &mut fastrand::Rng| match random.u32(..3) {
-                0 => read_all(&arena, session, process).await,
+                0 => read_all(&context, session, process).await,
                 _ => {
                     let from = random.u32(..ACCOUNTS);
                     let to = (from + random.u32(1..ACCOUNTS)) % ACCOUNTS;
-                    transfer(&arena, session, process, from, to, random.u64(1..40)).await
+                    transfer(&context, session, process, from, to, random.u64(1..40)).await
                 }
             };
-            arena.operate(&mut random, step).await;
+            context.operate(&mut random, step).await;
         }
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let session = arena.open().await?;
-            read_all(&arena, &session, 0).await;
+            let session = context.open().await?;
+            read_all(&context, &session, 0).await;
             session.close().await
         }
         .boxed_local()
@@ -76,7 +81,7 @@ impl Workload for Bank {
 /// Attempts one transfer, which is abandoned if an account changed concurrently or has insufficient funds.
 /// Returns whether the session must be replaced.
 async fn transfer(
-    arena: &Arena,
+    context: &WorkloadContext,
     session: &Session,
     process: Process,
     from: u32,
@@ -97,19 +102,19 @@ async fn transfer(
         ];
         session.transaction(changes).await.map(Some)
     };
-    let recorded = arena
-        .note(process, invocation.clone(), call, |zxid| {
+    let recorded = context
+        .record(process, invocation.clone(), call, |zxid| {
             // Record a skipped transfer with an amount of 0.
             let amount = if zxid.is_some() { amount } else { 0 };
             (Operation::Transfer { from, to, amount }, *zxid)
         })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }
 
 /// Reads all accounts, retrying until none changes during the read. Returns whether the session must be
 /// replaced.
-async fn read_all(arena: &Arena, session: &Session, process: Process) -> bool {
+async fn read_all(context: &WorkloadContext, session: &Session, process: Process) -> bool {
     let call = async {
         loop {
             let mut balances = Vec::new();
@@ -127,12 +132,12 @@ async fn read_all(arena: &Arena, session: &Session, process: Process) -> bool {
             }
         }
     };
-    let recorded = arena
-        .note(process, Operation::ReadBalances { balances: None }, call, |(balances, zxid)| {
+    let recorded = context
+        .record(process, Operation::ReadBalances { balances: None }, call, |(balances, zxid)| {
             (Operation::ReadBalances { balances: Some(balances.clone()) }, Some(*zxid))
         })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }
 
 fn path(account: u32) -> String {

@@ -3,8 +3,8 @@
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use super::door::Session;
-use super::{Arena, Noted, Workload, parse};
+use super::protocol::Session;
+use super::{Recorded, Workload, WorkloadContext, parse};
 use crate::checkers::{Checker, counter};
 use crate::history::{Operation, Process};
 
@@ -23,34 +23,39 @@ impl Workload for Counter {
         "compare-and-set increments (checker: counter: each is applied once, no stale reads)"
     }
 
-    fn protocols(&self) -> &'static [super::Door] {
+    fn protocols(&self) -> &'static [super::Protocol] {
         super::BOTH_PROTOCOLS
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let session = arena.open().await?;
+            let session = context.open().await?;
             session.create(COUNTER, "0".into(), quorate::CreateMode::Persistent).await?;
             session.close().await
         }
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let step = async |session: &Session, random: &mut fastrand::Rng| match random.u32(..4) {
-                0 => read(&arena, session, process).await,
-                _ => increment(&arena, session, process).await,
+                0 => read(&context, session, process).await,
+                _ => increment(&context, session, process).await,
             };
-            arena.operate(&mut random, step).await;
+            context.operate(&mut random, step).await;
         }
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let session = arena.open().await?;
-            read(&arena, &session, 0).await;
+            let session = context.open().await?;
+            read(&context, &session, 0).await;
             session.close().await
         }
         .boxed_local()
@@ -63,7 +68,7 @@ impl Workload for Counter {
 
 /// Attempts one increment, which is rejected if the version has changed. Returns whether the session must be
 /// replaced.
-async fn increment(arena: &Arena, session: &Session, process: Process) -> bool {
+async fn increment(context: &WorkloadContext, session: &Session, process: Process) -> bool {
     let call = async {
         let seen = session.get(COUNTER).await?;
         // Map unparsable data to an unreachable value, so that the checker reports it.
@@ -71,24 +76,24 @@ async fn increment(arena: &Arena, session: &Session, process: Process) -> bool {
         let made = session.set(COUNTER, next.to_string(), seen.version).await?;
         Ok((next, made.zxid))
     };
-    let recorded = arena
-        .note(process, Operation::Increment { value: None }, call, |(value, zxid)| {
+    let recorded = context
+        .record(process, Operation::Increment { value: None }, call, |(value, zxid)| {
             (Operation::Increment { value: Some(*value) }, Some(*zxid))
         })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }
 
-async fn read(arena: &Arena, session: &Session, process: Process) -> bool {
+async fn read(context: &WorkloadContext, session: &Session, process: Process) -> bool {
     let call = async {
         session.sync(COUNTER).await?;
         session.get(COUNTER).await
     };
-    let recorded = arena
-        .note(process, Operation::ReadCounter { value: None }, call, |seen| {
+    let recorded = context
+        .record(process, Operation::ReadCounter { value: None }, call, |seen| {
             let value = Some(parse(Some(&seen.data)).unwrap_or(u64::MAX));
             (Operation::ReadCounter { value }, Some(seen.zxid))
         })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }

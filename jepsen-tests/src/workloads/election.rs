@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use quorate::recipes;
 
-use super::{Arena, Noted, Workload, lock};
+use super::{Recorded, Workload, WorkloadContext, lock};
 use crate::checkers::{Checker, fencing, leadership};
 use crate::history::{Operation, Process};
 
@@ -26,24 +26,29 @@ impl Workload for Election {
         "leader election with guarded writes and leader reads (checkers: fencing, leadership)"
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            super::prepare_path(&arena, ELECTION).await?;
-            super::prepare_path(&arena, lock::RESOURCE).await
+            super::prepare_path(&context, ELECTION).await?;
+            super::prepare_path(&context, lock::RESOURCE).await
         }
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
-            while !arena.stop.get() {
-                let Ok(client) = arena.connect().await else { continue };
+            while !context.stop.get() {
+                let Ok(client) = context.connect().await else { continue };
                 let election = recipes::Election::new(&client, ELECTION);
-                while !arena.stop.get() {
-                    arena.pace(&mut random).await;
+                while !context.stop.get() {
+                    context.pace(&mut random).await;
                     let ended = match process % OBSERVERS {
-                        0 => observe(&arena, &election, process).await,
-                        _ => lead(&arena, &client, &election, process, &mut random).await,
+                        0 => observe(&context, &election, process).await,
+                        _ => lead(&context, &client, &election, process, &mut random).await,
                     };
                     if ended {
                         break;
@@ -54,7 +59,7 @@ impl Workload for Election {
         .boxed_local()
     }
 
-    fn finish(&self, _: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, _: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async { Ok(()) }.boxed_local()
     }
 
@@ -63,27 +68,27 @@ impl Workload for Election {
     }
 }
 
-async fn observe(arena: &Arena, election: &recipes::Election, process: Process) -> bool {
-    let recorded = arena
-        .note(process, Operation::Observe { token: None }, election.leader(), |leader| {
+async fn observe(context: &WorkloadContext, election: &recipes::Election, process: Process) -> bool {
+    let recorded = context
+        .record(process, Operation::Observe { token: None }, election.leader(), |leader| {
             let token = leader.as_ref().map_or(0, |leader| leader.token.0);
             (Operation::Observe { token: Some(token) }, None)
         })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }
 
 /// Campaigns until elected, performs guarded writes, and resigns. Returns whether the client must be
 /// replaced.
 async fn lead(
-    arena: &Arena,
+    context: &WorkloadContext,
     client: &quorate::Client,
     election: &recipes::Election,
     process: Process,
     random: &mut fastrand::Rng,
 ) -> bool {
-    let recorded = arena
-        .note(
+    let recorded = context
+        .record(
             process,
             Operation::Acquire { token: None },
             election.campaign(process.to_string()),
@@ -94,16 +99,16 @@ async fn lead(
         )
         .await;
     let leadership = match recorded {
-        Noted::Ok(leadership) => leadership,
-        Noted::Rejected(_) => return false,
-        Noted::Ended => return true,
+        Recorded::Ok(leadership) => leadership,
+        Recorded::Rejected(_) => return false,
+        Recorded::Ended => return true,
     };
     let token = leadership.token();
     let mut ended = false;
     for _ in 0..random.u32(1..5) {
-        ended |= lock::act(arena, client, process, ELECTION, token).await;
+        ended |= lock::act(context, client, process, ELECTION, token).await;
     }
     let release = Operation::Release { token: token.0 };
-    let recorded = arena.note(process, release.clone(), leadership.resign(), |()| (release, None)).await;
-    ended || matches!(recorded, Noted::Ended)
+    let recorded = context.record(process, release.clone(), leadership.resign(), |()| (release, None)).await;
+    ended || matches!(recorded, Recorded::Ended)
 }

@@ -12,7 +12,7 @@ use futures_util::future::LocalBoxFuture;
 use quorate::{Client, CreateMode};
 use tokio::sync::oneshot;
 
-use super::{Arena, Noted, SESSION_TIMEOUT, Workload};
+use super::{Recorded, SESSION_TIMEOUT, Workload, WorkloadContext};
 use crate::checkers::Checker;
 use crate::checkers::ephemeral::{self, EXPIRY_TIMEOUT};
 use crate::history::{Operation, Process};
@@ -34,34 +34,39 @@ impl Workload for Ephemeral {
         "ephemeral nodes in sessions that close or expire (checker: ephemeral: nodes end with their session)"
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
-        async move { super::prepare_path(&arena, PARENT).await }.boxed_local()
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
+        async move { super::prepare_path(&context, PARENT).await }.boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let mut count = 0;
-            while !arena.stop.get() {
+            while !context.stop.get() {
                 count += 1;
                 // Use a local session id in the history, because the real one is known only after connecting.
                 let session = u64::from(process) << 32 | count;
                 match random.u32(..4) {
-                    0 => run_abandoned_session(&arena, process, session, &mut random).await,
-                    _ => run_session(&arena, process, session, &mut random).await,
+                    0 => run_abandoned_session(&context, process, session, &mut random).await,
+                    _ => run_session(&context, process, session, &mut random).await,
                 }
             }
         }
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let client = arena.connect().await?;
+            let client = context.connect().await?;
             let started = tokio::time::Instant::now();
             while started.elapsed() < EXPIRY_TIMEOUT && !client.list(PARENT).await?.children.is_empty() {
                 tokio::time::sleep(Duration::from_millis(100)).await;
             }
-            read(&arena, &client, 0, 0).await;
+            read(&context, &client, 0, 0).await;
             client.close().await
         }
         .boxed_local()
@@ -72,25 +77,25 @@ impl Workload for Ephemeral {
     }
 }
 
-async fn run_session(arena: &Arena, process: Process, session: u64, random: &mut fastrand::Rng) {
-    let Ok(client) = arena.connect().await else { return };
-    if create_and_read(arena, &client, process, session, random).await {
+async fn run_session(context: &WorkloadContext, process: Process, session: u64, random: &mut fastrand::Rng) {
+    let Ok(client) = context.connect().await else { return };
+    if create_and_read(context, &client, process, session, random).await {
         let end = Operation::EndSession { session, closes: false };
-        arena.recorder.invoke(process, end.clone());
+        context.recorder.invoke(process, end.clone());
         // Dropping the client stops its heartbeats. Its background task may still close the session within
         // the next seconds.
         drop(client);
-        arena.recorder.ok(process, end, None);
+        context.recorder.ok(process, end, None);
         return;
     }
     let end = Operation::EndSession { session, closes: true };
-    arena.note(process, end.clone(), client.close(), |()| (end, None)).await;
+    context.record(process, end.clone(), client.close(), |()| (end, None)).await;
 }
 
 /// Creates a few ephemeral nodes, then lists all nodes a few times. Returns whether the client must be
 /// replaced.
 async fn create_and_read(
-    arena: &Arena,
+    context: &WorkloadContext,
     client: &Client,
     process: Process,
     session: u64,
@@ -101,17 +106,17 @@ async fn create_and_read(
         let invocation = Operation::CreateEphemeral { name, session };
         let completion = invocation.clone();
         let recorded =
-            arena.note(process, invocation, create(client, name), |zxid| (completion, Some(*zxid))).await;
-        if matches!(recorded, Noted::Ended) {
+            context.record(process, invocation, create(client, name), |zxid| (completion, Some(*zxid))).await;
+        if matches!(recorded, Recorded::Ended) {
             return true;
         }
     }
     for _ in 0..random.u32(1..READS_MAX) {
-        arena.pace(random).await;
-        if arena.stop.get() {
+        context.pace(random).await;
+        if context.stop.get() {
             break;
         }
-        if read(arena, client, process, session).await {
+        if read(context, client, process, session).await {
             return true;
         }
     }
@@ -120,11 +125,16 @@ async fn create_and_read(
 
 /// Creates one ephemeral node from a client on a separate thread, then abandons the session without closing
 /// it.
-async fn run_abandoned_session(arena: &Arena, process: Process, session: u64, random: &mut fastrand::Rng) {
+async fn run_abandoned_session(
+    context: &WorkloadContext,
+    process: Process,
+    session: u64,
+    random: &mut fastrand::Rng,
+) {
     let name = random.u64(..);
     let (created_tx, created_rx) = oneshot::channel();
     let (dies, death) = oneshot::channel::<()>();
-    let endpoints = arena.endpoints.clone();
+    let endpoints = context.endpoints.clone();
     let thread = std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let client = runtime.block_on(async {
@@ -147,8 +157,9 @@ async fn run_abandoned_session(arena: &Arena, process: Process, session: u64, ra
     });
     let invocation = Operation::CreateEphemeral { name, session };
     let created = async { created_rx.await.unwrap_or(Err(quorate::Error::OutcomeUnknown)) };
-    let recorded = arena.note(process, invocation.clone(), created, |zxid| (invocation, Some(*zxid))).await;
-    if matches!(recorded, Noted::Ok(_)) {
+    let recorded =
+        context.record(process, invocation.clone(), created, |zxid| (invocation, Some(*zxid))).await;
+    if matches!(recorded, Recorded::Ok(_)) {
         tokio::time::sleep(Duration::from_millis(random.u64(..1_500))).await;
     }
     drop(dies);
@@ -162,7 +173,7 @@ async fn run_abandoned_session(arena: &Arena, process: Process, session: u64, ra
             }
         }
     };
-    arena.note(process, end.clone(), ended, |()| (end, None)).await;
+    context.record(process, end.clone(), ended, |()| (end, None)).await;
 }
 
 async fn create(client: &Client, name: u64) -> quorate::Result<u64> {
@@ -170,14 +181,14 @@ async fn create(client: &Client, name: u64) -> quorate::Result<u64> {
     create.await.map(|created| created.stat.czxid.0)
 }
 
-async fn read(arena: &Arena, client: &Client, process: Process, session: u64) -> bool {
+async fn read(context: &WorkloadContext, client: &Client, process: Process, session: u64) -> bool {
     let completion = |names| Operation::ReadEphemerals { session, names };
-    let recorded = arena
-        .note(process, completion(None), client.list(PARENT).send(), |list| {
+    let recorded = context
+        .record(process, completion(None), client.list(PARENT).send(), |list| {
             // Map an unparsable name to one that was never created, so that the checker reports it.
             let names = list.names().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
             (completion(Some(names)), Some(list.zxid.0))
         })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }

@@ -5,7 +5,7 @@
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use super::{Arena, Noted, Workload};
+use super::{Recorded, Workload, WorkloadContext};
 use crate::checkers::{Checker, exactly_once};
 use crate::history::{Act, Operation, Process};
 
@@ -24,28 +24,33 @@ impl Workload for ExactlyOnce {
         "creates, sets and deletes of private nodes (checker: exactly-once: no retry is applied twice)"
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
-        async move { super::prepare_path(&arena, PARENT).await }.boxed_local()
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
+        async move { super::prepare_path(&context, PARENT).await }.boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let mut count = 0;
-            while !arena.stop.get() {
-                let Ok(client) = arena.connect().await else { continue };
-                'session: while !arena.stop.get() {
+            while !context.stop.get() {
+                let Ok(client) = context.connect().await else { continue };
+                'session: while !context.stop.get() {
                     count += 1;
                     let node = u64::from(process) << 32 | count;
                     let sets = random.usize(..6);
                     let acts = [Act::Create].into_iter().chain(vec![Act::Set; sets]).chain([Act::Delete]);
                     for act in acts {
-                        arena.pace(&mut random).await;
-                        match one(&arena, &client, process, node, act).await {
-                            Noted::Ok(_) => {}
+                        context.pace(&mut random).await;
+                        match one(&context, &client, process, node, act).await {
+                            Recorded::Ok(_) => {}
                             // The checker decides whether the rejection is an anomaly. Continue with a new
                             // node.
-                            Noted::Rejected(_) => continue 'session,
-                            Noted::Ended => break 'session,
+                            Recorded::Rejected(_) => continue 'session,
+                            Recorded::Ended => break 'session,
                         }
                     }
                 }
@@ -54,12 +59,12 @@ impl Workload for ExactlyOnce {
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let client = arena.connect().await?;
+            let client = context.connect().await?;
             let invocation = Operation::ReadSet { elements: None };
-            arena
-                .note(0, invocation, client.list(PARENT).send(), |list| {
+            context
+                .record(0, invocation, client.list(PARENT).send(), |list| {
                     // Map an unparsable name to one that was never created, so that the checker reports it.
                     let existing = list.names().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
                     (Operation::ReadSet { elements: Some(existing) }, Some(list.zxid.0))
@@ -76,12 +81,12 @@ impl Workload for ExactlyOnce {
 }
 
 async fn one(
-    arena: &Arena,
+    context: &WorkloadContext,
     client: &quorate::Client,
     process: Process,
     node: u64,
     act: Act,
-) -> Noted<(Option<i32>, u64)> {
+) -> Recorded<(Option<i32>, u64)> {
     let path = format!("{PARENT}/{node}");
     let call = async {
         match act {
@@ -91,5 +96,7 @@ async fn one(
         }
     };
     let completion = |version| Operation::Own { node, act, version };
-    arena.note(process, completion(None), call, |(version, zxid)| (completion(*version), Some(*zxid))).await
+    context
+        .record(process, completion(None), call, |(version, zxid)| (completion(*version), Some(*zxid)))
+        .await
 }

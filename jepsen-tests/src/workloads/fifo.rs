@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use quorate::{Client, Consistency};
 
-use super::{Arena, Noted, Workload, parse};
+use super::{Recorded, Workload, WorkloadContext, parse};
 use crate::checkers::{Checker, session_order};
 use crate::history::{Operation, Process};
 
@@ -26,11 +26,11 @@ impl Workload for Fifo {
         "pipelined writes and local reads (checker: session-order: read-your-writes, monotonic reads)"
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            super::prepare_path(&arena, PARENT).await?;
-            let client = arena.connect().await?;
-            for process in 1..=arena.workers {
+            super::prepare_path(&context, PARENT).await?;
+            let client = context.connect().await?;
+            for process in 1..=context.workers {
                 client.create(&path(process), "0").await?;
             }
             client.close().await
@@ -38,15 +38,20 @@ impl Workload for Fifo {
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let mut number = 0;
-            while !arena.stop.get() {
-                let Ok(client) = arena.connect().await else { continue };
-                while !arena.stop.get() {
+            while !context.stop.get() {
+                let Ok(client) = context.connect().await else { continue };
+                while !context.stop.get() {
                     // A pipeline counts as several operations for the rate limit.
                     for _ in 0..LENGTH / 2 {
-                        arena.pace(&mut random).await;
+                        context.pace(&mut random).await;
                     }
                     let sent: Vec<Option<u64>> = (0..LENGTH)
                         .map(|_| {
@@ -55,7 +60,7 @@ impl Workload for Fifo {
                             writes.then_some(number)
                         })
                         .collect();
-                    if send(&arena, &client, process, sent).await {
+                    if send(&context, &client, process, sent).await {
                         break;
                     }
                 }
@@ -64,7 +69,7 @@ impl Workload for Fifo {
         .boxed_local()
     }
 
-    fn finish(&self, _: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, _: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async { Ok(()) }.boxed_local()
     }
 
@@ -74,7 +79,7 @@ impl Workload for Fifo {
 }
 
 /// Sends and records one pipeline. Returns whether the client must be replaced.
-async fn send(arena: &Arena, client: &Client, process: Process, sent: Vec<Option<u64>>) -> bool {
+async fn send(context: &WorkloadContext, client: &Client, process: Process, sent: Vec<Option<u64>>) -> bool {
     let session = client.session_id().0;
     let invocation = Operation::Pipeline { session, sent: sent.clone(), responses: None };
     let path = path(process);
@@ -109,12 +114,12 @@ async fn send(arena: &Arena, client: &Client, process: Process, sent: Vec<Option
         }
         Ok(received)
     };
-    let recorded = arena
-        .note(process, invocation, call, |responses| {
+    let recorded = context
+        .record(process, invocation, call, |responses| {
             (Operation::Pipeline { session, sent: sent.clone(), responses: Some(responses.clone()) }, None)
         })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }
 
 fn path(process: Process) -> String {

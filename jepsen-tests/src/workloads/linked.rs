@@ -12,7 +12,7 @@ use quorate_proto::v1;
 use quorate_proto::v1::links_client::LinksClient;
 use tokio::time::{Instant, sleep};
 
-use super::{Arena, Noted, Workload};
+use super::{Recorded, Workload, WorkloadContext};
 use crate::checkers::{Checker, mirror};
 use crate::cluster::admin;
 use crate::history::{Operation, Process};
@@ -43,9 +43,9 @@ impl Workload for Linked {
         true
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let remote = arena.guest.clone().unwrap_or_default();
+            let remote = context.guest.clone().unwrap_or_default();
             let export =
                 v1::ExportRequest { service: SERVICE.into(), to: LOCAL_NAME.into(), ..Default::default() };
             links(&remote).await?.export(export).await.map_err(to_sdk_error)?;
@@ -56,22 +56,27 @@ impl Workload for Linked {
                 ..v1::Link::default()
             };
             let create = v1::CreateLinkRequest { link: Some(link), ..Default::default() };
-            links(&arena.endpoints[0]).await?.create(create).await.map_err(to_sdk_error)?;
+            links(&context.endpoints[0]).await?.create(create).await.map_err(to_sdk_error)?;
             Ok(())
         }
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             if process == 1 {
-                return change(&arena, process, &mut random).await;
+                return change(&context, process, &mut random).await;
             }
-            while !arena.stop.get() {
-                let Ok(client) = arena.connect().await else { continue };
-                while !arena.stop.get() {
-                    arena.pace(&mut random).await;
-                    if matches!(read_instances(&arena, process, &client).await, Noted::Ended) {
+            while !context.stop.get() {
+                let Ok(client) = context.connect().await else { continue };
+                while !context.stop.get() {
+                    context.pace(&mut random).await;
+                    if matches!(read_instances(&context, process, &client).await, Recorded::Ended) {
                         break;
                     }
                 }
@@ -80,16 +85,16 @@ impl Workload for Linked {
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let remote = connect(&arena).await?;
+            let remote = connect(&context).await?;
             let expected = numbers(&remote).await?;
-            let client = arena.connect().await?;
+            let client = context.connect().await?;
             let began = Instant::now();
             while numbers(&client).await? != expected && began.elapsed() < CONVERGENCE {
                 sleep(Duration::from_millis(100)).await;
             }
-            read_instances(&arena, 1, &client).await;
+            read_instances(&context, 1, &client).await;
             Ok(())
         }
         .boxed_local()
@@ -101,11 +106,11 @@ impl Workload for Linked {
 }
 
 /// Registers and deregisters instances in the remote cluster until the run stops.
-async fn change(arena: &Arena, process: Process, random: &mut fastrand::Rng) {
-    let Ok(remote) = connect(arena).await else { return };
+async fn change(context: &WorkloadContext, process: Process, random: &mut fastrand::Rng) {
+    let Ok(remote) = connect(context).await else { return };
     let (mut registered, mut count) = (BTreeSet::new(), 0);
-    while !arena.stop.get() {
-        arena.pace(random).await;
+    while !context.stop.get() {
+        context.pace(random).await;
         let registry = remote.registry();
         let leaving = registered.iter().nth(random.usize(..INSTANCES)).copied();
         let recorded = match leaving {
@@ -114,29 +119,29 @@ async fn change(arena: &Arena, process: Process, random: &mut fastrand::Rng) {
                 let invocation = Operation::Deregister { instance: number };
                 let id = number.to_string();
                 let call = registry.deregister(SERVICE, &id);
-                arena.note(process, invocation.clone(), call, |_| (invocation, None)).await.map(drop)
+                context.record(process, invocation.clone(), call, |_| (invocation, None)).await.map(drop)
             }
             None => {
                 count += 1;
                 registered.insert(count);
                 let invocation = Operation::Register { instance: count };
                 let call =
-                    registry.register_lasting(SERVICE, Instance::new(count.to_string(), "10.0.0.1", 80));
-                arena.note(process, invocation.clone(), call, |()| (invocation, None)).await
+                    registry.register_persistent(SERVICE, Instance::new(count.to_string(), "10.0.0.1", 80));
+                context.record(process, invocation.clone(), call, |()| (invocation, None)).await
             }
         };
         // Stop after any failure, because the checker needs the exact sequence of remote states.
-        if !matches!(recorded, Noted::Ok(())) {
+        if !matches!(recorded, Recorded::Ok(())) {
             return;
         }
     }
 }
 
-async fn read_instances(arena: &Arena, process: Process, client: &Client) -> Noted<Vec<u64>> {
+async fn read_instances(context: &WorkloadContext, process: Process, client: &Client) -> Recorded<Vec<u64>> {
     let invocation = Operation::Follow { instances: None, ring: None };
     let completion =
         |seen: &Vec<u64>| (Operation::Follow { instances: Some(seen.clone()), ring: None }, None);
-    arena.note(process, invocation, numbers(client), completion).await
+    context.record(process, invocation, numbers(client), completion).await
 }
 
 /// Returns the sorted numbers of the service's instances, both local and imported.
@@ -148,8 +153,8 @@ async fn numbers(client: &Client) -> quorate::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-async fn connect(arena: &Arena) -> quorate::Result<Client> {
-    Client::builder().endpoints(arena.guest.clone()).connect().await
+async fn connect(context: &WorkloadContext) -> quorate::Result<Client> {
+    Client::builder().endpoints(context.guest.clone()).connect().await
 }
 
 async fn links(address: &str) -> quorate::Result<LinksClient<tonic::transport::Channel>> {

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use quorate::{Client, ErrorKind, Zxid, recipes};
 
-use super::{Arena, Noted, Workload};
+use super::{Recorded, Workload, WorkloadContext};
 use crate::checkers::{Checker, fencing};
 use crate::history::{Operation, Process};
 
@@ -25,9 +25,9 @@ impl Workload for Lock {
         "lock holders write with their fencing token, sometimes after release (checker: fencing)"
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let client = arena.connect().await?;
+            let client = context.connect().await?;
             client.ensure_path(LOCK).await?;
             client.ensure_path(RESOURCE).await?;
             client.close().await
@@ -35,35 +35,40 @@ impl Workload for Lock {
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
-            while !arena.stop.get() {
-                let Ok(client) = arena.connect().await else { continue };
+            while !context.stop.get() {
+                let Ok(client) = context.connect().await else { continue };
                 let lock = recipes::Lock::new(&client, LOCK).data(process.to_string());
-                while !arena.stop.get() {
-                    arena.pace(&mut random).await;
-                    let recorded = arena
-                        .note(process, Operation::Acquire { token: None }, lock.acquire(), |guard| {
+                while !context.stop.get() {
+                    context.pace(&mut random).await;
+                    let recorded = context
+                        .record(process, Operation::Acquire { token: None }, lock.acquire(), |guard| {
                             (Operation::Acquire { token: Some(guard.token().0) }, Some(guard.token().0))
                         })
                         .await;
                     let guard = match recorded {
-                        Noted::Ok(guard) => guard,
-                        Noted::Rejected(_) => continue,
-                        Noted::Ended => break,
+                        Recorded::Ok(guard) => guard,
+                        Recorded::Rejected(_) => continue,
+                        Recorded::Ended => break,
                     };
                     let token = guard.token();
                     let mut ended = false;
                     for _ in 0..random.u32(1..4) {
-                        ended |= act(&arena, &client, process, LOCK, token).await;
+                        ended |= act(&context, &client, process, LOCK, token).await;
                     }
                     let release = Operation::Release { token: token.0 };
                     let recorded =
-                        arena.note(process, release.clone(), guard.release(), |()| (release, None)).await;
-                    ended |= matches!(recorded, Noted::Ended);
+                        context.record(process, release.clone(), guard.release(), |()| (release, None)).await;
+                    ended |= matches!(recorded, Recorded::Ended);
                     // Simulate a former holder that writes with a stale token.
                     if !ended && random.u32(..4) == 0 {
-                        ended = act(&arena, &client, process, LOCK, token).await;
+                        ended = act(&context, &client, process, LOCK, token).await;
                     }
                     if ended {
                         break;
@@ -74,7 +79,7 @@ impl Workload for Lock {
         .boxed_local()
     }
 
-    fn finish(&self, _: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, _: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async { Ok(()) }.boxed_local()
     }
 
@@ -85,7 +90,13 @@ impl Workload for Lock {
 
 /// Performs a write guarded by a fencing token. A failed guard is recorded as a normal result. Returns
 /// whether the client must be replaced.
-pub(super) async fn act(arena: &Arena, client: &Client, process: Process, lock: &str, token: Zxid) -> bool {
+pub(super) async fn act(
+    context: &WorkloadContext,
+    client: &Client,
+    process: Process,
+    lock: &str,
+    token: Zxid,
+) -> bool {
     let completion = |accepted| Operation::UseLock { token: token.0, accepted };
     let sent = client.transaction().guard_lock(lock, token).set(RESOURCE, token.to_string()).send();
     let call = async {
@@ -97,8 +108,10 @@ pub(super) async fn act(arena: &Arena, client: &Client, process: Process, lock: 
             Err(error) => Err(error),
         }
     };
-    let recorded = arena
-        .note(process, completion(None), call, |(accepted, zxid)| (completion(Some(*accepted)), Some(*zxid)))
+    let recorded = context
+        .record(process, completion(None), call, |(accepted, zxid)| {
+            (completion(Some(*accepted)), Some(*zxid))
+        })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }

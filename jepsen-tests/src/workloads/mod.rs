@@ -7,7 +7,6 @@
 pub mod append;
 pub mod bank;
 pub mod counter;
-pub mod door;
 pub mod election;
 pub mod ephemeral;
 pub mod exactly_once;
@@ -15,6 +14,7 @@ pub mod fifo;
 pub mod linked;
 pub mod lock;
 pub mod probes;
+pub mod protocol;
 pub mod register;
 pub mod registry;
 pub mod sequence;
@@ -31,10 +31,10 @@ use quorate::Client;
 use crate::checkers::Checker;
 use crate::history::{Operation, Process, Recorder};
 
-pub use door::{Door, Session};
+pub use protocol::{Protocol, Session};
 
 /// The protocol list of a workload that supports both gRPC and ZooKeeper.
-const BOTH_PROTOCOLS: &[Door] = &[Door::Grpc, Door::Zookeeper];
+const BOTH_PROTOCOLS: &[Protocol] = &[Protocol::Grpc, Protocol::Zookeeper];
 /// How long a worker waits for a response before it records an unknown outcome and continues.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The workers' session timeout, which is the minimum that members grant by default.
@@ -43,9 +43,9 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// The state that a workload's workers share: the cluster's addresses, the history recorder and the stop
 /// flag.
 #[derive(Clone, Debug)]
-pub struct Arena {
+pub struct WorkloadContext {
     /// The protocol of the clients.
-    pub door: Door,
+    pub protocol: Protocol,
     /// All members' addresses for that protocol.
     pub endpoints: Vec<String>,
     /// The client address of the linked cluster, if there is one.
@@ -69,8 +69,8 @@ pub trait Workload {
     /// Returns a one-line description for `jepsen-tests list`.
     fn about(&self) -> &'static str;
     /// Returns the client protocols that the workload supports.
-    fn protocols(&self) -> &'static [Door] {
-        &[Door::Grpc]
+    fn protocols(&self) -> &'static [Protocol] {
+        &[Protocol::Grpc]
     }
     /// Returns whether the workload needs a second cluster to link to.
     fn needs_guest(&self) -> bool {
@@ -85,11 +85,16 @@ pub trait Workload {
         Box::pin(async { Ok(()) })
     }
     /// Creates the nodes that the workers need.
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>>;
-    /// Runs one worker until [`Arena::stop`] is set.
-    fn work(&self, arena: Arena, process: Process, random: fastrand::Rng) -> LocalBoxFuture<'_, ()>;
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>>;
+    /// Runs one worker until [`WorkloadContext::stop`] is set.
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()>;
     /// Performs the final reads, after all workers have finished and all faults are healed.
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>>;
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>>;
     /// Returns the checkers for this workload's history.
     fn checkers(&self) -> Vec<Box<dyn Checker>>;
 }
@@ -115,7 +120,7 @@ pub fn all() -> Vec<Box<dyn Workload>> {
     ]
 }
 
-impl Arena {
+impl WorkloadContext {
     /// Connects an SDK client, with all members as endpoints.
     pub async fn connect(&self) -> quorate::Result<Client> {
         Client::builder()
@@ -128,10 +133,10 @@ impl Arena {
 
     /// Opens a session over this run's protocol.
     pub async fn open(&self) -> quorate::Result<Session> {
-        Session::open(self.door, &self.endpoints, SESSION_TIMEOUT).await
+        Session::open(self.protocol, &self.endpoints, SESSION_TIMEOUT).await
     }
 
-    /// Sleeps for a random interval, so that a worker averages at most [`Arena::rate`] operations per second.
+    /// Sleeps for a random interval, so that a worker averages at most [`WorkloadContext::rate`] operations per second.
     pub async fn pace(&self, random: &mut fastrand::Rng) {
         let mean = 1.0 / self.rate;
         tokio::time::sleep(Duration::from_secs_f64(mean * (0.5 + random.f64()))).await;
@@ -157,17 +162,17 @@ impl Arena {
 
     /// Awaits `call` and records its invocation and outcome in the history: ok, failed or unknown. The last
     /// argument converts a response into the completed operation and its zxid.
-    pub async fn note<T>(
+    pub async fn record<T>(
         &self,
         process: Process,
         invocation: Operation,
         call: impl Future<Output = quorate::Result<T>>,
         completion: impl FnOnce(&T) -> (Operation, Option<u64>),
-    ) -> Noted<T> {
+    ) -> Recorded<T> {
         self.record_within(RESPONSE_TIMEOUT, process, invocation, call, completion).await
     }
 
-    /// Like [`Arena::note`], but with a custom timeout.
+    /// Like [`WorkloadContext::record`], but with a custom timeout.
     pub async fn record_within<T>(
         &self,
         timeout: Duration,
@@ -175,13 +180,13 @@ impl Arena {
         invocation: Operation,
         call: impl Future<Output = quorate::Result<T>>,
         completion: impl FnOnce(&T) -> (Operation, Option<u64>),
-    ) -> Noted<T> {
+    ) -> Recorded<T> {
         self.recorder.invoke(process, invocation.clone());
         match tokio::time::timeout(timeout, call).await {
             Ok(Ok(response)) => {
                 let (operation, zxid) = completion(&response);
                 self.recorder.ok(process, operation, zxid);
-                Noted::Ok(response)
+                Recorded::Ok(response)
             }
             Ok(Err(error @ quorate::Error::Refused { .. })) => {
                 let zxid = match &error {
@@ -189,7 +194,7 @@ impl Arena {
                     _ => None,
                 };
                 self.recorder.fail(process, invocation, zxid, error.to_string());
-                Noted::Rejected(error)
+                Recorded::Rejected(error)
             }
             Ok(Err(error)) => {
                 // The outcome is unknown if the session ended with the request in flight, or if the response
@@ -200,11 +205,11 @@ impl Arena {
                     }
                     _ => self.recorder.fail(process, invocation, None, error.to_string()),
                 }
-                Noted::Ended
+                Recorded::Ended
             }
             Err(_) => {
                 self.recorder.info(process, invocation, Some(format!("no response within {timeout:?}")));
-                Noted::Ended
+                Recorded::Ended
             }
         }
     }
@@ -212,7 +217,7 @@ impl Arena {
 
 /// The outcome of a recorded operation, as returned to the worker.
 #[derive(Debug)]
-pub enum Noted<T> {
+pub enum Recorded<T> {
     /// The operation succeeded with this response.
     Ok(T),
     /// The cluster rejected the operation, so it was not applied.
@@ -221,20 +226,20 @@ pub enum Noted<T> {
     Ended,
 }
 
-impl<T> Noted<T> {
+impl<T> Recorded<T> {
     /// Maps the response of a successful operation.
-    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Noted<U> {
+    pub fn map<U>(self, change: impl FnOnce(T) -> U) -> Recorded<U> {
         match self {
-            Noted::Ok(response) => Noted::Ok(change(response)),
-            Noted::Rejected(error) => Noted::Rejected(error),
-            Noted::Ended => Noted::Ended,
+            Recorded::Ok(response) => Recorded::Ok(change(response)),
+            Recorded::Rejected(error) => Recorded::Rejected(error),
+            Recorded::Ended => Recorded::Ended,
         }
     }
 }
 
 /// Creates a node and its missing ancestors in a temporary session.
-async fn prepare_path(arena: &Arena, path: &str) -> quorate::Result<()> {
-    let session = arena.open().await?;
+async fn prepare_path(context: &WorkloadContext, path: &str) -> quorate::Result<()> {
+    let session = context.open().await?;
     session.ensure_path(path).await?;
     session.close().await
 }
@@ -265,8 +270,8 @@ mod tests {
         ];
         for (error, kind) in cases {
             let recorder = Recorder::start(None)?;
-            let arena = Arena {
-                door: Door::Grpc,
+            let context = WorkloadContext {
+                protocol: Protocol::Grpc,
                 endpoints: Vec::new(),
                 guest: None,
                 topology: Default::default(),
@@ -278,9 +283,9 @@ mod tests {
             let invocation = Operation::Add { element: 1 };
             let completion = invocation.clone();
             let call = async { Err::<(), _>(error.clone()) };
-            let noting = arena.note(1, invocation, call, |()| (completion, None));
+            let noting = context.record(1, invocation, call, |()| (completion, None));
             let recorded = crate::run_local(async { Ok::<_, std::io::Error>(noting.await) })?;
-            assert!(matches!(recorded, Noted::Ended), "{recorded:?}");
+            assert!(matches!(recorded, Recorded::Ended), "{recorded:?}");
             assert_eq!(recorder.finish()?.entries[1].kind, kind, "{error}");
         }
         Ok(())

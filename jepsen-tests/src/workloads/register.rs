@@ -4,8 +4,8 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use quorate::ErrorKind;
 
-use super::door::{Seen, Session};
-use super::{Arena, Noted, Workload, parse};
+use super::protocol::{ReadResult, Session};
+use super::{Recorded, Workload, WorkloadContext, parse};
 use crate::checkers::Checker;
 use crate::checkers::linearizable::Linearizable;
 use crate::history::{Operation, Process};
@@ -27,15 +27,15 @@ impl Workload for Register {
         "linearizable reads, writes and compare-and-sets (checker: linearizable, per key)"
     }
 
-    fn protocols(&self) -> &'static [super::Door] {
+    fn protocols(&self) -> &'static [super::Protocol] {
         super::BOTH_PROTOCOLS
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            super::prepare_path(&arena, "/register").await?;
-            let client = arena.open().await?;
-            for key in 0..keys(&arena) {
+            super::prepare_path(&context, "/register").await?;
+            let client = context.open().await?;
+            for key in 0..keys(&context) {
                 client.create(&path(key), "0".into(), quorate::CreateMode::Persistent).await?;
             }
             client.close().await
@@ -43,24 +43,29 @@ impl Workload for Register {
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let mut count = 0;
-            while !arena.stop.get() {
-                let Ok(client) = arena.open().await else { continue };
+            while !context.stop.get() {
+                let Ok(client) = context.open().await else { continue };
                 // The last version that this worker saw of each key, used as the expected version in
                 // compare-and-set.
-                let mut versions = vec![0; keys(&arena) as usize];
-                while !arena.stop.get() {
-                    arena.pace(&mut random).await;
+                let mut versions = vec![0; keys(&context) as usize];
+                while !context.stop.get() {
+                    context.pace(&mut random).await;
                     count += 1;
-                    let key = random.u32(..keys(&arena));
+                    let key = random.u32(..keys(&context));
                     // Values are unique within the run, so each identifies the write that produced it.
                     let value = u64::from(process) << 32 | count;
                     let ended = match random.u32(..10) {
-                        0..5 => read(&arena, &client, process, key, &mut versions).await,
-                        5..7 => write(&arena, &client, process, key, value, &mut versions).await,
-                        _ => compare_and_set(&arena, &client, process, key, value, &mut versions).await,
+                        0..5 => read(&context, &client, process, key, &mut versions).await,
+                        5..7 => write(&context, &client, process, key, value, &mut versions).await,
+                        _ => compare_and_set(&context, &client, process, key, value, &mut versions).await,
                     };
                     if ended {
                         break;
@@ -71,12 +76,12 @@ impl Workload for Register {
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let client = arena.open().await?;
-            let mut versions = vec![0; keys(&arena) as usize];
-            for key in 0..keys(&arena) {
-                read(&arena, &client, 0, key, &mut versions).await;
+            let client = context.open().await?;
+            let mut versions = vec![0; keys(&context) as usize];
+            for key in 0..keys(&context) {
+                read(&context, &client, 0, key, &mut versions).await;
             }
             client.close().await
         }
@@ -88,8 +93,8 @@ impl Workload for Register {
     }
 }
 
-fn keys(arena: &Arena) -> u32 {
-    (arena.workers * KEYS_PER_WORKER).max(1)
+fn keys(context: &WorkloadContext) -> u32 {
+    (context.workers * KEYS_PER_WORKER).max(1)
 }
 
 fn path(key: u32) -> String {
@@ -97,27 +102,33 @@ fn path(key: u32) -> String {
 }
 
 /// Reads a register and records the result. Returns whether the client must be replaced.
-async fn read(arena: &Arena, client: &Session, process: Process, key: u32, versions: &mut [i32]) -> bool {
+async fn read(
+    context: &WorkloadContext,
+    client: &Session,
+    process: Process,
+    key: u32,
+    versions: &mut [i32],
+) -> bool {
     let at = path(key);
-    let recorded = arena
-        .note(process, Operation::Read { key, value: None }, client.get(&at), |seen| {
+    let recorded = context
+        .record(process, Operation::Read { key, value: None }, client.get(&at), |seen| {
             (read_operation(key, seen), Some(seen.zxid))
         })
         .await;
-    if let Noted::Ok(seen) = &recorded {
+    if let Recorded::Ok(seen) = &recorded {
         versions[key as usize] = seen.version;
     }
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }
 
 /// Converts a read result into a history operation. Unparsable data becomes a value that was never written.
-fn read_operation(key: u32, seen: &Seen) -> Operation {
+fn read_operation(key: u32, seen: &ReadResult) -> Operation {
     let value = parse(Some(&seen.data)).unwrap_or(u64::MAX);
     Operation::Read { key, value: Some((value, seen.version)) }
 }
 
 async fn write(
-    arena: &Arena,
+    context: &WorkloadContext,
     client: &Session,
     process: Process,
     key: u32,
@@ -126,21 +137,21 @@ async fn write(
 ) -> bool {
     let path = path(key);
     let call = client.set(&path, value.to_string(), -1);
-    let recorded = arena
-        .note(process, Operation::Write { key, value, version: None }, call, |made| {
+    let recorded = context
+        .record(process, Operation::Write { key, value, version: None }, call, |made| {
             (Operation::Write { key, value, version: Some(made.version) }, Some(made.zxid))
         })
         .await;
-    if let Noted::Ok(made) = &recorded {
+    if let Recorded::Ok(made) = &recorded {
         versions[key as usize] = made.version;
     }
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }
 
 /// Performs a compare-and-set. A version mismatch is recorded as a normal result. Returns whether the client
 /// must be replaced.
 async fn compare_and_set(
-    arena: &Arena,
+    context: &WorkloadContext,
     client: &Session,
     process: Process,
     key: u32,
@@ -158,13 +169,15 @@ async fn compare_and_set(
             Err(error) => Err(error),
         }
     };
-    let recorded = arena
-        .note(process, completion(None), call, |(made, zxid)| (completion(Some(made.is_some())), Some(*zxid)))
+    let recorded = context
+        .record(process, completion(None), call, |(made, zxid)| {
+            (completion(Some(made.is_some())), Some(*zxid))
+        })
         .await;
-    if let Noted::Ok((Some(version), _)) = &recorded {
+    if let Recorded::Ok((Some(version), _)) = &recorded {
         versions[key as usize] = *version;
     }
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }
 
 #[cfg(test)]
@@ -177,7 +190,7 @@ mod tests {
     fn unparsable_register_data_is_an_anomaly() {
         let check =
             |data: &'static str| {
-                let seen = Seen { data: data.into(), version: 0, zxid: 7 };
+                let seen = ReadResult { data: data.into(), version: 0, zxid: 7 };
                 let invocation = (Kind::Invoke, Operation::Read { key: 1, value: None });
                 let entries = [invocation, (Kind::Ok, read_operation(1, &seen))].map(|(kind, operation)| {
                     Entry { time_us: 0, process: 1, kind, operation, zxid: None, error: None }

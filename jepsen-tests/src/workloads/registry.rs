@@ -10,7 +10,7 @@ use futures_util::future::LocalBoxFuture;
 use quorate::Client;
 use quorate::registry::{Instance, Registration, ServiceFollower};
 
-use super::{Arena, Noted, Workload};
+use super::{Recorded, Workload, WorkloadContext};
 use crate::checkers::{Checker, registry};
 use crate::history::{Operation, Process};
 
@@ -39,46 +39,51 @@ impl Workload for Registry {
         "registrations and deregistrations with followers (checker: registry: instances and rings converge)"
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
             // Register a persistent instance, so that the service exists before workers follow it.
-            let client = arena.connect().await?;
+            let client = context.connect().await?;
             let registry = client.registry();
-            registry.register_lasting(SERVICE, instance(0)).await?;
-            arena.recorder.ok(0, Operation::Register { instance: 0 }, None);
+            registry.register_persistent(SERVICE, instance(0)).await?;
+            context.recorder.ok(0, Operation::Register { instance: 0 }, None);
             client.close().await
         }
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let mut count = 0;
             loop {
-                let Ok(client) = arena.connect().await else { continue };
+                let Ok(client) = context.connect().await else { continue };
                 let Ok(follower) = client.registry().follow(SERVICE).await else { continue };
                 let mut own = Vec::new();
                 let mut ended = false;
-                while !arena.stop.get() && !ended {
-                    arena.pace(&mut random).await;
+                while !context.stop.get() && !ended {
+                    context.pace(&mut random).await;
                     ended = if own.len() < INSTANCES && random.bool() {
                         count += 1;
                         let number = u64::from(process) << 32 | count;
-                        register(&arena, &client, process, number, &mut own).await
+                        register(&context, &client, process, number, &mut own).await
                     } else if own.is_empty() {
                         false
                     } else {
                         let (number, registration) = own.swap_remove(random.usize(..own.len()));
-                        deregister(&arena, process, number, registration).await
+                        deregister(&context, process, number, registration).await
                     };
                 }
                 if !ended {
                     self.quiet.set(self.quiet.get() + 1);
-                    self.converge(&arena, process, &client, &follower).await;
+                    self.converge(&context, process, &client, &follower).await;
                     // Keep the session open until all workers have read, because closing it would remove its
                     // instances.
                     self.quiet.set(self.quiet.get() + 1);
-                    while self.quiet.get() < 2 * arena.workers {
+                    while self.quiet.get() < 2 * context.workers {
                         tokio::time::sleep(Duration::from_millis(20)).await;
                     }
                     return;
@@ -88,7 +93,7 @@ impl Workload for Registry {
         .boxed_local()
     }
 
-    fn finish(&self, _: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, _: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async { Ok(()) }.boxed_local()
     }
 
@@ -100,8 +105,14 @@ impl Workload for Registry {
 impl Registry {
     /// Waits until all workers have stopped making changes and the follower matches the members, or until a
     /// timeout. Then records both instance lists.
-    async fn converge(&self, arena: &Arena, process: Process, client: &Client, follower: &ServiceFollower) {
-        while self.quiet.get() < arena.workers {
+    async fn converge(
+        &self,
+        context: &WorkloadContext,
+        process: Process,
+        client: &Client,
+        follower: &ServiceFollower,
+    ) {
+        while self.quiet.get() < context.workers {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         // Abandoned sessions may still expire, so require the list to be stable over several polls.
@@ -124,20 +135,20 @@ impl Registry {
             Ok(before)
         };
         // Convergence can take longer than the default response timeout.
-        let recorded = arena
+        let recorded = context
             .record_within(CONVERGENCE * 2, process, invocation, call, |_| {
                 let instances = Some(numbers(&follower.current()));
                 (Operation::Follow { instances, ring: Some(ring(follower)) }, None)
             })
             .await;
-        if let Noted::Ok(truth) = recorded {
-            arena.recorder.ok(process, Operation::Follow { instances: Some(truth), ring: None }, None);
+        if let Recorded::Ok(truth) = recorded {
+            context.recorder.ok(process, Operation::Follow { instances: Some(truth), ring: None }, None);
         }
     }
 }
 
 async fn register(
-    arena: &Arena,
+    context: &WorkloadContext,
     client: &Client,
     process: Process,
     number: u64,
@@ -146,19 +157,24 @@ async fn register(
     let invocation = Operation::Register { instance: number };
     let registry = client.registry();
     let call = registry.register(SERVICE, instance(number));
-    match arena.note(process, invocation.clone(), call, |_| (invocation, None)).await {
-        Noted::Ok(registration) => own.push((number, registration)),
-        Noted::Rejected(_) => {}
-        Noted::Ended => return true,
+    match context.record(process, invocation.clone(), call, |_| (invocation, None)).await {
+        Recorded::Ok(registration) => own.push((number, registration)),
+        Recorded::Rejected(_) => {}
+        Recorded::Ended => return true,
     }
     false
 }
 
-async fn deregister(arena: &Arena, process: Process, number: u64, registration: Registration) -> bool {
+async fn deregister(
+    context: &WorkloadContext,
+    process: Process,
+    number: u64,
+    registration: Registration,
+) -> bool {
     let invocation = Operation::Deregister { instance: number };
     let recorded =
-        arena.note(process, invocation.clone(), registration.deregister(), |()| (invocation, None)).await;
-    matches!(recorded, Noted::Ended)
+        context.record(process, invocation.clone(), registration.deregister(), |()| (invocation, None)).await;
+    matches!(recorded, Recorded::Ended)
 }
 
 fn instance(number: u64) -> Instance {

@@ -5,7 +5,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use quorate::CreateMode;
 
-use super::{Arena, Noted, Workload, number_of, parse};
+use super::{Recorded, Workload, WorkloadContext, number_of, parse};
 use crate::checkers::{Checker, sequence};
 use crate::history::{Operation, Process};
 
@@ -24,28 +24,33 @@ impl Workload for Sequence {
         "sequential creates with retries (checker: sequence: increasing numbers, none lost or duplicated)"
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
-        async move { super::prepare_path(&arena, PARENT).await }.boxed_local()
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
+        async move { super::prepare_path(&context, PARENT).await }.boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let mut count = 0;
-            while !arena.stop.get() {
-                let Ok(client) = arena.connect().await else { continue };
-                while !arena.stop.get() {
-                    arena.pace(&mut random).await;
+            while !context.stop.get() {
+                let Ok(client) = context.connect().await else { continue };
+                while !context.stop.get() {
+                    context.pace(&mut random).await;
                     count += 1;
                     let tag = u64::from(process) << 32 | count;
                     let create = client.create(&format!("{PARENT}/n-"), tag.to_string());
                     let call = create.mode(CreateMode::PersistentSequential).send();
-                    let recorded = arena
-                        .note(process, Operation::Sequence { tag, number: None }, call, |created| {
+                    let recorded = context
+                        .record(process, Operation::Sequence { tag, number: None }, call, |created| {
                             let number = number_of(&created.path);
                             (Operation::Sequence { tag, number }, Some(created.stat.czxid.0))
                         })
                         .await;
-                    if matches!(recorded, Noted::Ended) {
+                    if matches!(recorded, Recorded::Ended) {
                         break;
                     }
                 }
@@ -54,13 +59,13 @@ impl Workload for Sequence {
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let client = arena.connect().await?;
+            let client = context.connect().await?;
             let call = client.list(PARENT).with_data().send();
             let invocation = Operation::ReadSequence { nodes: None };
-            arena
-                .note(0, invocation, call, |list| {
+            context
+                .record(0, invocation, call, |list| {
                     let nodes = list.children.iter().map(|child| {
                         // Map unparsable data to a tag that was never used, so that the checker reports it.
                         let tag = parse(child.data.as_deref()).unwrap_or(u64::MAX);

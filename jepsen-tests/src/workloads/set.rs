@@ -3,7 +3,7 @@
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 
-use super::{Arena, Noted, Session, Workload};
+use super::{Recorded, Session, Workload, WorkloadContext};
 use crate::checkers::{Checker, set};
 use crate::history::{Operation, Process};
 
@@ -22,41 +22,46 @@ impl Workload for Set {
         "adds and reads of a grow-only set (checker: set: no lost or unexpected elements)"
     }
 
-    fn protocols(&self) -> &'static [super::Door] {
+    fn protocols(&self) -> &'static [super::Protocol] {
         super::BOTH_PROTOCOLS
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
-        async move { super::prepare_path(&arena, PARENT).await }.boxed_local()
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
+        async move { super::prepare_path(&context, PARENT).await }.boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             let mut count = 0;
             let step = async |session: &Session, random: &mut fastrand::Rng| {
                 if random.u32(..50) == 0 {
-                    return read(&arena, session, process).await;
+                    return read(&context, session, process).await;
                 }
                 count += 1;
                 let element = u64::from(process) << 32 | count;
                 let path = format!("{PARENT}/{element}");
                 let call = session.create(&path, String::new(), quorate::CreateMode::Persistent);
-                let recorded = arena
-                    .note(process, Operation::Add { element }, call, |made| {
+                let recorded = context
+                    .record(process, Operation::Add { element }, call, |made| {
                         (Operation::Add { element }, Some(made.zxid))
                     })
                     .await;
-                matches!(recorded, Noted::Ended)
+                matches!(recorded, Recorded::Ended)
             };
-            arena.operate(&mut random, step).await;
+            context.operate(&mut random, step).await;
         }
         .boxed_local()
     }
 
-    fn finish(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let client = arena.open().await?;
-            read(&arena, &client, 0).await;
+            let client = context.open().await?;
+            read(&context, &client, 0).await;
             client.close().await
         }
         .boxed_local()
@@ -67,17 +72,17 @@ impl Workload for Set {
     }
 }
 
-async fn read(arena: &Arena, client: &Session, process: Process) -> bool {
+async fn read(context: &WorkloadContext, client: &Session, process: Process) -> bool {
     let call = async {
         client.sync(PARENT).await?;
         client.list(PARENT).await
     };
-    let recorded = arena
-        .note(process, Operation::ReadSet { elements: None }, call, |(names, zxid)| {
+    let recorded = context
+        .record(process, Operation::ReadSet { elements: None }, call, |(names, zxid)| {
             // Map an unparsable name to an element that was never added, so that the checker reports it.
             let elements = names.iter().map(|name| name.parse().unwrap_or(u64::MAX)).collect();
             (Operation::ReadSet { elements: Some(elements) }, Some(*zxid))
         })
         .await;
-    matches!(recorded, Noted::Ended)
+    matches!(recorded, Recorded::Ended)
 }

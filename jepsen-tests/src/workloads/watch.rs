@@ -11,7 +11,7 @@ use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
 use quorate::{Client, CreateMode, ErrorKind, NodeEvent, Position, Value, WatchEvent};
 
-use super::{Arena, Noted, Workload, parse};
+use super::{Recorded, Workload, WorkloadContext, parse};
 use crate::checkers::{Checker, watch};
 use crate::history::{Operation, Process, Recorder};
 
@@ -38,9 +38,9 @@ impl Workload for Watch {
         "one worker changes nodes, the others watch (checker: watch: no lost, repeated or reordered events)"
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let client = arena.connect().await?;
+            let client = context.connect().await?;
             for node in 0..NODES {
                 client.ensure_path(&path(node)).await?;
             }
@@ -49,18 +49,23 @@ impl Workload for Watch {
         .boxed_local()
     }
 
-    fn work(&self, arena: Arena, process: Process, mut random: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(
+        &self,
+        context: WorkloadContext,
+        process: Process,
+        mut random: fastrand::Rng,
+    ) -> LocalBoxFuture<'_, ()> {
         async move {
             if process == WRITER {
-                self.change(&arena, &mut random).await;
+                self.change(&context, &mut random).await;
             } else {
-                self.listen(&arena, process).await;
+                self.listen(&context, process).await;
             }
         }
         .boxed_local()
     }
 
-    fn finish(&self, _: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, _: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async { Ok(()) }.boxed_local()
     }
 
@@ -70,12 +75,12 @@ impl Workload for Watch {
 }
 
 impl Watch {
-    async fn change(&self, arena: &Arena, random: &mut fastrand::Rng) {
+    async fn change(&self, context: &WorkloadContext, random: &mut fastrand::Rng) {
         let mut number = 0;
         while self.last.get().is_none() {
-            let Ok(client) = arena.connect().await else { continue };
+            let Ok(client) = context.connect().await else { continue };
             loop {
-                let is_last = arena.stop.get();
+                let is_last = context.stop.get();
                 number += 1;
                 let node = random.u32(..NODES);
                 let change = Operation::Change { node, number };
@@ -91,29 +96,29 @@ impl Watch {
                     }
                 };
                 let completion = change.clone();
-                match arena.note(WRITER, change, call, |zxid| (completion, Some(zxid.0))).await {
-                    Noted::Ok(zxid) if is_last => {
+                match context.record(WRITER, change, call, |zxid| (completion, Some(zxid.0))).await {
+                    Recorded::Ok(zxid) if is_last => {
                         self.last.set(Some(zxid.0));
                         return;
                     }
-                    Noted::Ok(_) | Noted::Rejected(_) => {}
-                    Noted::Ended => break,
+                    Recorded::Ok(_) | Recorded::Rejected(_) => {}
+                    Recorded::Ended => break,
                 }
-                arena.pace(random).await;
+                context.pace(random).await;
             }
         }
     }
 
-    async fn listen(&self, arena: &Arena, process: Process) {
+    async fn listen(&self, context: &WorkloadContext, process: Process) {
         let mut reached: Option<Position> = None;
         loop {
-            let Ok(client) = arena.connect().await else { continue };
+            let Ok(client) = context.connect().await else { continue };
             let since = match reached {
                 Some(position) => position,
                 None => match client.get(PARENT).await {
                     Ok(node) => {
                         let since = Some(node.zxid.0);
-                        arena.recorder.ok(process, Operation::Watch { since }, since);
+                        context.recorder.ok(process, Operation::Watch { since }, since);
                         Position::after(node.zxid)
                     }
                     Err(_) => continue,
@@ -123,7 +128,7 @@ impl Watch {
             let mut watch = match client.watch(PARENT).recursive().with_value().since(since).await {
                 Ok(watch) => watch,
                 Err(error) if error.kind() == ErrorKind::WatchGap => {
-                    reached = resume_after_gap(&arena.recorder, &client, process).await.or(reached);
+                    reached = resume_after_gap(&context.recorder, &client, process).await.or(reached);
                     continue;
                 }
                 Err(_) => continue,
@@ -132,18 +137,18 @@ impl Watch {
                 if let (Some(last), Some(position)) = (self.last.get(), reached)
                     && position.zxid.0 >= last
                 {
-                    arena.recorder.ok(process, Operation::Caught, None);
+                    context.recorder.ok(process, Operation::Caught, None);
                     return;
                 }
                 match tokio::time::timeout(POLL_INTERVAL, watch.next()).await {
                     Err(_) => {}
                     Ok(Some(Ok(WatchEvent::Node(event)))) => {
                         reached = Some(event.position);
-                        note(&arena.recorder, process, &event);
+                        record(&context.recorder, process, &event);
                     }
                     Ok(Some(Ok(WatchEvent::Gap(position)))) => {
                         reached = Some(position);
-                        arena.recorder.ok(process, Operation::Gap, Some(position.zxid.0));
+                        context.recorder.ok(process, Operation::Gap, Some(position.zxid.0));
                     }
                     Ok(Some(Err(_)) | None) => break,
                 }
@@ -159,7 +164,7 @@ async fn resume_after_gap(recorder: &Recorder, client: &Client, process: Process
     Some(Position::after(zxid))
 }
 
-fn note(recorder: &Recorder, process: Process, event: &NodeEvent) {
+fn record(recorder: &Recorder, process: Process, event: &NodeEvent) {
     // Map an unparsable event to a change that was never made, so that the checker reports it.
     let node = event.path.split('/').nth(2).and_then(|name| name.parse().ok()).unwrap_or(u32::MAX);
     let number = match &event.value {

@@ -15,7 +15,7 @@ use crate::checkers::linearizable::Linearizable;
 use crate::checkers::{Checker, Verdict};
 use crate::history::{History, Operation, Process, Recorder};
 use crate::run::RunError;
-use crate::workloads::{Arena, Door, Noted, Session, Workload, register::Register};
+use crate::workloads::{Protocol, Recorded, Session, Workload, WorkloadContext, register::Register};
 
 const LOCK: &str = "/lock";
 const RESOURCE: &str = "/resource";
@@ -61,8 +61,8 @@ async fn work(
     workload: Rc<dyn Workload>,
 ) -> Result<History, RunError> {
     let recorder = Recorder::start(Some(path))?;
-    let arena = Arena {
-        door: Door::Zookeeper,
+    let context = WorkloadContext {
+        protocol: Protocol::Zookeeper,
         endpoints: ensemble.endpoints(),
         guest: None,
         topology: Default::default(),
@@ -71,12 +71,12 @@ async fn work(
         rate: 100.0,
         stop: Rc::new(Cell::new(false)),
     };
-    workload.prepare(arena.clone()).await?;
+    workload.prepare(context.clone()).await?;
     let workers: Vec<_> = (1..=WORKERS)
         .map(|process| {
-            let (workload, arena) = (workload.clone(), arena.clone());
+            let (workload, context) = (workload.clone(), context.clone());
             let random = fastrand::Rng::with_seed(u64::from(process));
-            tokio::task::spawn_local(async move { workload.work(arena, process, random).await })
+            tokio::task::spawn_local(async move { workload.work(context, process, random).await })
         })
         .collect();
     while recorder.elapsed() < length {
@@ -87,7 +87,7 @@ async fn work(
             ensemble.pause(follower, false)?;
         }
     }
-    arena.stop.set(true);
+    context.stop.set(true);
     for worker in workers {
         if let Err(error) = worker.await {
             std::panic::resume_unwind(error.into_panic());
@@ -108,9 +108,12 @@ impl Workload for UnfencedLock {
         "a lock without fencing tokens"
     }
 
-    fn prepare(&self, arena: Arena) -> futures_util::future::LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(
+        &self,
+        context: WorkloadContext,
+    ) -> futures_util::future::LocalBoxFuture<'_, quorate::Result<()>> {
         Box::pin(async move {
-            let session = arena.open().await?;
+            let session = context.open().await?;
             session.ensure_path(LOCK).await?;
             session.ensure_path(RESOURCE).await?;
             session.close().await
@@ -119,15 +122,15 @@ impl Workload for UnfencedLock {
 
     fn work(
         &self,
-        arena: Arena,
+        context: WorkloadContext,
         process: Process,
         mut random: fastrand::Rng,
     ) -> futures_util::future::LocalBoxFuture<'_, ()> {
         Box::pin(async move {
-            while !arena.stop.get() {
-                let Ok(session) = arena.open().await else { continue };
-                while !arena.stop.get() && !hold(&arena, &session, process, &mut random).await {
-                    arena.pace(&mut random).await;
+            while !context.stop.get() {
+                let Ok(session) = context.open().await else { continue };
+                while !context.stop.get() && !hold(&context, &session, process, &mut random).await {
+                    context.pace(&mut random).await;
                 }
                 // Closing fails harmlessly if the session has already ended.
                 let _ = session.close().await;
@@ -135,7 +138,7 @@ impl Workload for UnfencedLock {
         })
     }
 
-    fn finish(&self, _: Arena) -> futures_util::future::LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, _: WorkloadContext) -> futures_util::future::LocalBoxFuture<'_, quorate::Result<()>> {
         Box::pin(async { Ok(()) })
     }
 
@@ -146,25 +149,30 @@ impl Workload for UnfencedLock {
 
 /// Acquires the lock, writes and releases it. Sometimes writes again afterwards, like a holder that was
 /// paused. Returns true if the session is no longer usable.
-async fn hold(arena: &Arena, session: &Session, process: Process, random: &mut fastrand::Rng) -> bool {
-    let noted = arena
-        .note(process, Operation::Acquire { token: None }, acquire(arena, session), |(_, token)| {
+async fn hold(
+    context: &WorkloadContext,
+    session: &Session,
+    process: Process,
+    random: &mut fastrand::Rng,
+) -> bool {
+    let noted = context
+        .record(process, Operation::Acquire { token: None }, acquire(context, session), |(_, token)| {
             (Operation::Acquire { token: Some(*token) }, Some(*token))
         })
         .await;
-    let Noted::Ok((path, token)) = noted else { return true };
-    let mut ended = act(arena, session, process, token).await;
+    let Recorded::Ok((path, token)) = noted else { return true };
+    let mut ended = act(context, session, process, token).await;
     let release = Operation::Release { token };
-    let noted = arena.note(process, release.clone(), session.delete(&path), |()| (release, None)).await;
-    ended |= matches!(noted, Noted::Ended);
+    let noted = context.record(process, release.clone(), session.delete(&path), |()| (release, None)).await;
+    ended |= matches!(noted, Recorded::Ended);
     if !ended && random.u32(..4) == 0 {
-        ended = act(arena, session, process, token).await;
+        ended = act(context, session, process, token).await;
     }
     ended
 }
 
 /// Runs the lock recipe: creates an ephemeral sequential node and waits until it has the lowest number.
-async fn acquire(arena: &Arena, session: &Session) -> quorate::Result<(String, u64)> {
+async fn acquire(context: &WorkloadContext, session: &Session) -> quorate::Result<(String, u64)> {
     let mode = CreateMode::EphemeralSequential;
     let made = session.create(&format!("{LOCK}/lock-"), String::new(), mode).await?;
     let own = made.path.rsplit('/').next().unwrap_or_default().to_owned();
@@ -173,17 +181,18 @@ async fn acquire(arena: &Arena, session: &Session) -> quorate::Result<(String, u
         if names.iter().min() == Some(&own) {
             return Ok((made.path, made.zxid));
         }
-        if arena.stop.get() {
+        if context.stop.get() {
             return Err(quorate::Error::Closed);
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }
 
-async fn act(arena: &Arena, session: &Session, process: Process, token: u64) -> bool {
+async fn act(context: &WorkloadContext, session: &Session, process: Process, token: u64) -> bool {
     let completed = |accepted| Operation::UseLock { token, accepted };
     let write = session.set(RESOURCE, token.to_string(), -1);
-    let noted =
-        arena.note(process, completed(None), write, |made| (completed(Some(true)), Some(made.zxid))).await;
-    matches!(noted, Noted::Ended)
+    let noted = context
+        .record(process, completed(None), write, |made| (completed(Some(true)), Some(made.zxid)))
+        .await;
+    matches!(noted, Recorded::Ended)
 }

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
 
-use crate::workloads::door::{Change, Made, Seen};
+use crate::workloads::protocol::{Change, ReadResult, WriteResult};
 
 /// How long one member may take to accept a session before the client tries the next.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -74,12 +74,12 @@ impl Client {
     }
 
     /// Reads a node from the connected member's local state, which may be stale.
-    pub async fn get(&self, path: &str) -> Result<Seen> {
+    pub async fn get(&self, path: &str) -> Result<ReadResult> {
         self.get_data(path, false).await
     }
 
     /// Reads a node and sets a one-shot watch on it.
-    pub async fn get_and_watch(&self, path: &str) -> Result<Seen> {
+    pub async fn get_and_watch(&self, path: &str) -> Result<ReadResult> {
         self.get_data(path, true).await
     }
 
@@ -88,22 +88,22 @@ impl Client {
         self.connection.lock().await.events
     }
 
-    async fn get_data(&self, path: &str, watch: bool) -> Result<Seen> {
+    async fn get_data(&self, path: &str, watch: bool) -> Result<ReadResult> {
         let mut body = text(path);
         body.put_u8(watch.into());
         let (zxid, mut reply) = self.call(GET, body).await?;
         let data = buffer(&mut reply)?;
-        Ok(Seen { data, version: Stat::read(&mut reply)?.version, zxid })
+        Ok(ReadResult { data, version: Stat::read(&mut reply)?.version, zxid })
     }
 
     /// Sets a node's data if its version matches. Version -1 matches any version.
-    pub async fn set(&self, path: &str, data: String, version: i32) -> Result<Made> {
+    pub async fn set(&self, path: &str, data: String, version: i32) -> Result<WriteResult> {
         let (zxid, mut reply) = self.call(SET, set_body(path, &data, version)).await?;
-        Ok(Made { path: path.into(), version: Stat::read(&mut reply)?.version, zxid })
+        Ok(WriteResult { path: path.into(), version: Stat::read(&mut reply)?.version, zxid })
     }
 
     /// Creates a node with an open ACL.
-    pub async fn create(&self, path: &str, data: String, mode: CreateMode) -> Result<Made> {
+    pub async fn create(&self, path: &str, data: String, mode: CreateMode) -> Result<WriteResult> {
         let flags = match mode {
             CreateMode::Persistent => 0,
             CreateMode::Ephemeral => 1,
@@ -120,7 +120,7 @@ impl Client {
         body.put_i32(flags);
         let (zxid, mut reply) = self.call(CREATE, body).await?;
         let path = String::from_utf8_lossy(&buffer(&mut reply)?).into_owned();
-        Ok(Made { path, version: 0, zxid })
+        Ok(WriteResult { path, version: 0, zxid })
     }
 
     /// Deletes a node at any version.
@@ -337,7 +337,7 @@ mod tests {
 
     use super::*;
     use crate::history::Recorder;
-    use crate::workloads::{Arena, Door, Workload, counter, register, set};
+    use crate::workloads::{Protocol, Workload, WorkloadContext, counter, register, set};
 
     /// Runs a mock server that returns canned replies and records the opcode of each request.
     async fn serve(listener: TcpListener, opcodes: Rc<RefCell<Vec<i32>>>) -> std::io::Result<()> {
@@ -380,8 +380,8 @@ mod tests {
         let opcodes = Rc::new(RefCell::new(Vec::new()));
         let finishing = async {
             let listener = TcpListener::bind("127.0.0.1:0").await?;
-            let arena = Arena {
-                door: Door::Zookeeper,
+            let context = WorkloadContext {
+                protocol: Protocol::Zookeeper,
                 endpoints: vec![listener.local_addr()?.to_string()],
                 guest: None,
                 topology: Default::default(),
@@ -391,7 +391,7 @@ mod tests {
                 stop: Rc::new(Cell::new(false)),
             };
             let member = tokio::task::spawn_local(serve(listener, opcodes.clone()));
-            let finished = workload.finish(arena).await;
+            let finished = workload.finish(context).await;
             member.abort();
             finished.map_err(std::io::Error::other)
         };

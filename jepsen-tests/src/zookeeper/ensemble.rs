@@ -33,12 +33,12 @@ impl Ensemble {
     /// Starts the servers and waits until they have elected a leader.
     ///
     /// # Errors
-    /// Returns [`ClusterError::Impossible`] if ZooKeeper is not installed, and another [`ClusterError`] if it
+    /// Returns [`ClusterError::Unsupported`] if ZooKeeper is not installed, and another [`ClusterError`] if it
     /// fails to start.
     pub async fn start() -> Result<Ensemble, ClusterError> {
         if !Path::new(JAVA).exists() || !Path::new("/usr/share/java/zookeeper.jar").exists() {
             let what = "ZooKeeper is not installed: run `apt-get install zookeeper default-jre-headless`";
-            return Err(ClusterError::Impossible(what.into()));
+            return Err(ClusterError::Unsupported(what.into()));
         }
         let directory = tempfile::tempdir()
             .map_err(|source| ClusterError::Files { path: std::env::temp_dir(), source })?;
@@ -63,7 +63,7 @@ impl Ensemble {
         while ensemble.followers().await.len() + 1 < ensemble.servers.len() {
             if started.elapsed() > STARTUP_TIMEOUT {
                 let (what, detail) = ("ZooKeeper is ready".into(), String::new());
-                return Err(ClusterError::TooLate { what, patience: STARTUP_TIMEOUT, detail });
+                return Err(ClusterError::Timeout { what, timeout: STARTUP_TIMEOUT, detail });
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
         }

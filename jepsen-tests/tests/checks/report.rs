@@ -2,11 +2,11 @@
 
 use crate::history_builder::HistoryBuilder;
 use jepsen_tests::checkers::linearizable::Linearizable;
-use jepsen_tests::checkers::{Finding, judge};
+use jepsen_tests::checkers::{Finding, check_all};
 use jepsen_tests::history::{History, Kind, NEMESIS, Operation};
 use jepsen_tests::report;
 use jepsen_tests::run::{Outcome, Plan};
-use jepsen_tests::workloads::Door;
+use jepsen_tests::workloads::Protocol;
 
 fn read(value: Option<(u64, i32)>) -> Operation {
     Operation::Read { key: 1, value }
@@ -21,7 +21,7 @@ fn fault(healed: bool) -> Operation {
 }
 
 fn page(history: &History) -> String {
-    let findings: Vec<Finding> = judge(&[Box::new(Linearizable { initial: (0, 0) })], history);
+    let findings: Vec<Finding> = check_all(&[Box::new(Linearizable { initial: (0, 0) })], history);
     let plan = Plan {
         workload: "register".into(),
         nemesis: vec!["isolate-leader".into()],
@@ -30,7 +30,7 @@ fn page(history: &History) -> String {
         seed: 77,
         workers: 2,
         rate: 10,
-        door: Door::Grpc,
+        protocol: Protocol::Grpc,
         long: Default::default(),
     };
     let outcome = Outcome {

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use jepsen_tests::cluster::admin::http_get;
 use jepsen_tests::cluster::network::namespaces;
-use jepsen_tests::cluster::{Cluster, Options, PortBlock, Weather};
+use jepsen_tests::cluster::{Cluster, NetworkConditions, Options, PortBlock};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command as Change, Create, Operation, Origin, Stamp};
+use quorate_core::command::{Command as Change, Create, EntryHeader, Operation, Origin};
 use quorate_core::znode::CreateMode;
 use quorate_storage::checkpoint::{CheckpointError, SledCheckpoints, load_state, store_state};
 use tokio::time::{Instant, sleep};
@@ -196,12 +196,12 @@ fn each_fault_is_reported_and_fires_its_alert_until_healed() -> Result<(), Failu
         let leader = cluster.leader().await?;
         let alone = cluster.ids().into_iter().find(|id| *id != leader).expect("the cluster has a follower");
         for other in cluster.ids().into_iter().filter(|id| *id != alone) {
-            cluster.network()?.set(alone, other, Weather::cut());
-            cluster.network()?.set(other, alone, Weather::cut());
+            cluster.network()?.set(alone, other, NetworkConditions::cut());
+            cluster.network()?.set(other, alone, NetworkConditions::cut());
         }
         wait_until_reported(&cluster, &format!("member {alone} does not follow the leader")).await?;
         raised("QuorateMemberWithoutQuorum", true).await;
-        cluster.calm(&[])?;
+        cluster.clear_faults(&[])?;
         raised("QuorateMemberWithoutQuorum", false).await;
         wait_until_healthy(&cluster).await?;
 
@@ -237,8 +237,8 @@ fn corrupt_checkpoint(data_dir: &Path) -> Result<(), CheckpointError> {
     let create =
         Create { path: "/false".into(), data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
     let change =
-        Change { origin: Origin::House, identities: Vec::new(), operation: Operation::Create(create) };
-    state.apply(&Stamp::default(), &change);
+        Change { origin: Origin::Internal, identities: Vec::new(), operation: Operation::Create(create) };
+    state.apply(&EntryHeader::default(), &change);
     (meta.zxid, meta.digest) = (state.zxid(), state.digest());
     store_state(&store, &state, &meta)
 }

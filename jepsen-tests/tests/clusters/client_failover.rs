@@ -4,7 +4,7 @@ use std::fs::File;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use jepsen_tests::cluster::{Binaries, Cluster, Options, Weather};
+use jepsen_tests::cluster::{Binaries, Cluster, NetworkConditions, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::Client;
@@ -311,14 +311,14 @@ fn a_command_keeps_its_lock_while_the_leader_is_frozen() -> Result<(), Failure> 
 #[test]
 fn snapshots_and_backups_leave_a_cut_off_member_or_report_the_age() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(3).hurtable()).await?;
+        let mut cluster = Cluster::start(Options::members(3).with_fault_injection()).await?;
         cluster.wait_all_ready().await?;
         let endpoints = cluster.endpoints();
         let backup = Cli::start(&endpoints, "backup run --to backup --every 100ms")?;
         backup.prints("stdout", "snapshot").await;
         for other in [2, 3] {
-            cluster.network()?.set(1, other, Weather::cut());
-            cluster.network()?.set(other, 1, Weather::cut());
+            cluster.network()?.set(1, other, NetworkConditions::cut());
+            cluster.network()?.set(other, 1, NetworkConditions::cut());
         }
         let zxid = connect(&endpoints[1..]).await?.create("/after", "").await?.stat.czxid.0;
 

@@ -63,7 +63,7 @@ fn a_member_on_an_older_disk_copy_cannot_vote() -> Result<(), Failure> {
         client.create("/paid", "nothing").await?;
         wait_for_boot_count(&cluster, 3, 1).await?;
         cluster.terminate(3, TIMEOUT).await?;
-        let (disk, kept) = (cluster.member(3).data_dir.clone(), cluster.folder().join("copy"));
+        let (disk, kept) = (cluster.member(3).data_dir.clone(), cluster.base_dir().join("copy"));
         copy(&disk, &kept).expect("the data directory can be copied");
         cluster.restart(3).await?;
         wait_for_boot_count(&cluster, 3, 2).await?;
@@ -98,7 +98,7 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
         client.create("/a", "old").await?;
-        let backup = cluster.folder().join("backup").display().to_string();
+        let backup = cluster.base_dir().join("backup").display().to_string();
         assert!(cluster.quorate(&["snapshot", "save", &backup]).await?.status.success());
         for id in 1..=3 {
             cluster.terminate(id, TIMEOUT).await?;
@@ -143,7 +143,7 @@ fn recover_creates_a_cluster_from_the_last_surviving_member() -> Result<(), Fail
             cluster.kill(id)?;
         }
         let left = cluster.member(3).data_dir.display().to_string();
-        let moved = cluster.folder().join("left").display().to_string();
+        let moved = cluster.base_dir().join("left").display().to_string();
         std::fs::rename(&left, &moved).expect("the data directory can be moved");
         cluster.wipe(1)?;
         let new = cluster.member(1).data_dir.display().to_string();

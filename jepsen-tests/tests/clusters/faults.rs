@@ -3,7 +3,7 @@
 use jepsen_tests::cluster::network::namespaces;
 use jepsen_tests::run::{Plan, RunError, run};
 use jepsen_tests::run_local;
-use jepsen_tests::workloads::Door;
+use jepsen_tests::workloads::Protocol;
 
 fn is_valid(workload: &str, nemesis: &str) -> Result<(), RunError> {
     let directory = tempfile::tempdir()?;
@@ -15,7 +15,7 @@ fn is_valid(workload: &str, nemesis: &str) -> Result<(), RunError> {
         seed: 3,
         workers: 4,
         rate: 150,
-        door: Door::Grpc,
+        protocol: Protocol::Grpc,
         long: Default::default(),
     };
     let outcome = run_local(run(&plan, &directory.path().join("run")))?;

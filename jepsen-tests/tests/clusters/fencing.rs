@@ -156,7 +156,7 @@ fn copy_directory(from: &Path, to: &Path) {
 /// Copies a member's data directory as soon as `file` exists in it.
 async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf, Failure> {
     let (data, copy) =
-        (cluster.member(id).data_dir.clone(), cluster.folder().join(format!("copy-{id}-{file}")));
+        (cluster.member(id).data_dir.clone(), cluster.base_dir().join(format!("copy-{id}-{file}")));
     wait_until(file, async || data.join(file).exists()).await;
     cluster.pause(id)?;
     copy_directory(&data, &copy);
@@ -167,7 +167,7 @@ async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf
 /// Stops a member and copies its data directory, with the `starts` (boot counter) file as it was before the
 /// first boot was recorded. In a real run, that state lasts only milliseconds.
 fn copy_with_starts(cluster: &mut Cluster, id: u64, starts: &str) -> Result<PathBuf, Failure> {
-    let copy = cluster.folder().join(starts);
+    let copy = cluster.base_dir().join(starts);
     cluster.kill(id)?;
     copy_directory(&cluster.member(id).data_dir, &copy);
     let body = format!("quorate starts 1\n{starts}\n");

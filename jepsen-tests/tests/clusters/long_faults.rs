@@ -6,7 +6,7 @@
 
 use jepsen_tests::run::{LongFaults, Plan, RunError, run};
 use jepsen_tests::run_local;
-use jepsen_tests::workloads::Door;
+use jepsen_tests::workloads::Protocol;
 
 fn check(nemesis: &str) -> Result<(), RunError> {
     let directory = tempfile::tempdir()?;
@@ -18,7 +18,7 @@ fn check(nemesis: &str) -> Result<(), RunError> {
         seed: 1,
         workers: 1,
         rate: 1,
-        door: Door::Grpc,
+        protocol: Protocol::Grpc,
         // The probes' sessions time out after 4 s.
         long: LongFaults { fault_ms: 6_000, bound_ms: Some(30_000) },
     };

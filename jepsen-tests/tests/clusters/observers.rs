@@ -51,7 +51,7 @@ fn an_observer_serves_clients_but_neither_leads_nor_votes() -> Result<(), RunErr
         cluster.wait_digests_agree(TIMEOUT).await?;
 
         there.close().await.expect("the session closes");
-        cluster.take_out(4).await?;
+        cluster.remove_member(4).await?;
         assert_eq!(
             voters.exists("/here").await.expect("the read succeeds"),
             None,

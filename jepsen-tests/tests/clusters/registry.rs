@@ -109,7 +109,7 @@ fn a_new_leader_removes_a_draining_instance_when_its_window_ends() {
         let registry = client.registry();
         for id in ["a", "b"] {
             let instance = Instance::new(id, format!("{id}.example"), 80);
-            registry.register_lasting("orders", instance).await.expect("the instance registers");
+            registry.register_persistent("orders", instance).await.expect("the instance registers");
         }
         let mut follower = registry.follow("orders").await.expect("the subscription starts");
         let key = (0..)
@@ -143,7 +143,7 @@ fn the_leader_checks_health_and_writes_only_what_changes() {
             check: Some(checked(CheckKind::Grpc { service: String::new() })),
             ..Instance::new("a", "127.0.0.1", address.port())
         };
-        registry.register_lasting("orders", instance).await.expect("the instance registers");
+        registry.register_persistent("orders", instance).await.expect("the instance registers");
         let mut follower = registry.follow("orders").await.expect("the subscription starts");
         let health = |follower: &ServiceFollower| follower.current().entries()[0].instance.health;
         assert_eq!(
@@ -231,7 +231,7 @@ fn a_killed_instance_is_ejected_after_its_first_failures() {
             let port = ports.first() + number;
             processes.push(Process::start(&format!("127.0.0.1:{port}")));
             let instance = Instance::new(format!("p-{number}"), "127.0.0.1", port);
-            client.registry().register_lasting("health", instance).await.expect("the instance registers");
+            client.registry().register_persistent("health", instance).await.expect("the instance registers");
         }
         let channel = balance::channel(&client, "health").await.expect("the channel is created");
         let waiting = async {

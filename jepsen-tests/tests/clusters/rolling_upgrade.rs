@@ -5,7 +5,7 @@ use jepsen_tests::cluster::Release;
 use jepsen_tests::run::{Plan, RunError, run};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, mixed_snapshots, rolling_upgrade};
-use jepsen_tests::workloads::Door;
+use jepsen_tests::workloads::Protocol;
 
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
@@ -37,7 +37,7 @@ fn a_run_whose_members_change_their_build_is_valid() -> Result<(), RunError> {
         seed: 3,
         workers: 4,
         rate: 150,
-        door: Door::Grpc,
+        protocol: Protocol::Grpc,
         long: Default::default(),
     };
     let outcome = run_local(run(&plan, &directory.path().join("run")))?;

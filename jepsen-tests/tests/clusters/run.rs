@@ -6,7 +6,7 @@ use jepsen_tests::history::History;
 use jepsen_tests::nemesis::Schedule;
 use jepsen_tests::run::{HISTORY_FILE, Plan, RunError, load, run};
 use jepsen_tests::run_local;
-use jepsen_tests::workloads::Door;
+use jepsen_tests::workloads::Protocol;
 
 #[test]
 fn a_short_run_under_kills_is_valid_and_saved() -> Result<(), RunError> {
@@ -20,7 +20,7 @@ fn a_short_run_under_kills_is_valid_and_saved() -> Result<(), RunError> {
         seed: 2,
         workers: 4,
         rate: 200,
-        door: Door::Grpc,
+        protocol: Protocol::Grpc,
         long: Default::default(),
     };
     let outcome = run_local(run(&plan, &directory))?;
@@ -48,7 +48,7 @@ fn an_unknown_workload_is_rejected_with_its_name() {
         seed: 0,
         workers: 1,
         rate: 1,
-        door: Door::Grpc,
+        protocol: Protocol::Grpc,
         long: Default::default(),
     };
     let error =

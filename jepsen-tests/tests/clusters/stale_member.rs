@@ -86,7 +86,7 @@ impl ZooKeeper {
 #[test]
 fn a_cut_off_leader_ends_its_streams_and_keeps_only_session_reads() -> Result<(), Failure> {
     run_local(async {
-        let mut cluster = Cluster::start(Options::members(3).hurtable().zookeeper()).await?;
+        let mut cluster = Cluster::start(Options::members(3).with_fault_injection().zookeeper()).await?;
         let leader = cluster.leader().await?;
         let mut client = znodes(&cluster, leader).await;
         let stream = watch(&mut client).await.expect("the watch is registered");
@@ -123,7 +123,7 @@ fn a_cut_off_leader_ends_its_streams_and_keeps_only_session_reads() -> Result<()
 fn zookeeper_responses_are_withheld_before_the_member_is_stale() -> Result<(), Failure> {
     run_local(async {
         // With this timing the member stays current for ten seconds, far beyond the session's timeout.
-        let options = Options::members(3).hurtable().zookeeper().flag("--election-max-ms", 2000);
+        let options = Options::members(3).with_fault_injection().zookeeper().flag("--election-max-ms", 2000);
         let cluster = Cluster::start(options).await?;
         let follower = cluster.leader().await? % 3 + 1;
         let mut client = ZooKeeper::connect(&cluster.member(follower).zookeeper, 4000).await;

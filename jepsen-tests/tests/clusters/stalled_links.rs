@@ -18,7 +18,7 @@ async fn connect(cluster: &Cluster, members: &[u64]) -> Result<Client, Failure> 
 
 /// Starts three members, and returns them with the leader first.
 async fn start(options: Options) -> Result<(Cluster, [u64; 3]), Failure> {
-    let cluster = Cluster::start(options.hurtable()).await?;
+    let cluster = Cluster::start(options.with_fault_injection()).await?;
     let leader = cluster.leader().await?;
     Ok((cluster, [leader, leader % 3 + 1, (leader + 1) % 3 + 1]))
 }

@@ -18,7 +18,7 @@ use quorate_core::acl::AclEntry;
 use quorate_core::command::{Create, Operation, RequestId};
 use quorate_core::id::MemberId;
 use quorate_core::znode::CreateMode;
-use quorate_runtime::environment::World;
+use quorate_runtime::environment::EnvironmentSource;
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -67,8 +67,10 @@ impl Cluster {
 
     fn follower(&self) -> (Coordinator, Replica) {
         let follower = self.hosts.iter().find(|host| !host.leads()).expect("the cluster has a follower");
-        let rooms = follower.with_rooms(|rooms| (rooms.backend.coordinator.clone(), rooms.replica.clone()));
-        rooms.expect("the member has started")
+        let components = follower.with_components(|components| {
+            (components.backend.coordinator.clone(), components.replica.clone())
+        });
+        components.expect("the member has started")
     }
 
     /// Cuts all links to and from the leader without resetting any connection. Returns the leader's id.
@@ -122,7 +124,8 @@ async fn session_heartbeats_time_out_on_a_leader_without_a_quorum() {
     let MemberId(frozen) = cluster.freeze_leader();
     let leader =
         cluster.hosts.iter().find(|host| host.node == frozen).expect("the frozen leader is one of the hosts");
-    let replica = leader.with_rooms(|rooms| rooms.replica.clone()).expect("the member has started");
+    let replica =
+        leader.with_components(|components| components.replica.clone()).expect("the member has started");
     let touched = timeout(Duration::from_secs(3), replica.touch(Vec::new())).await;
     touched.expect("the heartbeat returns before the timeout").expect_err("no quorum confirms the leader");
 }
@@ -157,8 +160,9 @@ async fn a_permanently_lagging_follower_does_not_block_log_purging() {
     let leads = |host: &&Host| host.leads();
     let leader = cluster.hosts.iter().find(leads).expect("the cluster has a leader");
     let late = cluster.hosts.iter().find(|host| !host.leads()).expect("the cluster has a follower");
-    let rooms = leader.with_rooms(|rooms| (rooms.backend.coordinator.clone(), rooms.replica.clone()));
-    let (coordinator, replica) = rooms.expect("the member has started");
+    let components = leader
+        .with_components(|components| (components.backend.coordinator.clone(), components.replica.clone()));
+    let (coordinator, replica) = components.expect("the member has started");
     // The follower receives entries promptly, but its acknowledgements reach the leader several checkpoints
     // later.
     cluster.network.add_delay(late.node, leader.node, Duration::from_millis(1_800));

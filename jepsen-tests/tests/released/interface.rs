@@ -222,10 +222,10 @@ async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
 /// server's metrics page.
 async fn replay_commands(release: &str, topic: &str, quorate: &Path) -> Result<String, RunError> {
     let mut cluster = fresh(release, quorate).await?;
-    std::fs::write(cluster.folder().join("keys"), "one\ntwo\nthree\n")?;
+    std::fs::write(cluster.base_dir().join("keys"), "one\ntwo\nthree\n")?;
     // Reserve ports for a member that is never started, so that no other process uses them.
     let spare = cluster.add_slot(2, true)?.client.clone();
-    let names = HashMap::from([("folder", cluster.folder().display().to_string()), ("spare", spare)]);
+    let names = HashMap::from([("folder", cluster.base_dir().display().to_string()), ("spare", spare)]);
     assert_compatible(release, topic, &replay(release, "fresh", quorate, &cluster.member(1).client, &names));
     let (_, page) =
         admin::http_get(&cluster.member(1).http, "/metrics").await.expect("the member serves /metrics");

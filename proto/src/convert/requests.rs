@@ -130,7 +130,7 @@ pub fn write_request(number: WriteNumber, operation: Operation) -> Result<v1::Re
         Operation::CloseSession { reason: CloseReason::ByOwner, .. } => {
             Wire::CloseSession(v1::CloseSession {})
         }
-        Operation::Refused(_)
+        Operation::Rejected(_)
         | Operation::OpenSession { .. }
         | Operation::Attach { .. }
         | Operation::CloseSession { .. }

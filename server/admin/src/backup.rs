@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::acl::{AclEntry, Identity, Permissions};
+use quorate_core::cluster_version::ClusterVersion;
 use quorate_core::command::{Create, Operation};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::registry::names::check_label;
 use quorate_core::reply::ReadResult;
 use quorate_core::request::ReadRequest;
-use quorate_core::rules::Rules;
 use quorate_core::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
@@ -51,12 +51,12 @@ pub struct LogMark {
     /// The digest of the state.
     pub digest: u128,
     /// The cluster version.
-    pub rules: Rules,
+    pub cluster_version: ClusterVersion,
 }
 
 /// A backup's progress, stored as JSON in its node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Reach {
+pub struct BackupProgress {
     /// The backup contains all changes up to this time, in milliseconds since the Unix epoch.
     pub time_ms: i64,
     /// The last transaction in the backup.
@@ -99,7 +99,10 @@ impl Backups {
         }
         let (applied, mark) = self.coordinator.local().with_applied_state(|index, state| {
             let (zxid, time) = (state.zxid(), state.time());
-            (index, LogMark { zxid, time, digest: state.digest().0, rules: state.rules() })
+            (
+                index,
+                LogMark { zxid, time, digest: state.digest().0, cluster_version: state.cluster_version() },
+            )
         });
         let (entries, through) = self.coordinator.replica().log_entries(first, applied)?;
         Ok(LogPart { entries, through, mark: (through == applied).then_some(mark) })
@@ -109,7 +112,7 @@ impl Backups {
     ///
     /// # Errors
     /// `BadArguments` if the name is not a valid label or the location is too long.
-    pub async fn report_backup(&self, name: &str, progress: &Reach) -> Result<(), Error> {
+    pub async fn report_backup(&self, name: &str, progress: &BackupProgress) -> Result<(), Error> {
         check_label("backup.name", name)?;
         if progress.place.len() > LOCATION_BYTES_MAX {
             let detail =
@@ -131,7 +134,9 @@ impl Backups {
             Err(error) if error.kind == ErrorKind::NoNode => {}
             outcome => return outcome,
         }
-        self.coordinator.make_nodes([("/quorate".to_owned(), CreateMode::Persistent)], &superuser()).await?;
+        self.coordinator
+            .create_missing_nodes([("/quorate".to_owned(), CreateMode::Persistent)], &superuser())
+            .await?;
         // Any client may read the progress, but only the superuser may change it.
         let acl =
             vec![AclEntry { permissions: Permissions::READ, scheme: "world".into(), id: "anyone".into() }];
@@ -146,7 +151,7 @@ impl Backups {
     }
 
     /// Returns the name and progress of every backup, from this member's local state.
-    pub fn list(&self) -> Vec<(String, Reach)> {
+    pub fn list(&self) -> Vec<(String, BackupProgress)> {
         let list = ReadRequest::List {
             path: ROOT.to_owned(),
             after: None,

@@ -106,17 +106,17 @@ impl Comparison {
 /// How often the leader compares digests.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 /// Response timeout that leaves a member time to recompute its digest or to catch up.
-pub const THOROUGH: Duration = Duration::from_secs(60);
+pub const RECOMPUTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Response timeout for interactive requests, in which members return their stored digest.
-pub const QUICK: Duration = Duration::from_secs(5);
+pub const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ClusterAdmin {
     /// Compares digests while this member leads, and stops members whose state differs from the majority's.
-    pub async fn run_comparisons(self) {
+    pub async fn run_digest_comparisons(self) {
         loop {
             sleep(COMPARE_INTERVAL).await;
             if let Some(leader) = self.coordinator.as_leader()
-                && let Err(error) = self.fenced(leader).stop_damaged().await
+                && let Err(error) = self.fenced(leader).stop_diverged_members().await
             {
                 tracing::debug!(%error, "failed to compare digests; will retry");
             }
@@ -127,12 +127,12 @@ impl ClusterAdmin {
     ///
     /// # Errors
     /// The digest mark could not be committed.
-    pub async fn stop_damaged(&self) -> Result<(), Error> {
-        let compared = self.compare_digests(false, THOROUGH).await?;
+    pub async fn stop_diverged_members(&self) -> Result<(), Error> {
+        let compared = self.compare_digests(false, RECOMPUTE_TIMEOUT).await?;
         if let Some((majority, others)) = compared.minority()
             && !others.is_empty()
         {
-            self.coordinator.replica().stop_different(compared.mark, majority, &others).await;
+            self.coordinator.replica().stop_diverged(compared.mark, majority, &others).await;
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ impl ClusterAdmin {
 
     /// Returns the members that are in sync with this one. Empty unless it is the leader.
     pub fn synced_members(&self) -> BTreeSet<MemberId> {
-        self.coordinator.replica().following()
+        self.coordinator.replica().healthy_followers()
     }
 
     /// Returns the ids of the members that do not respond.
@@ -39,7 +39,7 @@ impl ClusterAdmin {
 
     /// Returns whether a server with this id responds at a peer address, even if it has not been added yet.
     pub async fn responds_at(&self, member: u64, address: &str) -> bool {
-        self.coordinator.replica().is_at(member, address).await
+        self.coordinator.replica().responds_at(member, address).await
     }
 
     /// Changes the membership, through the leader.
@@ -60,7 +60,8 @@ impl ClusterAdmin {
 
     /// Waits until the ids of the committed membership satisfy `condition`.
     pub async fn wait_for_members(&self, condition: impl Fn(&BTreeSet<u64>) -> bool) {
-        let ids = || self.coordinator.replica().agreed_members().0.iter().map(|member| member.id.0).collect();
+        let ids =
+            || self.coordinator.replica().committed_members().0.iter().map(|member| member.id.0).collect();
         let mut progress = self.coordinator.local().progress();
         while !condition(&ids()) {
             let _ = timeout(POLL_INTERVAL, progress.changed()).await;

@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::ClusterAdmin;
 use quorate_consensus::membership::MembershipChange;
-pub use quorate_consensus::session_details::SessionFacts;
+pub use quorate_consensus::session_details::SessionDetails;
 
 /// How long to wait for the target of a leadership transfer to be elected.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,15 +39,15 @@ impl ClusterAdmin {
     }
 
     /// Collects from all members the details of these sessions that are not part of the replicated state.
-    pub async fn session_facts(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionFacts> {
-        self.coordinator.replica().ask_sessions(sessions).await
+    pub async fn session_details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
+        self.coordinator.replica().fetch_session_details(sessions).await
     }
 
     /// Closes any client's session without its password, and returns the zxid of the close.
     ///
     /// # Errors
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
-    pub async fn end_session(&self, session: SessionId) -> Result<Zxid, Error> {
+    pub async fn force_close_session(&self, session: SessionId) -> Result<Zxid, Error> {
         let operation = Operation::CloseSession { session, reason: CloseReason::ByOperator };
         let reply = self.coordinator.write(vec![Identity::superuser()], operation, None).await?;
         reply.result?;

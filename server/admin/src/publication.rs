@@ -27,13 +27,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl ClusterAdmin {
     /// Keeps the published membership up to date whenever this member is the leader.
-    pub async fn run_publication(self) {
+    pub async fn run_membership_publisher(self) {
         self.coordinator.while_leader(|leader| self.fenced(leader).keep_members_published()).await;
     }
 
     async fn keep_members_published(self) {
         loop {
-            self.coordinator.replica().beat().next(POLL_INTERVAL).await;
+            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
             let (published, no_addresses) = (self.published(), BTreeMap::new());
             if self.desired_config(&published, &no_addresses) != published
                 && let Err(error) = self.publish_members(&no_addresses).await
@@ -71,10 +71,10 @@ impl ClusterAdmin {
     }
 
     fn desired_config(&self, published: &str, clients: &BTreeMap<u64, String>) -> String {
-        let reported = self.coordinator.replica().zookeeper_doors();
+        let reported = self.coordinator.replica().zookeeper_addresses();
         // Publish only the committed membership: an uncommitted one may be rolled back, but a published id
         // stays used forever.
-        let (members, version) = self.coordinator.replica().agreed_members();
+        let (members, version) = self.coordinator.replica().committed_members();
         let mut used: BTreeSet<u64> = used_ids(published);
         used.extend(members.iter().map(|member| member.id.0));
         let mut text = String::new();

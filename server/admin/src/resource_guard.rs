@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::ClusterAdmin;
-use quorate_consensus::Room;
+use quorate_consensus::Capacity;
 use quorate_runtime::memory::{self, Memory};
 
 /// How often free disk space and memory are checked.
@@ -27,8 +27,8 @@ const CRITICAL_RESERVE_DIVISOR: u64 = 4;
 
 impl ClusterAdmin {
     /// Monitors free disk space and memory, and enforces the reserves, until the member stops.
-    pub async fn run_room_guard(self, directory: PathBuf, reserve_bytes: u64) {
-        let mut before = Room::Enough;
+    pub async fn run_resource_guard(self, directory: PathBuf, reserve_bytes: u64) {
+        let mut before = Capacity::Sufficient;
         let mut handed_over: Option<Instant> = None;
         let [free_bytes, reserve] = &self.coordinator.metrics().gauges.disk;
         reserve.set(i64::try_from(reserve_bytes).unwrap_or(i64::MAX));
@@ -42,50 +42,52 @@ impl ClusterAdmin {
             };
             free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
             let capacity = match capacity(free, reserve_bytes) {
-                Room::Enough if memory::left().is_some_and(Memory::is_little) => Room::LittleMemory,
+                Capacity::Sufficient if memory::available().is_some_and(Memory::is_low) => {
+                    Capacity::LowMemory
+                }
                 capacity => capacity,
             };
             if capacity != before {
                 match capacity {
-                    Room::Enough => tracing::info!("free disk space and memory are sufficient again"),
-                    Room::LittleMemory => tracing::error!(
+                    Capacity::Sufficient => tracing::info!("free disk space and memory are sufficient again"),
+                    Capacity::LowMemory => tracing::error!(
                         "memory is nearly used up: writes that grow the tree are rejected while this member is the leader; \
                          delete data or add memory"
                     ),
-                    Room::LittleDisk | Room::NoDisk => tracing::error!(
+                    Capacity::LowDisk | Capacity::DiskFull => tracing::error!(
                         free_mb = free >> 20,
                         reserve_mb = reserve_bytes >> 20,
                         directory = %directory.display(),
                         "free disk is below the reserve: {} rejected while this member is the leader; free up disk space",
-                        if capacity == Room::LittleDisk { "writes that grow the tree are" } else { "all writes are" }
+                        if capacity == Capacity::LowDisk { "writes that grow the tree are" } else { "all writes are" }
                     ),
                 }
             }
-            self.coordinator.replica().set_room(capacity);
+            self.coordinator.replica().set_capacity(capacity);
             // Check leadership on every pass: this member may have been elected since the last one, or an
             // earlier transfer may have failed.
             let leads =
                 self.coordinator.replica().leadership().borrow().leader == Some(self.coordinator.member());
-            if capacity != Room::Enough
+            if capacity != Capacity::Sufficient
                 && leads
                 && handed_over.is_none_or(|at| at.elapsed() >= TRANSFER_INTERVAL)
             {
                 handed_over = Some(Instant::now());
-                self.coordinator.replica().hand_over().await;
+                self.coordinator.replica().transfer_leadership_away().await;
             }
             before = capacity;
-            self.coordinator.replica().beat().next(POLL_INTERVAL).await;
+            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
         }
     }
 }
 
-fn capacity(free: u64, reserve: u64) -> Room {
+fn capacity(free: u64, reserve: u64) -> Capacity {
     if free < reserve / CRITICAL_RESERVE_DIVISOR {
-        Room::NoDisk
+        Capacity::DiskFull
     } else if free < reserve {
-        Room::LittleDisk
+        Capacity::LowDisk
     } else {
-        Room::Enough
+        Capacity::Sufficient
     }
 }
 
@@ -95,10 +97,10 @@ mod tests {
 
     #[test]
     fn growth_stops_at_the_reserve_and_all_writes_at_a_quarter() {
-        assert_eq!(capacity(400, 400), Room::Enough);
-        assert_eq!(capacity(399, 400), Room::LittleDisk);
-        assert_eq!(capacity(100, 400), Room::LittleDisk);
-        assert_eq!(capacity(99, 400), Room::NoDisk);
-        assert_eq!(capacity(0, 0), Room::Enough, "a reserve of 0 disables the guard");
+        assert_eq!(capacity(400, 400), Capacity::Sufficient);
+        assert_eq!(capacity(399, 400), Capacity::LowDisk);
+        assert_eq!(capacity(100, 400), Capacity::LowDisk);
+        assert_eq!(capacity(99, 400), Capacity::DiskFull);
+        assert_eq!(capacity(0, 0), Capacity::Sufficient, "a reserve of 0 disables the guard");
     }
 }

@@ -4,18 +4,18 @@
 
 use std::time::Duration;
 
+use quorate_core::cluster_version::ClusterVersion;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_core::request::Consistency;
-use quorate_core::rules::Rules;
 use tokio::time::sleep;
 
 use crate::ClusterAdmin;
-use quorate_consensus::MemberRules;
+use quorate_consensus::MemberVersion;
 
 /// Every member of a cluster with its own id supports this version, because release 0.1.0 cannot join such a cluster.
-const OWN_ID_SINCE: Rules = Rules(2);
+const OWN_ID_SINCE: ClusterVersion = ClusterVersion(2);
 /// The retry interval of a new cluster's first upgrade.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -23,13 +23,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpgradeReport {
     /// The cluster version before the call.
-    pub before: Rules,
+    pub before: ClusterVersion,
     /// The cluster version after the call.
-    pub now: Rules,
+    pub now: ClusterVersion,
     /// The newest cluster version that any member supports.
-    pub newest: Rules,
+    pub newest: ClusterVersion,
     /// Each member in id order, with the reason why it blocks the upgrade, if it does.
-    pub members: Vec<(MemberRules, Option<String>)>,
+    pub members: Vec<(MemberVersion, Option<String>)>,
 }
 
 impl ClusterAdmin {
@@ -40,8 +40,8 @@ impl ClusterAdmin {
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
     pub async fn upgrade(&self, is_dry_run: bool) -> Result<UpgradeReport, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
-        let before = self.coordinator.local().with_state(|state| state.rules());
-        let members = self.coordinator.replica().rules_of_members().await;
+        let before = self.coordinator.local().with_state(|state| state.cluster_version());
+        let members = self.coordinator.replica().member_versions().await;
         let newest = members.iter().filter_map(|member| member.newest).max().unwrap_or(before).max(before);
         let release = members.iter().find(|member| member.newest == Some(newest));
         let release = release.map_or_else(String::new, |member| member.release.clone());
@@ -53,7 +53,7 @@ impl ClusterAdmin {
         }
         Ok(UpgradeReport {
             before,
-            now: self.coordinator.local().with_state(|state| state.rules()),
+            now: self.coordinator.local().with_state(|state| state.cluster_version()),
             newest,
             members: members.into_iter().map(|(problem, member)| (member, problem)).collect(),
         })
@@ -69,9 +69,9 @@ impl ClusterAdmin {
     /// recorded only after this upgrade, and without them a rolled-back data directory cannot be detected.
     async fn upgrade_new_cluster(self) {
         while self.coordinator.awaits_first_upgrade() {
-            let members = self.coordinator.replica().rules_of_members().await;
+            let members = self.coordinator.replica().member_versions().await;
             let common = members.iter().map(|member| member.newest.unwrap_or(OWN_ID_SINCE)).min();
-            if let Some(common) = common.filter(|common| *common > Rules::FIRST)
+            if let Some(common) = common.filter(|common| *common > ClusterVersion::FIRST)
                 && let Err(error) = self.set_cluster_version(common).await
             {
                 tracing::debug!(%error, "failed to set the new cluster's version; will retry");
@@ -80,23 +80,24 @@ impl ClusterAdmin {
         }
     }
 
-    async fn set_cluster_version(&self, rules: Rules) -> Result<(), Error> {
-        let Some(release) = rules.release() else {
+    async fn set_cluster_version(&self, cluster_version: ClusterVersion) -> Result<(), Error> {
+        let Some(release) = cluster_version.release() else {
             let reason = format!(
-                "this member does not support cluster version {rules}; send the request to a member that does"
+                "this member does not support cluster version {cluster_version}; send the request to a member that does"
             );
             return Err(Error::new(ErrorKind::Unavailable, reason));
         };
         let cluster = self.coordinator.replica().cluster();
-        let operation = Operation::Upgrade { rules: rules.0, release: release.into(), cluster };
+        let operation =
+            Operation::Upgrade { cluster_version: cluster_version.0, release: release.into(), cluster };
         self.coordinator.write(Vec::new(), operation, None).await?.result?;
-        tracing::info!(%rules, release, "upgraded the cluster version; older releases can no longer join");
+        tracing::info!(%cluster_version, release, "upgraded the cluster version; older releases can no longer join");
         Ok(())
     }
 }
 
 /// Returns why `member` blocks an upgrade to `newest` and how to fix that, or `None` if it is ready.
-fn problem(member: &MemberRules, newest: Rules, release: &str) -> Option<String> {
+fn problem(member: &MemberVersion, newest: ClusterVersion, release: &str) -> Option<String> {
     let MemberId(id) = member.member;
     match member.newest {
         None => {
@@ -116,20 +117,20 @@ mod tests {
 
     #[test]
     fn a_member_that_blocks_an_upgrade_is_named_with_a_remedy() {
-        let member = |newest: Option<u32>| MemberRules {
+        let member = |newest: Option<u32>| MemberVersion {
             member: MemberId(3),
             release: "0.1.0".into(),
-            newest: newest.map(Rules),
+            newest: newest.map(ClusterVersion),
         };
-        assert_eq!(problem(&member(Some(2)), Rules(2), "0.2.0"), None);
+        assert_eq!(problem(&member(Some(2)), ClusterVersion(2), "0.2.0"), None);
         let outdated =
-            problem(&member(Some(1)), Rules(2), "0.2.0").expect("an old release blocks the upgrade");
+            problem(&member(Some(1)), ClusterVersion(2), "0.2.0").expect("an old release blocks the upgrade");
         assert!(
             outdated.contains("member 3 runs release 0.1.0")
                 && outdated.ends_with("install release 0.2.0 there")
         );
-        let unreachable =
-            problem(&member(None), Rules(2), "0.2.0").expect("an unreachable member blocks the upgrade");
+        let unreachable = problem(&member(None), ClusterVersion(2), "0.2.0")
+            .expect("an unreachable member blocks the upgrade");
         assert!(unreachable.contains("member 3 is unreachable"), "{unreachable}");
     }
 }

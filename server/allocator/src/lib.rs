@@ -4,7 +4,7 @@
 //! mimalloc keeps the memory freed by an exited thread until another thread needs it, which never happens on
 //! an idle member. The option that changes this has no build-time default, and memory use must not depend on
 //! an environment variable, so [`configure`] sets it. mimalloc also keeps the memory freed by a running
-//! thread until that thread frees more, so the server calls [`give_back`] periodically.
+//! thread until that thread frees more, so the server calls [`release_memory`] periodically.
 //!
 //! This crate contains the server's only `unsafe` code.
 
@@ -35,7 +35,7 @@ pub fn configure() {
 
 /// Returns the memory freed by this thread, and by exited threads, to the OS. Takes about a millisecond with
 /// a million znodes, and longer if there is much to return.
-pub fn give_back() {
+pub fn release_memory() {
     // SAFETY: `mi_collect` may be called at any time from any thread.
     unsafe { libmimalloc_sys::mi_collect(true) }
 }

@@ -11,7 +11,7 @@ fn fragmented_memory_is_released_on_request() {
     let mut blocks = many_small_blocks();
     assert!(resident() > before + ALLOCATED);
     free_nearly_all(&mut blocks);
-    quorate_allocator::give_back();
+    quorate_allocator::release_memory();
     let after = resident();
     assert!(
         after < before + ALLOCATED / 4,

@@ -35,8 +35,8 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use prost::Message;
-use quorate_core::breaks::{Break, is_broken};
-use quorate_core::cluster::Start;
+use quorate_core::cluster::Boot;
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -45,8 +45,8 @@ use crate::config::ReplicaConfig;
 use crate::handshake::{self, Greeting, HandshakeResponse};
 use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use quorate_runtime::environment::Environment;
-use quorate_storage::boot_counter_file::{Starts, StartsFile, StartsFileError};
-use quorate_storage::bootstrap_file::{self, Birth, BirthFileError, BirthRecord};
+use quorate_storage::boot_counter_file::{BootCounter, BootCounterFile, BootCounterFileError};
+use quorate_storage::bootstrap_file::{self, BootstrapFileError, BootstrapRecord, IncarnationId};
 use quorate_storage::data_dir::{LOCK, LOST_AND_FOUND};
 use quorate_storage::files::{Files, TEMPORARY_ENDING};
 use quorate_storage::types::MemberAddress;
@@ -65,16 +65,16 @@ const ROUNDS_PER_LOG_LINE: u32 = 50;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Hello {
     /// The responder has an empty disk and is bootstrapping the cluster.
-    Founding {
+    Bootstrap {
         /// The responder's incarnation id.
-        birth: Birth,
+        incarnation_id: IncarnationId,
         /// The incarnation ids that the responder has collected, including its own.
-        births: BTreeMap<u64, Birth>,
+        incarnation_ids: BTreeMap<u64, IncarnationId>,
     },
     /// The responder is a member of a running cluster.
     Member {
         /// The incarnation ids of the initial members.
-        births: BTreeMap<u64, Birth>,
+        incarnation_ids: BTreeMap<u64, IncarnationId>,
         /// The current members: `true` for a voter, `false` for a learner.
         members: BTreeMap<u64, bool>,
     },
@@ -84,7 +84,7 @@ pub enum Hello {
 
 /// The reasons why a member may not take part in the cluster.
 #[derive(Debug, thiserror::Error)]
-pub enum FoundingError {
+pub enum BootstrapError {
     /// The directory is empty but the member was in the cluster before.
     #[error(
         "member {member} has an empty data directory ({directory}) but took part in this cluster before.\n\
@@ -133,10 +133,10 @@ pub enum FoundingError {
     },
     /// The bootstrap file cannot be read or written.
     #[error(transparent)]
-    File(#[from] BirthFileError),
+    File(#[from] BootstrapFileError),
     /// The boot counter file cannot be read or written.
     #[error(transparent)]
-    Starts(#[from] StartsFileError),
+    BootCounter(#[from] BootCounterFileError),
     /// The directory was rolled back to an older copy.
     #[error(
         "{directory} is an older copy of member {member}'s disk: the cluster has recorded boot number {known}, but this \
@@ -146,7 +146,7 @@ pub enum FoundingError {
          2. start this member: it waits for the next step;\n  \
          3. run: quorate cluster replace {member} <NEW ID> --peer <HOST:PORT> --client <HOST:PORT>"
     )]
-    TurnedBack {
+    RolledBack {
         /// This member's id.
         member: u64,
         /// The data directory.
@@ -186,11 +186,11 @@ pub enum FoundingError {
 
 /// The result of a successful bootstrap or join, from which the member starts.
 #[derive(Clone, Debug)]
-pub struct Founded {
+pub struct Bootstrapped {
     /// The cluster's id.
     pub cluster: u128,
     /// The incarnation ids of the initial members.
-    pub births: BTreeMap<u64, Birth>,
+    pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// Whether the disk has no Raft state yet.
     pub is_new: bool,
     /// Whether the directory cannot be an old copy of a voter's: this process created it, or a quorum has just confirmed
@@ -198,29 +198,29 @@ pub struct Founded {
     pub is_verified: bool,
     /// For a member that has just joined: the latest boot that the cluster has recorded for its id, on an
     /// earlier disk.
-    pub earlier_boot: Option<Start>,
+    pub earlier_boot: Option<Boot>,
 }
 
-impl FoundingError {
-    pub(super) fn rolled_back(member: u64, directory: &Path, known: u64) -> FoundingError {
-        FoundingError::TurnedBack { member, directory: directory.display().to_string(), known }
+impl BootstrapError {
+    pub(super) fn rolled_back(member: u64, directory: &Path, known: u64) -> BootstrapError {
+        BootstrapError::RolledBack { member, directory: directory.display().to_string(), known }
     }
 }
 
 /// Reads the bootstrap file. If the disk is empty, queries the peers until this member may take part.
 ///
 /// # Errors
-/// [`FoundingError`] if the member may not take part, or on a disk error.
-pub async fn found_or_join(
+/// [`BootstrapError`] if the member may not take part, or on a disk error.
+pub async fn bootstrap_or_join(
     config: &ReplicaConfig,
     environment: &Environment,
     transport: Arc<dyn PeerTransport>,
     switch: &PeerSwitch,
     files: &dyn Files,
-) -> Result<Founded, FoundingError> {
+) -> Result<Bootstrapped, BootstrapError> {
     let cluster = cluster_id::by_name(&config.cluster_name);
     let stored = bootstrap_file::read(files, &config.data_dir)?;
-    let stored_incarnation_id = stored.as_ref().map(|record| record.birth);
+    let stored_incarnation_id = stored.as_ref().map(|record| record.incarnation_id);
     let record = match stored {
         Some(record) if never_took_part(&record, cluster) && record.id != config.member.0 => {
             create_record(config, cluster, environment, files)?
@@ -228,10 +228,10 @@ pub async fn found_or_join(
         Some(record) => {
             check_owner(config, &record)?;
             if record.is_member {
-                let BirthRecord { cluster, births, .. } = record;
-                return Ok(Founded {
+                let BootstrapRecord { cluster, incarnation_ids, .. } = record;
+                return Ok(Bootstrapped {
                     cluster,
-                    births,
+                    incarnation_ids,
                     is_new: false,
                     is_verified: false,
                     earlier_boot: None,
@@ -244,22 +244,22 @@ pub async fn found_or_join(
             create_record(config, cluster, environment, files)?
         }
     };
-    let founding = Founding::new(config, cluster, record.birth, transport);
+    let founding = Bootstrap::new(config, cluster, record.incarnation_id, transport);
     if was_rejected(&record) {
-        return Err(founding.repeat_rejection(&record.births).await);
+        return Err(founding.repeat_rejection(&record.incarnation_ids).await);
     }
     switch.set(founding.handler());
     match founding.wait_for_admission(switch).await {
-        Ok((cluster, births)) => {
+        Ok((cluster, incarnation_ids)) => {
             let earlier_boot = founding.earlier_boot.get().copied();
-            let is_verified = earlier_boot.is_some() || stored_incarnation_id != Some(record.birth);
-            Ok(Founded { cluster, births, is_new: true, is_verified, earlier_boot })
+            let is_verified = earlier_boot.is_some() || stored_incarnation_id != Some(record.incarnation_id);
+            Ok(Bootstrapped { cluster, incarnation_ids, is_new: true, is_verified, earlier_boot })
         }
-        Err(rejection @ FoundingError::DiskLost { .. }) => {
+        Err(rejection @ BootstrapError::DiskLost { .. }) => {
             // Stop responding to peers: they must never mistake this member for a new initial member.
             switch.clear();
-            let births = founding.known_incarnation_ids();
-            bootstrap_file::write(files, &config.data_dir, &BirthRecord { births, ..record })?;
+            let incarnation_ids = founding.known_incarnation_ids();
+            bootstrap_file::write(files, &config.data_dir, &BootstrapRecord { incarnation_ids, ..record })?;
             Err(rejection)
         }
         Err(error) => Err(error),
@@ -270,12 +270,18 @@ pub async fn found_or_join(
 ///
 /// # Errors
 /// A peer has reported earlier that this disk was rolled back.
-pub fn read_starts(file: &StartsFile, member: u64, founded: &Founded) -> Result<Starts, FoundingError> {
-    if founded.is_new {
-        file.write(founded.earlier_boot.map_or(Starts::Anew, Starts::Latest))?;
+pub fn read_boot_counter(
+    file: &BootCounterFile,
+    member: u64,
+    bootstrapped: &Bootstrapped,
+) -> Result<BootCounter, BootstrapError> {
+    if bootstrapped.is_new {
+        file.write(bootstrapped.earlier_boot.map_or(BootCounter::Bootstrapped, BootCounter::Latest))?;
     }
     match file.read()? {
-        Starts::TurnedBack { known } => Err(FoundingError::rolled_back(member, file.directory(), known)),
+        BootCounter::RolledBack { known } => {
+            Err(BootstrapError::rolled_back(member, file.directory(), known))
+        }
         starts => Ok(starts),
     }
 }
@@ -286,41 +292,57 @@ fn create_record(
     cluster: u128,
     environment: &Environment,
     files: &dyn Files,
-) -> Result<BirthRecord, FoundingError> {
-    let birth = u128::from_le_bytes(environment.entropy());
-    let record =
-        BirthRecord { cluster, id: config.member.0, birth, births: BTreeMap::new(), is_member: false };
+) -> Result<BootstrapRecord, BootstrapError> {
+    let incarnation_id = u128::from_le_bytes(environment.entropy());
+    let record = BootstrapRecord {
+        cluster,
+        id: config.member.0,
+        incarnation_id,
+        incarnation_ids: BTreeMap::new(),
+        is_member: false,
+    };
     bootstrap_file::write(files, &config.data_dir, &record)?;
     Ok(record)
 }
 
 /// Returns whether the member that wrote `record` never took part in the cluster.
-fn never_took_part(record: &BirthRecord, cluster: u128) -> bool {
+fn never_took_part(record: &BootstrapRecord, cluster: u128) -> bool {
     !record.is_member && record.cluster == cluster
 }
 
 /// Returns whether the cluster knows this member under another incarnation id.
-fn was_rejected(record: &BirthRecord) -> bool {
-    record.births.get(&record.id).is_some_and(|birth| *birth != record.birth)
+fn was_rejected(record: &BootstrapRecord) -> bool {
+    record
+        .incarnation_ids
+        .get(&record.id)
+        .is_some_and(|incarnation_id| *incarnation_id != record.incarnation_id)
 }
 
 /// Records that this member takes part in the cluster. From now on an empty log means data loss.
-pub fn mark_as_member(files: &dyn Files, directory: &Path, founded: &Founded) -> Result<(), FoundingError> {
+pub fn mark_as_member(
+    files: &dyn Files,
+    directory: &Path,
+    bootstrapped: &Bootstrapped,
+) -> Result<(), BootstrapError> {
     let Some(record) = bootstrap_file::read(files, directory)? else {
-        return Err(FoundingError::Foreign { directory: directory.display().to_string() });
+        return Err(BootstrapError::Foreign { directory: directory.display().to_string() });
     };
-    let record =
-        BirthRecord { cluster: founded.cluster, births: founded.births.clone(), is_member: true, ..record };
+    let record = BootstrapRecord {
+        cluster: bootstrapped.cluster,
+        incarnation_ids: bootstrapped.incarnation_ids.clone(),
+        is_member: true,
+        ..record
+    };
     Ok(bootstrap_file::write(files, directory, &record)?)
 }
 
 /// Checks that the data directory belongs to this member and this cluster.
-fn check_owner(config: &ReplicaConfig, record: &BirthRecord) -> Result<(), FoundingError> {
-    let is_of_cluster = cluster_id::is_valid(record.cluster, &config.cluster_name, &record.births);
+fn check_owner(config: &ReplicaConfig, record: &BootstrapRecord) -> Result<(), BootstrapError> {
+    let is_of_cluster = cluster_id::is_valid(record.cluster, &config.cluster_name, &record.incarnation_ids);
     if is_of_cluster && record.id == config.member.0 {
         return Ok(());
     }
-    Err(FoundingError::WrongDisk {
+    Err(BootstrapError::WrongDisk {
         directory: config.data_dir.display().to_string(),
         member: record.id,
         cluster: if is_of_cluster { "this cluster" } else { "another cluster" },
@@ -334,17 +356,17 @@ fn is_ignorable(name: &str) -> bool {
 }
 
 /// Checks that a directory without a bootstrap file is empty.
-pub(super) fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), FoundingError> {
+pub(super) fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), BootstrapError> {
     match files.list(directory) {
         Ok(names) if names.iter().all(|name| is_ignorable(name)) => Ok(()),
-        Ok(_) => Err(FoundingError::Foreign { directory: directory.display().to_string() }),
+        Ok(_) => Err(BootstrapError::Foreign { directory: directory.display().to_string() }),
         Err(_) => Ok(()), // a missing directory is created later, which reports any error
     }
 }
 
 /// The state of one member's bootstrap or join.
 #[derive(Debug)]
-pub struct Founding {
+pub struct Bootstrap {
     member: u64,
     cluster: u128,
     directory: String,
@@ -353,35 +375,35 @@ pub struct Founding {
     join: AtomicBool,
     others: BTreeMap<u64, MemberAddress>,
     transport: Arc<dyn PeerTransport>,
-    birth: Birth,
-    births: Arc<Mutex<BTreeMap<u64, Birth>>>,
+    incarnation_id: IncarnationId,
+    incarnation_ids: Arc<Mutex<BTreeMap<u64, IncarnationId>>>,
     /// The latest handshake response of each peer.
     handshakes: Mutex<BTreeMap<u64, HandshakeResponse>>,
     name: String,
-    /// Set when this member is admitted as a learner; see [`Founded::earlier_boot`].
-    earlier_boot: OnceLock<Start>,
+    /// Set when this member is admitted as a learner; see [`Bootstrapped::earlier_boot`].
+    earlier_boot: OnceLock<Boot>,
 }
 
-impl Founding {
+impl Bootstrap {
     /// Creates the initial state without sending any request.
     pub fn new(
         config: &ReplicaConfig,
         cluster: u128,
-        birth: Birth,
+        incarnation_id: IncarnationId,
         transport: Arc<dyn PeerTransport>,
-    ) -> Founding {
+    ) -> Bootstrap {
         let member = config.member.0;
-        let mut others = config.founders.clone();
+        let mut others = config.initial_members.clone();
         others.remove(&member);
-        Founding {
+        Bootstrap {
             member,
             cluster,
             directory: config.data_dir.display().to_string(),
             join: AtomicBool::new(config.join),
             others,
             transport,
-            birth,
-            births: Arc::new(Mutex::new(BTreeMap::from([(member, birth)]))),
+            incarnation_id,
+            incarnation_ids: Arc::new(Mutex::new(BTreeMap::from([(member, incarnation_id)]))),
             handshakes: Mutex::default(),
             name: config.cluster_name.clone(),
             earlier_boot: OnceLock::new(),
@@ -397,9 +419,9 @@ impl Founding {
         Arc::new(BootstrapHandler {
             member: self.member,
             cluster: self.cluster,
-            is_founder: !self.joins(),
-            birth: self.birth,
-            births: self.births.clone(),
+            is_initial_member: !self.joins(),
+            incarnation_id: self.incarnation_id,
+            incarnation_ids: self.incarnation_ids.clone(),
         })
     }
 
@@ -407,11 +429,11 @@ impl Founding {
     /// incarnation ids.
     ///
     /// # Errors
-    /// [`FoundingError`] if the member may not take part.
+    /// [`BootstrapError`] if the member may not take part.
     pub async fn wait_for_admission(
         &self,
         switch: &PeerSwitch,
-    ) -> Result<(u128, BTreeMap<u64, Birth>), FoundingError> {
+    ) -> Result<(u128, BTreeMap<u64, IncarnationId>), BootstrapError> {
         let mut round = 0_u32;
         loop {
             let pending_peers = match self.joins() {
@@ -434,49 +456,56 @@ impl Founding {
 
     /// Returns the error for a disk that was rejected before. Queries the peers once, only to suggest an
     /// unused member id.
-    async fn repeat_rejection(&self, births: &BTreeMap<u64, Birth>) -> FoundingError {
+    async fn repeat_rejection(&self, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> BootstrapError {
         let result = match self.joins() {
             true => self.join_round().await,
             false => self.bootstrap_round().await,
         };
         match result {
-            Err(rejection @ FoundingError::DiskLost { .. }) => rejection,
-            _ => self.disk_lost(births, &BTreeMap::new()),
+            Err(rejection @ BootstrapError::DiskLost { .. }) => rejection,
+            _ => self.disk_lost(incarnation_ids, &BTreeMap::new()),
         }
     }
 
     /// Runs one bootstrap round. Returns `None` when bootstrap is complete, otherwise what this member is
     /// waiting for.
-    async fn bootstrap_round(&self) -> Result<Option<String>, FoundingError> {
+    async fn bootstrap_round(&self) -> Result<Option<String>, BootstrapError> {
         let mut complete = true;
         let mut pending_peers = Vec::new();
         for (peer, address) in &self.others {
             match self.send_hello(*peer, &address.peer).await {
-                Ok(Hello::Founding { birth, births }) => {
-                    self.births.lock().unwrap_or_else(PoisonError::into_inner).insert(*peer, birth);
+                Ok(Hello::Bootstrap { incarnation_id, incarnation_ids }) => {
+                    self.incarnation_ids
+                        .lock()
+                        .unwrap_or_else(PoisonError::into_inner)
+                        .insert(*peer, incarnation_id);
                     // The peer must record this member's incarnation id first, or it would reject this member
                     // later.
-                    complete &= births.get(&self.member) == Some(&self.birth)
-                        && births.len() == self.others.len() + 1;
+                    complete &= incarnation_ids.get(&self.member) == Some(&self.incarnation_id)
+                        && incarnation_ids.len() == self.others.len() + 1;
                 }
                 // This member is new, but its configuration lists all members, as is usual in ZooKeeper. The
                 // cluster already runs, so join it.
-                Ok(Hello::Member { births, .. }) if !births.contains_key(&self.member) => {
+                Ok(Hello::Member { incarnation_ids, .. }) if !incarnation_ids.contains_key(&self.member) => {
                     self.join.store(true, Ordering::Relaxed);
                     return self.join_round().await;
                 }
-                Ok(Hello::Member { births, members }) => {
-                    let is_mine = births.get(&self.member) == Some(&self.birth);
+                Ok(Hello::Member { incarnation_ids, members }) => {
+                    let is_mine = incarnation_ids.get(&self.member) == Some(&self.incarnation_id);
                     if is_mine && !self.has_reported_id(*peer) {
                         pending_peers.push(format!("{peer} ({})", address.peer));
                         continue;
                     }
-                    let rejection = self.disk_lost(&births, &members);
-                    *self.births.lock().unwrap_or_else(PoisonError::into_inner) = births;
-                    return if is_mine || is_broken(Break::WipedIdVotes) { Ok(None) } else { Err(rejection) };
+                    let rejection = self.disk_lost(&incarnation_ids, &members);
+                    *self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner) = incarnation_ids;
+                    return if is_mine || is_injected(InjectedBug::WipedIdVotes) {
+                        Ok(None)
+                    } else {
+                        Err(rejection)
+                    };
                 }
                 Err(PeerError::Rejected(reason)) => {
-                    return Err(FoundingError::Disagreement { peer: *peer, reason: reason.to_string() });
+                    return Err(BootstrapError::Disagreement { peer: *peer, reason: reason.to_string() });
                 }
                 Ok(Hello::NoQuorum) | Err(_) => pending_peers.push(format!("{peer} ({})", address.peer)),
             }
@@ -495,15 +524,16 @@ impl Founding {
     }
 
     /// Runs one join round. Returns `None` once this member is a learner, otherwise what it is waiting for.
-    async fn join_round(&self) -> Result<Option<String>, FoundingError> {
+    async fn join_round(&self) -> Result<Option<String>, BootstrapError> {
         let mut has_quorum = true;
         for (peer, address) in &self.others {
             match self.send_hello(*peer, &address.peer).await {
-                Ok(Hello::Member { births, members }) => {
+                Ok(Hello::Member { incarnation_ids, members }) => {
                     return match members.get(&self.member) {
-                        Some(true) => Err(self.disk_lost(&births, &members)),
+                        Some(true) => Err(self.disk_lost(&incarnation_ids, &members)),
                         Some(false) if self.has_reported_id(*peer) => {
-                            *self.births.lock().unwrap_or_else(PoisonError::into_inner) = births;
+                            *self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner) =
+                                incarnation_ids;
                             let Ok(start) = self.recorded_boot(*peer, &address.peer, self.id()?).await else {
                                 continue;
                             };
@@ -517,10 +547,10 @@ impl Founding {
                         ))),
                     };
                 }
-                Ok(Hello::Founding { .. }) => {}
+                Ok(Hello::Bootstrap { .. }) => {}
                 Ok(Hello::NoQuorum) => has_quorum = false,
                 Err(PeerError::Rejected(reason)) => {
-                    return Err(FoundingError::Disagreement { peer: *peer, reason: reason.to_string() });
+                    return Err(BootstrapError::Disagreement { peer: *peer, reason: reason.to_string() });
                 }
                 Err(_) => {}
             }
@@ -544,7 +574,8 @@ impl Founding {
             return Err(PeerError::Unreachable(format!("{address} is this member's own address")));
         }
         self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, response);
-        let hello = PeerRequest::Hello { birth: self.birth, is_founder: !self.joins() };
+        let hello =
+            PeerRequest::Hello { incarnation_id: self.incarnation_id, is_initial_member: !self.joins() };
         let response = match self.transport.call(address, encode(&envelope, &hello), TIMEOUT).await {
             // The peer has restarted since the handshake, so it takes this member for an old release. Retry.
             Err(PeerError::Rejected(reason @ Rejection::ReleaseTooOld(_))) => {
@@ -559,12 +590,12 @@ impl Founding {
     }
 
     /// Returns the latest boot that a member of `cluster` has recorded for this member's id.
-    async fn recorded_boot(&self, peer: u64, address: &str, cluster: u128) -> Result<Start, PeerError> {
+    async fn recorded_boot(&self, peer: u64, address: &str, cluster: u128) -> Result<Boot, PeerError> {
         let envelope = Envelope { cluster, from: self.member, to: peer };
         let own = Greeting { cluster: handshake::id_bytes(cluster), ..handshake::base_message(self.member) };
         Ok(match handshake::exchange(self.transport.as_ref(), address, &envelope, &own).await? {
             HandshakeResponse::Greeting(theirs) => handshake::boot_from_wire(theirs.your_start),
-            HandshakeResponse::Old => Start::default(),
+            HandshakeResponse::Old => Boot::default(),
         })
     }
 
@@ -580,16 +611,18 @@ impl Founding {
 
     /// Returns the cluster id that a peer has reported, or else derives it from the initial members. If a
     /// peer runs release 0.1.0, the id is derived from the name alone.
-    fn id(&self) -> Result<u128, FoundingError> {
+    fn id(&self) -> Result<u128, BootstrapError> {
         let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
-        let births = self.known_incarnation_ids();
+        let incarnation_ids = self.known_incarnation_ids();
         let reported = handshakes.iter().find_map(|(peer, response)| match response {
             HandshakeResponse::Greeting(theirs) => Some((*peer, handshake::id_of(&theirs.cluster)?)),
             HandshakeResponse::Old => None,
         });
         match reported {
-            Some((_, reported)) if cluster_id::is_valid(reported, &self.name, &births) => Ok(reported),
-            Some((peer, reported)) => Err(FoundingError::Disagreement {
+            Some((_, reported)) if cluster_id::is_valid(reported, &self.name, &incarnation_ids) => {
+                Ok(reported)
+            }
+            Some((peer, reported)) => Err(BootstrapError::Disagreement {
                 peer,
                 reason: format!(
                     "it belongs to cluster {reported:032x}, which has a different name or different initial members"
@@ -598,21 +631,25 @@ impl Founding {
             None if handshakes.values().any(|response| *response == HandshakeResponse::Old) => {
                 Ok(self.cluster)
             }
-            None => Ok(cluster_id::by_initial_members(&self.name, &births)),
+            None => Ok(cluster_id::by_initial_members(&self.name, &incarnation_ids)),
         }
     }
 
-    fn disk_lost(&self, births: &BTreeMap<u64, Birth>, members: &BTreeMap<u64, bool>) -> FoundingError {
-        let used = births.keys().chain(members.keys()).copied().max().unwrap_or(self.member);
-        FoundingError::DiskLost {
+    fn disk_lost(
+        &self,
+        incarnation_ids: &BTreeMap<u64, IncarnationId>,
+        members: &BTreeMap<u64, bool>,
+    ) -> BootstrapError {
+        let used = incarnation_ids.keys().chain(members.keys()).copied().max().unwrap_or(self.member);
+        BootstrapError::DiskLost {
             member: self.member,
             directory: self.directory.clone(),
             next: used.max(self.member) + 1,
         }
     }
 
-    fn known_incarnation_ids(&self) -> BTreeMap<u64, Birth> {
-        self.births.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn known_incarnation_ids(&self) -> BTreeMap<u64, IncarnationId> {
+        self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
@@ -622,15 +659,15 @@ impl Founding {
 struct BootstrapHandler {
     member: u64,
     cluster: u128,
-    is_founder: bool,
-    birth: Birth,
-    births: Arc<Mutex<BTreeMap<u64, Birth>>>,
+    is_initial_member: bool,
+    incarnation_id: IncarnationId,
+    incarnation_ids: Arc<Mutex<BTreeMap<u64, IncarnationId>>>,
 }
 
 impl PeerHandler for BootstrapHandler {
     fn call(&self, request: Bytes) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let response = decode::<PeerRequest>(&request).and_then(|(envelope, request)| {
-            if let PeerRequest::Greet(_) = request {
+            if let PeerRequest::Handshake(_) = request {
                 let back = Envelope { to: envelope.from, from: self.member, ..envelope };
                 let greeting = handshake::base_message(self.member).encode_to_vec();
                 return Ok(encode(&back, &PeerResponse::Handshake(greeting.into())));
@@ -642,12 +679,16 @@ impl PeerHandler for BootstrapHandler {
                 )));
             }
             match request {
-                PeerRequest::Hello { birth, is_founder } if self.is_founder => {
-                    let mut births = self.births.lock().unwrap_or_else(PoisonError::into_inner);
-                    if is_founder {
-                        births.insert(envelope.from, birth);
+                PeerRequest::Hello { incarnation_id, is_initial_member } if self.is_initial_member => {
+                    let mut incarnation_ids =
+                        self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner);
+                    if is_initial_member {
+                        incarnation_ids.insert(envelope.from, incarnation_id);
                     }
-                    let hello = Hello::Founding { birth: self.birth, births: births.clone() };
+                    let hello = Hello::Bootstrap {
+                        incarnation_id: self.incarnation_id,
+                        incarnation_ids: incarnation_ids.clone(),
+                    };
                     let back = Envelope { to: envelope.from, from: self.member, ..envelope };
                     Ok(encode(&back, &PeerResponse::Hello(hello)))
                 }

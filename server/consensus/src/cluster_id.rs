@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use sha2::{Digest, Sha256};
 
-use quorate_storage::bootstrap_file::Birth;
+use quorate_storage::bootstrap_file::IncarnationId;
 
 /// Derives the id from the cluster name alone.
 pub fn by_name(name: &str) -> u128 {
@@ -15,18 +15,18 @@ pub fn by_name(name: &str) -> u128 {
 }
 
 /// Derives the id from the cluster name and the initial members' incarnation ids.
-pub fn by_initial_members(name: &str, births: &BTreeMap<u64, Birth>) -> u128 {
+pub fn by_initial_members(name: &str, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> u128 {
     let mut hash = Sha256::new_with_prefix(name);
-    for (member, birth) in births {
+    for (member, incarnation_id) in incarnation_ids {
         hash.update(member.to_be_bytes());
-        hash.update(birth.to_be_bytes());
+        hash.update(incarnation_id.to_be_bytes());
     }
     first_half(hash)
 }
 
 /// Returns whether `id` is valid for a cluster with this name and these initial members.
-pub fn is_valid(id: u128, name: &str, births: &BTreeMap<u64, Birth>) -> bool {
-    id == by_name(name) || id == by_initial_members(name, births)
+pub fn is_valid(id: u128, name: &str, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> bool {
+    id == by_name(name) || id == by_initial_members(name, incarnation_ids)
 }
 
 fn first_half(hash: Sha256) -> u128 {
@@ -41,13 +41,16 @@ mod tests {
 
     #[test]
     fn same_name_clusters_differ_by_incarnation_ids() {
-        let births = |first| BTreeMap::from([(1, first), (2, 8)]);
+        let incarnation_ids = |first| BTreeMap::from([(1, first), (2, 8)]);
         assert_eq!(by_name("quorate"), 0x52a4_a093_9587_c5a1_8dd5_f3fb_453b_4034);
-        assert_ne!(by_initial_members("quorate", &births(7)), by_initial_members("quorate", &births(9)));
-        assert!(
-            is_valid(by_initial_members("a", &births(7)), "a", &births(7))
-                && is_valid(by_name("a"), "a", &births(7))
+        assert_ne!(
+            by_initial_members("quorate", &incarnation_ids(7)),
+            by_initial_members("quorate", &incarnation_ids(9))
         );
-        assert!(!is_valid(by_initial_members("a", &births(7)), "b", &births(7)));
+        assert!(
+            is_valid(by_initial_members("a", &incarnation_ids(7)), "a", &incarnation_ids(7))
+                && is_valid(by_name("a"), "a", &incarnation_ids(7))
+        );
+        assert!(!is_valid(by_initial_members("a", &incarnation_ids(7)), "b", &incarnation_ids(7)));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::id::MemberId;
 use quorate_storage::types::MemberAddress;
 
-use crate::peer_table::PresentAddress;
+use crate::peer_table::AdvertisedAddress;
 
 /// A replica's identity, initial membership and timing.
 #[derive(Clone, Debug)]
@@ -17,7 +17,7 @@ pub struct ReplicaConfig {
     /// The data directory.
     pub data_dir: PathBuf,
     /// The initial members, including this one. Empty for a member that joins.
-    pub founders: BTreeMap<u64, MemberAddress>,
+    pub initial_members: BTreeMap<u64, MemberAddress>,
     /// Whether a member with an empty data directory joins a running cluster instead of bootstrapping one.
     pub join: bool,
     /// The cluster's name.
@@ -25,7 +25,7 @@ pub struct ReplicaConfig {
     /// The addresses at which others reach this member.
     pub advertise: MemberAddress,
     /// The addresses that the settings state explicitly, which this member announces to its peers.
-    pub present: PresentAddress,
+    pub announced: AdvertisedAddress,
     /// Raft's timing.
     pub timing: Timing,
     /// When checkpoints are written.

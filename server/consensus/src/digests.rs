@@ -46,7 +46,7 @@ impl Replica {
     }
 
     /// Orders `members` to stop if their digest at `mark` differs from the majority's.
-    pub async fn stop_different(&self, mark: u64, majority: u128, members: &[MemberId]) {
+    pub async fn stop_diverged(&self, mark: u64, majority: u128, members: &[MemberId]) {
         for member in members {
             if *member == self.inner.member {
                 self.inner.stop_if_diverged(mark, majority);

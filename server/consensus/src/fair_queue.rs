@@ -56,7 +56,7 @@ impl FairQueue {
     pub fn push(&mut self, tenants: &Tenants, command: Bytes) {
         let session = match Command::decode_origin(&command) {
             Ok(Origin::Session { session, .. }) => Some(session),
-            Ok(Origin::Call { .. } | Origin::House) | Err(_) => None,
+            Ok(Origin::Call { .. } | Origin::Internal) | Err(_) => None,
         };
         let session_queue = session
             .and_then(|session| self.session_queues.get(&session))

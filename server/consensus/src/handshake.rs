@@ -8,8 +8,8 @@
 use std::time::Duration;
 
 use prost::Message;
-use quorate_core::cluster::Start;
-use quorate_core::rules::{self, Rules};
+use quorate_core::cluster::Boot;
+use quorate_core::cluster_version::{self, ClusterVersion};
 use quorate_proto::quorate::peer::v1 as wire;
 use quorate_proto::quorate::peer::v1::Address;
 pub use quorate_proto::quorate::peer::v1::Greeting;
@@ -39,9 +39,9 @@ pub fn base_message(member: u64) -> Greeting {
     Greeting {
         member,
         release: RELEASE.into(),
-        rules_oldest: Rules::FIRST.0,
-        rules_newest: rules::NEWEST.0,
-        rules: Rules::FIRST.0,
+        rules_oldest: ClusterVersion::FIRST.0,
+        rules_newest: cluster_version::NEWEST_VERSION.0,
+        rules: ClusterVersion::FIRST.0,
         ..Greeting::default()
     }
 }
@@ -56,7 +56,7 @@ pub async fn exchange(
     envelope: &Envelope,
     greeting: &Greeting,
 ) -> Result<HandshakeResponse, PeerError> {
-    let request = PeerRequest::Greet(greeting.encode_to_vec().into());
+    let request = PeerRequest::Handshake(greeting.encode_to_vec().into());
     let response = match transport.call(address, encode(envelope, &request), TIMEOUT).await {
         Err(PeerError::Rejected(Rejection::Malformed(_))) => return Ok(HandshakeResponse::Old),
         response => response?,
@@ -96,11 +96,11 @@ pub fn address_from_wire(Address { name, peer, client, http }: Address) -> Membe
 }
 
 /// Converts a boot record to its wire form.
-pub fn boot_to_wire(Start { number, mark }: Start) -> Option<wire::Start> {
+pub fn boot_to_wire(Boot { number, mark }: Boot) -> Option<wire::Start> {
     Some(wire::Start { number, mark })
 }
 
 /// Converts a boot record from its wire form. An absent record becomes the default.
-pub fn boot_from_wire(boot: Option<wire::Start>) -> Start {
-    boot.map_or_else(Start::default, |wire::Start { number, mark }| Start { number, mark })
+pub fn boot_from_wire(boot: Option<wire::Start>) -> Boot {
+    boot.map_or_else(Boot::default, |wire::Start { number, mark }| Boot { number, mark })
 }

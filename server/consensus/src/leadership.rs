@@ -49,7 +49,7 @@ impl Replica {
     }
 
     /// If this member is the leader, transfers leadership to the most up-to-date reachable voter.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership_away(&self) {
         if self.inner.leadership.borrow().leader != Some(self.inner.member) {
             return;
         }

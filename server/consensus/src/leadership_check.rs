@@ -19,7 +19,7 @@ use std::time::Duration;
 use openraft::errors::Fatal;
 use openraft::vote::RaftLeaderId;
 use openraft::{RaftState, ReadPolicy};
-use quorate_core::breaks::{Break, is_broken};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
@@ -110,13 +110,13 @@ impl LeadershipCheck {
         let member = self.inner.member.0;
         let claim = self.inner.raft.with_raft_state(move |state| Claim::of(state, member)).await.ok()??;
         let voters: BTreeSet<u64> = claim.voters.iter().flatten().copied().collect();
-        let supports = |voter: &u64| *voter == member || self.inner.acquaintances.has_handshake(*voter);
+        let supports = |voter: &u64| *voter == member || self.inner.peer_table.has_handshake(*voter);
         let supporting: BTreeSet<u64> = voters.iter().copied().filter(supports).collect();
-        if is_broken(Break::TrustsOpenraftsReadIndex) {
+        if is_injected(InjectedBug::TrustsOpenraftsReadIndex) {
             let (read, _) = self.inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
             return Some(read.index());
         }
-        if supporting == voters || is_broken(Break::OldMembersDoNotCount) {
+        if supporting == voters || is_injected(InjectedBug::OldMembersIgnored) {
             return self.majority_agrees(&claim, supporting).await.then_some(claim.index);
         }
         if claim.is_majority(&supporting)
@@ -132,7 +132,7 @@ impl LeadershipCheck {
     async fn majority_agrees(&mut self, claim: &Claim, supporting: BTreeSet<u64>) -> bool {
         self.start_round(&supporting, claim.vote);
         let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), supporting);
-        while !claim.is_majority(&agree) && !is_broken(Break::OneVoterConfirms) {
+        while !claim.is_majority(&agree) && !is_injected(InjectedBug::OneVoterConfirms) {
             if !claim.is_majority(&may_agree) {
                 return false;
             }
@@ -179,7 +179,7 @@ async fn query_voter(
             Ok(PeerResponse::Confirmed(agrees)) => Some(agrees),
             Err(PeerError::Rejected(Rejection::Malformed(_))) => {
                 // The voter was downgraded to release 0.1.0.
-                inner.acquaintances.forget_handshake(voter);
+                inner.peer_table.forget_handshake(voter);
                 None
             }
             Ok(_) | Err(_) => None,

@@ -60,8 +60,8 @@ mod watchdog;
 
 pub use digests::MemberDigest;
 pub use leadership::Leadership;
-pub use peer_client::MemberRules;
-pub use proposer::Room;
+pub use peer_client::MemberVersion;
+pub use proposer::Capacity;
 pub use replica::{QuorateRaft, Replica, Wiring};
 pub use session_touches::SessionTouches;
 

@@ -41,7 +41,7 @@ impl Replica {
     }
 
     /// Fetches the leader's lag behind each linked cluster, in milliseconds. Returns an empty map on failure.
-    pub async fn ask_link_lags(&self) -> BTreeMap<String, u64> {
+    pub async fn fetch_link_lags(&self) -> BTreeMap<String, u64> {
         let Some(MemberId(leader)) = self.inner.leadership.borrow().leader else { return BTreeMap::new() };
         if leader == self.inner.member.0 {
             return self.inner.link_lags.now();

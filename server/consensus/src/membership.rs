@@ -115,13 +115,13 @@ impl Replica {
     }
 
     /// Returns the committed membership in id order, and its log index.
-    pub fn agreed_members(&self) -> (Vec<Member>, u64) {
+    pub fn committed_members(&self) -> (Vec<Member>, u64) {
         let agreed = self.inner.raft.server_metrics().borrow_watched().committed_membership_config.clone();
         (members_of(&agreed), agreed.log_id().as_ref().map_or(0, |log_id| log_id.index()))
     }
 
     /// Returns whether the cluster is in joint consensus, with both the old and the new voters in effect.
-    pub fn is_between_members(&self) -> bool {
+    pub fn is_in_joint_consensus(&self) -> bool {
         reconfiguration::is_joint(&self.inner)
     }
 

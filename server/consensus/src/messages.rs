@@ -17,7 +17,7 @@ use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
-use crate::session_details::SessionFacts;
+use crate::session_details::SessionDetails;
 use quorate_storage::types::{MemberAddress, SnapshotMeta, TypeConfig, Vote};
 
 pub use quorate_transport::rejection::MALFORMED;
@@ -70,14 +70,14 @@ pub enum PeerRequest {
     /// Asks whether the sender, whose disk is empty, may bootstrap or join.
     Hello {
         /// The sender's incarnation id.
-        birth: quorate_storage::bootstrap_file::Birth,
+        incarnation_id: quorate_storage::bootstrap_file::IncarnationId,
         /// Whether the sender is an initial member rather than a joining one.
-        is_founder: bool,
+        is_initial_member: bool,
     },
     /// Notifies the leader that this learner has restarted with an empty disk.
     ResetLearner(u64),
     /// A handshake: a protobuf [`Greeting`](crate::handshake::Greeting).
-    Greet(Bytes),
+    Handshake(Bytes),
     /// Asks the leader to replace a member even if it is healthy.
     ReplaceHealthy {
         /// The member to remove.
@@ -130,7 +130,7 @@ pub enum PeerResponse {
     /// The lag of each link, in milliseconds.
     LinkLags(BTreeMap<String, u64>),
     /// The responder's local details of the requested sessions.
-    Sessions(BTreeMap<SessionId, SessionFacts>),
+    Sessions(BTreeMap<SessionId, SessionDetails>),
     /// A health report: a protobuf `StatusResponse`.
     Report(Bytes),
     /// The bytes of the request.

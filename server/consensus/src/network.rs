@@ -24,7 +24,7 @@ use openraft::raft::{
 use openraft::{AnyError, OptionalSend};
 
 use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
-use crate::peer_table::Acquaintances;
+use crate::peer_table::PeerTable;
 use crate::snapshots::{SnapshotHandle, Snapshots};
 use crate::suspension::Suspension;
 use quorate_runtime::tasks::TaskGuard;
@@ -53,7 +53,7 @@ pub struct PeerNetworkFactory {
     /// This member's id.
     pub member: u64,
     /// Provides each peer's handshake state and current address.
-    pub acquaintances: Arc<Acquaintances>,
+    pub peer_table: Arc<PeerTable>,
     /// Blocks outgoing messages while this member is suspended.
     pub suspension: Arc<Suspension>,
 }
@@ -65,7 +65,7 @@ pub struct PeerNetwork {
     transport: Arc<dyn PeerTransport>,
     snapshots: Arc<Snapshots>,
     envelope: Envelope,
-    acquaintances: Arc<Acquaintances>,
+    peer_table: Arc<PeerTable>,
     stored_address: String,
     suspension: Arc<Suspension>,
     late_heartbeats: Vec<TaskGuard>,
@@ -90,7 +90,7 @@ impl PeerNetworkFactory {
             transport: self.transport.clone(),
             snapshots: self.snapshots.clone(),
             envelope: Envelope { cluster: self.cluster, from: self.member, to: target },
-            acquaintances: self.acquaintances.clone(),
+            peer_table: self.peer_table.clone(),
             stored_address: node.peer.clone(),
             suspension: self.suspension.clone(),
             late_heartbeats: Vec::new(),
@@ -104,8 +104,8 @@ impl PeerNetwork {
         if let Some(reason) = self.suspension.reason() {
             return Err(PeerError::Unreachable(format!("this member is suspended: {reason}")));
         }
-        self.acquaintances.check(self.envelope.to).await?;
-        Ok(self.acquaintances.address_of(self.envelope.to, &self.stored_address))
+        self.peer_table.check(self.envelope.to).await?;
+        Ok(self.peer_table.address_of(self.envelope.to, &self.stored_address))
     }
 
     async fn send_request(

@@ -3,36 +3,36 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_core::cluster_version::ClusterVersion;
 use quorate_core::id::MemberId;
-use quorate_core::rules::Rules;
 use quorate_transport::peer::PeerError;
 
-use crate::bootstrap::FoundingError;
+use crate::bootstrap::BootstrapError;
 use crate::handshake::HandshakeResponse;
 use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use crate::{Inner, Replica, handshake};
 
 /// A member's release and the newest cluster version that it supports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MemberRules {
+pub struct MemberVersion {
     /// The member's id.
     pub member: MemberId,
     /// The member's release; empty if it is unreachable.
     pub release: String,
     /// The newest cluster version that the member supports; `None` if it is unreachable.
-    pub newest: Option<Rules>,
+    pub newest: Option<ClusterVersion>,
 }
 
-impl MemberRules {
-    fn new(member: MemberId, response: Option<HandshakeResponse>) -> MemberRules {
+impl MemberVersion {
+    fn new(member: MemberId, response: Option<HandshakeResponse>) -> MemberVersion {
         let (release, newest) = match response {
             Some(HandshakeResponse::Greeting(greeting)) => {
-                (greeting.release, Some(Rules(greeting.rules_newest)))
+                (greeting.release, Some(ClusterVersion(greeting.rules_newest)))
             }
-            Some(HandshakeResponse::Old) => ("0.1.0".into(), Some(Rules::FIRST)),
+            Some(HandshakeResponse::Old) => ("0.1.0".into(), Some(ClusterVersion::FIRST)),
             None => (String::new(), None),
         };
-        MemberRules { member, release, newest }
+        MemberVersion { member, release, newest }
     }
 }
 
@@ -41,18 +41,18 @@ impl Replica {
     ///
     /// # Errors
     /// This member must not take part in the cluster.
-    pub async fn greet_everybody(&self) -> Result<(), FoundingError> {
-        self.inner.greet_everybody().await
+    pub async fn handshake_with_all(&self) -> Result<(), BootstrapError> {
+        self.inner.handshake_with_all().await
     }
 
     /// Returns the newest cluster version that each member supports, in id order.
-    pub async fn rules_of_members(&self) -> Vec<MemberRules> {
+    pub async fn member_versions(&self) -> Vec<MemberVersion> {
         let handshake_responses = self.inner.handshake_responses().await.into_iter();
-        handshake_responses.map(|(member, response)| MemberRules::new(MemberId(member), response)).collect()
+        handshake_responses.map(|(member, response)| MemberVersion::new(MemberId(member), response)).collect()
     }
 
     /// Returns whether `member` responds at a peer address. It need not have been added to the cluster yet.
-    pub async fn is_at(&self, member: u64, address: &str) -> bool {
+    pub async fn responds_at(&self, member: u64, address: &str) -> bool {
         let envelope = self.inner.envelope(member);
         let greeting = handshake::base_message(self.inner.member.0);
         let response =
@@ -64,8 +64,8 @@ impl Replica {
     }
 
     /// Returns each member's ZooKeeper client address, where known.
-    pub fn zookeeper_doors(&self) -> BTreeMap<u64, String> {
-        self.inner.acquaintances.zookeeper_doors()
+    pub fn zookeeper_addresses(&self) -> BTreeMap<u64, String> {
+        self.inner.peer_table.zookeeper_addresses()
     }
 }
 
@@ -91,6 +91,6 @@ impl Inner {
 
     pub(crate) fn peer_address(&self, member: u64) -> Option<String> {
         let stored = self.membership();
-        Some(self.acquaintances.address_of(member, &stored.membership().get_node(&member)?.peer))
+        Some(self.peer_table.address_of(member, &stored.membership().get_node(&member)?.peer))
     }
 }

@@ -16,7 +16,7 @@ use crate::Inner;
 use crate::bootstrap::Hello;
 use crate::membership::{IfHealthy, MembershipChange};
 use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
-use crate::proposer::{Group, Room, disk_full_rejection};
+use crate::proposer::{Capacity, Group, disk_full_rejection};
 use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::{TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
@@ -37,7 +37,7 @@ impl PeerHandler for PeerService {
             let (envelope, request) = decode::<PeerRequest>(&request)?;
             match &request {
                 // Handshakes are accepted from any cluster, so that the sender can report a mismatch.
-                PeerRequest::Greet(_) => {}
+                PeerRequest::Handshake(_) => {}
                 // A bootstrapping or joining member does not know the cluster id yet.
                 PeerRequest::Hello { .. } if envelope.cluster == service.inner.name_id => {}
                 _ => service.check(&envelope)?,
@@ -161,11 +161,11 @@ impl PeerService {
                 inner.stop_if_diverged(mark, majority);
                 Ok(PeerResponse::Done)
             }
-            PeerRequest::Hello { is_founder, .. } => {
+            PeerRequest::Hello { is_initial_member, .. } => {
                 inner.check_release(from)?;
                 // A former learner may have become a voter, so a joining member must get the current,
                 // committed membership. Without a quorum its request times out, and it retries.
-                if !is_founder && !self.prepare_join(from).await {
+                if !is_initial_member && !self.prepare_join(from).await {
                     return Ok(PeerResponse::Hello(Hello::NoQuorum));
                 }
                 Ok(PeerResponse::Hello(inner.hello()))
@@ -175,7 +175,7 @@ impl PeerService {
                 inner.reset_learner_on_leader(learner).await.map_err(rejected)?;
                 Ok(PeerResponse::Done)
             }
-            PeerRequest::Greet(greeting) => {
+            PeerRequest::Handshake(greeting) => {
                 inner.handle_handshake(from, &greeting).map(PeerResponse::Handshake)
             }
             PeerRequest::ReplaceHealthy { lost, member, address } => {
@@ -272,7 +272,7 @@ impl PeerService {
                     let _ = responses.send(Err(error)).await;
                     return;
                 }
-                if *room_left.borrow_and_update() == Room::NoDisk {
+                if *room_left.borrow_and_update() == Capacity::DiskFull {
                     let _ = responses
                         .send(Err(PeerError::Rejected(disk_full_rejection(service.inner.member))))
                         .await;
@@ -373,6 +373,6 @@ impl Inner {
         let stored = self.membership();
         let voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
         let members = stored.membership().nodes().map(|(id, _)| (*id, voters.contains(id))).collect();
-        Hello::Member { births: self.births.clone(), members }
+        Hello::Member { incarnation_ids: self.incarnation_ids.clone(), members }
     }
 }

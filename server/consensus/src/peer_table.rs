@@ -28,18 +28,18 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
-use quorate_core::cluster::Start;
+use quorate_core::cluster::Boot;
+use quorate_core::cluster_version::ClusterVersion;
 use quorate_core::command::{Command, Operation, Origin};
-use quorate_core::rules::Rules;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::Inner;
-use crate::bootstrap::FoundingError;
+use crate::bootstrap::BootstrapError;
 use crate::handshake::{self, Greeting, HandshakeResponse};
 use crate::messages::Envelope;
 use crate::reconfiguration::Change;
-use quorate_storage::boot_counter_file::Starts;
+use quorate_storage::boot_counter_file::BootCounter;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
@@ -59,53 +59,53 @@ const VERSION_POLL_DELAY: Duration = Duration::from_millis(20);
 
 /// This member's identity and boot state at startup.
 #[derive(Debug)]
-pub struct Introduction {
+pub struct LocalMember {
     /// This member's id.
     pub member: u64,
     /// The cluster id.
     pub cluster: u128,
     /// The boot counter found on disk.
-    pub starts: Starts,
-    /// See [`Founded::is_verified`](crate::bootstrap::Founded::is_verified).
+    pub starts: BootCounter,
+    /// See [`Bootstrapped::is_verified`](crate::bootstrap::Bootstrapped::is_verified).
     pub is_verified: bool,
     /// A random value that identifies this boot.
     pub mark: u64,
     /// This member's configured addresses.
-    pub address: PresentAddress,
+    pub address: AdvertisedAddress,
     /// The initial members listed in the configuration.
-    pub named: BTreeMap<u64, MemberAddress>,
+    pub initial_members: BTreeMap<u64, MemberAddress>,
 }
 
-impl Introduction {
+impl LocalMember {
     /// Returns whether the cluster has recorded a boot that is missing from this disk, which indicates a
     /// rollback.
-    fn is_rolled_back(&self, known: Start) -> bool {
+    fn is_rolled_back(&self, known: Boot) -> bool {
         let found = self.found();
         known.mark != self.mark && known != found && known.number >= found.number
     }
 
     /// Returns the latest boot on disk. A boot is written there before it is proposed.
-    fn found(&self) -> Start {
+    fn found(&self) -> Boot {
         match self.starts {
-            Starts::Latest(found) => found,
-            Starts::Anew | Starts::TurnedBack { .. } => Start::default(),
+            BootCounter::Latest(found) => found,
+            BootCounter::Bootstrapped | BootCounter::RolledBack { .. } => Boot::default(),
         }
     }
 
     /// Returns how many peers must accept this disk before it exchanges Raft messages with any of them.
     fn peers_required(&self) -> usize {
-        if self.is_verified || self.starts != Starts::Anew {
+        if self.is_verified || self.starts != BootCounter::Bootstrapped {
             return 0;
         }
         // A quorum that committed this member's first boot consists of this member and `members / 2` peers.
-        let members = self.named.len();
+        let members = self.initial_members.len();
         (members - members / 2).min(members.saturating_sub(1))
     }
 }
 
 /// The addresses that this member announces, from its configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PresentAddress {
+pub struct AdvertisedAddress {
     /// The address for peers.
     pub peer: String,
     /// The address for clients.
@@ -113,13 +113,13 @@ pub struct PresentAddress {
     /// The address for ZooKeeper clients, in ZooKeeper's format; empty if there is none.
     pub zookeeper: String,
     /// Whether the addresses were inferred from the listen addresses.
-    pub is_guess: bool,
+    pub is_inferred: bool,
 }
 
 /// The handshake state and addresses of each peer, collected since this member started.
 #[derive(Debug)]
-pub struct Acquaintances {
-    own: Introduction,
+pub struct PeerTable {
+    own: LocalMember,
     others: Mutex<BTreeMap<u64, Peer>>,
     /// A counter that increases when `others` changes, to wake waiting tasks.
     changes: watch::Sender<u64>,
@@ -143,10 +143,10 @@ struct Peer {
     last_warning: String,
 }
 
-impl Acquaintances {
+impl PeerTable {
     /// Creates an empty table.
-    pub fn new(own: Introduction) -> Acquaintances {
-        Acquaintances { own, others: Mutex::default(), changes: watch::Sender::new(0) }
+    pub fn new(own: LocalMember) -> PeerTable {
+        PeerTable { own, others: Mutex::default(), changes: watch::Sender::new(0) }
     }
 
     /// Returns the address at which `member` last responded, or else `stored`, its address in the membership.
@@ -196,7 +196,7 @@ impl Acquaintances {
         self.own.is_verified || self.of(member).has_accepted && self.peers_missing() == 0
     }
 
-    /// Returns how many more peers must accept this disk; see [`Introduction::peers_required`].
+    /// Returns how many more peers must accept this disk; see [`LocalMember::peers_required`].
     fn peers_missing(&self) -> usize {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         self.own.peers_required().saturating_sub(others.values().filter(|other| other.has_accepted).count())
@@ -220,7 +220,7 @@ impl Acquaintances {
     }
 
     /// Returns each member's ZooKeeper client address, where known.
-    pub fn zookeeper_doors(&self) -> BTreeMap<u64, String> {
+    pub fn zookeeper_addresses(&self) -> BTreeMap<u64, String> {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         let own = (self.own.member, self.own.address.zookeeper.clone());
         let known = others.iter().map(|(member, other)| (*member, other.zookeeper.clone()));
@@ -251,19 +251,19 @@ impl Inner {
     /// Handles a peer's handshake and returns the encoded response.
     pub(super) fn handle_handshake(&self, from: u64, bytes: &[u8]) -> Result<Bytes, PeerError> {
         let theirs = handshake::read(bytes)?;
-        if !self.acquaintances.has_handshake(from) {
-            self.acquaintances.update(from, |other| other.has_handshake = true);
+        if !self.peer_table.has_handshake(from) {
+            self.peer_table.update(from, |other| other.has_handshake = true);
         }
         let mut response = self.handshake_message();
         if handshake::id_of(&theirs.cluster) == Some(self.cluster) {
-            self.acquaintances.set_zookeeper_address(from, &theirs.zookeeper);
-            let known = self.acquaintances.of(from);
+            self.peer_table.set_zookeeper_address(from, &theirs.zookeeper);
+            let known = self.peer_table.of(from);
             response.your_start = handshake::boot_to_wire(self.latest_boot(from));
             response.reached_you_at = known.reached_at.unwrap_or_default();
             let announced = theirs.address.map(handshake::address_from_wire);
             if !known.has_accepted || known.announced != announced {
                 // This triggers an immediate handshake in return, which also tries the announced address.
-                self.acquaintances.update(from, |other| other.announced = announced);
+                self.peer_table.update(from, |other| other.announced = announced);
             }
         }
         Ok(response.encode_to_vec().into())
@@ -272,27 +272,27 @@ impl Inner {
     /// Rejects a bootstrapping or joining member whose release does not support the cluster version, before
     /// it receives entries that it cannot decode.
     pub(super) fn check_release(&self, member: u64) -> Result<(), PeerError> {
-        let rules = self.local.with_state(|state| state.rules());
-        if rules == Rules::FIRST || self.acquaintances.has_handshake(member) {
+        let cluster_version = self.local.with_state(|state| state.cluster_version());
+        if cluster_version == ClusterVersion::FIRST || self.peer_table.has_handshake(member) {
             return Ok(());
         }
-        let release = rules.release().unwrap_or_default();
+        let release = cluster_version.release().unwrap_or_default();
         Err(PeerError::Rejected(Rejection::ReleaseTooOld(format!(
             "{release}: install it, or a later one, for member {member}"
         ))))
     }
 
     fn handshake_message(&self) -> Greeting {
-        let own = &self.acquaintances.own;
-        let (rules, came_from) =
-            self.local.with_state(|state| (state.rules().0, state.cluster().came_from.clone()));
+        let own = &self.peer_table.own;
+        let (cluster_version, came_from) =
+            self.local.with_state(|state| (state.cluster_version().0, state.cluster().came_from.clone()));
         Greeting {
-            rules,
+            rules: cluster_version,
             cluster: handshake::id_bytes(self.cluster),
             came_from: came_from.into_iter().map(handshake::id_bytes).collect(),
             found: match own.starts {
-                Starts::Latest(found) => handshake::boot_to_wire(found),
-                Starts::Anew | Starts::TurnedBack { .. } => None,
+                BootCounter::Latest(found) => handshake::boot_to_wire(found),
+                BootCounter::Bootstrapped | BootCounter::RolledBack { .. } => None,
             },
             address: self.advertised_address().map(handshake::address_to_wire),
             wall_clock_ms: Some(self.clock.wall().0),
@@ -302,23 +302,23 @@ impl Inner {
     }
 
     /// Returns the latest known boot of `member`.
-    fn latest_boot(&self, member: u64) -> Start {
-        let applied = self.local.with_state(|state| state.cluster().starts.get(&member).copied());
-        applied.max(self.starts_in_log.get(&member).copied()).unwrap_or_default()
+    fn latest_boot(&self, member: u64) -> Boot {
+        let applied = self.local.with_state(|state| state.cluster().boots.get(&member).copied());
+        applied.max(self.boots_in_log.get(&member).copied()).unwrap_or_default()
     }
 
     /// Returns the addresses that this member announces, or `None` if neither the configuration nor the
     /// membership has any.
     fn advertised_address(&self) -> Option<MemberAddress> {
-        let present = &self.acquaintances.own.address;
+        let announced = &self.peer_table.own.address;
         let stored = self.membership().membership().get_node(&self.member.0).cloned();
         match stored {
             // Prefer a host name in the membership to an IP address inferred from the listener.
-            Some(stored) if present.is_guess && !is_ip_address(&stored.peer) => Some(stored),
-            _ if present.peer.is_empty() => stored,
+            Some(stored) if announced.is_inferred && !is_ip_address(&stored.peer) => Some(stored),
+            _ if announced.peer.is_empty() => stored,
             stored => Some(MemberAddress {
-                peer: present.peer.clone(),
-                client: present.client.clone(),
+                peer: announced.peer.clone(),
+                client: announced.client.clone(),
                 ..stored.unwrap_or_default()
             }),
         }
@@ -337,8 +337,7 @@ impl Inner {
                 addresses.push(address.to_owned());
             }
         };
-        for (member, other) in self.acquaintances.others.lock().unwrap_or_else(PoisonError::into_inner).iter()
-        {
+        for (member, other) in self.peer_table.others.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             add(*member, other.announced.as_ref().map_or("", |announced| &announced.peer));
         }
         let stored = self.membership();
@@ -346,7 +345,7 @@ impl Inner {
         for (member, address) in stored.membership().nodes() {
             add(*member, &address.peer);
         }
-        for (member, address) in &self.acquaintances.own.named {
+        for (member, address) in &self.peer_table.own.initial_members {
             // The configuration may still list removed members.
             if members.is_empty() || members.contains(member) {
                 add(*member, &address.peer);
@@ -362,7 +361,7 @@ impl Inner {
         &self,
         member: u64,
         addresses: Vec<String>,
-    ) -> Result<Option<(String, HandshakeResponse)>, FoundingError> {
+    ) -> Result<Option<(String, HandshakeResponse)>, BootstrapError> {
         let own = self.handshake_message();
         let envelope = Envelope { cluster: self.cluster, from: self.member.0, to: member };
         for address in addresses {
@@ -380,7 +379,7 @@ impl Inner {
             };
             let cluster = handshake::id_of(&theirs.cluster);
             if theirs.came_from.iter().any(|id| handshake::id_of(id) == Some(self.cluster)) {
-                return Err(FoundingError::ClusterRestored {
+                return Err(BootstrapError::ClusterRestored {
                     member: self.member.0,
                     cluster: self.cluster,
                     restored: cluster.unwrap_or_default(),
@@ -388,7 +387,7 @@ impl Inner {
                 });
             }
             if cluster.is_some_and(|cluster| cluster != self.cluster) {
-                self.acquaintances.warn_once(
+                self.peer_table.warn_once(
                     member,
                     format!(
                         "expected member {member} of this cluster ({:032x}) at {address}, but found member {} of \
@@ -410,7 +409,7 @@ impl Inner {
                 continue;
             }
             self.clock.record_sample(member, theirs.wall_clock_ms, sent, Instant::now());
-            self.acquaintances.set_zookeeper_address(member, &theirs.zookeeper);
+            self.peer_table.set_zookeeper_address(member, &theirs.zookeeper);
             return Ok(Some((address, HandshakeResponse::Greeting(theirs))));
         }
         Ok(None)
@@ -421,7 +420,7 @@ impl Inner {
         &self,
         member: u64,
         addresses: Vec<String>,
-    ) -> Result<HandshakeOutcome, FoundingError> {
+    ) -> Result<HandshakeOutcome, BootstrapError> {
         let Some((address, response)) = self.find(member, addresses).await? else {
             return Ok(HandshakeOutcome::No);
         };
@@ -429,7 +428,7 @@ impl Inner {
             HandshakeResponse::Greeting(theirs) => {
                 (handshake::boot_from_wire(theirs.your_start), theirs.reached_you_at)
             }
-            HandshakeResponse::Old => (Start::default(), String::new()),
+            HandshakeResponse::Old => (Boot::default(), String::new()),
         };
         self.check_rollback(known)?;
         self.record_handshake(member, address, reaches_us_at);
@@ -437,12 +436,12 @@ impl Inner {
     }
 
     /// Permanently marks this member's disk as rolled back if it lacks the boot `known`.
-    fn check_rollback(&self, known: Start) -> Result<(), FoundingError> {
-        if !self.acquaintances.own.is_rolled_back(known) {
+    fn check_rollback(&self, known: Boot) -> Result<(), BootstrapError> {
+        if !self.peer_table.own.is_rolled_back(known) {
             return Ok(());
         }
-        self.starts_file.write(Starts::TurnedBack { known: known.number })?;
-        Err(FoundingError::rolled_back(self.member.0, self.starts_file.directory(), known.number))
+        self.boot_counter_file.write(BootCounter::RolledBack { known: known.number })?;
+        Err(BootstrapError::rolled_back(self.member.0, self.boot_counter_file.directory(), known.number))
     }
 
     /// Returns a fresh handshake response from every member, including this one; `None` for unreachable
@@ -463,12 +462,12 @@ impl Inner {
     }
 
     fn record_handshake(&self, member: u64, address: String, reaches_us_at: String) {
-        let known = self.acquaintances.of(member);
+        let known = self.peer_table.of(member);
         let has_changed = !known.has_accepted
             || known.reached_at.as_deref() != Some(&*address)
             || known.reaches_us_at != reaches_us_at;
         if has_changed {
-            self.acquaintances.update(member, |other| {
+            self.peer_table.update(member, |other| {
                 other.has_accepted = true;
                 other.reached_at = Some(address);
                 other.reaches_us_at = reaches_us_at;
@@ -479,14 +478,14 @@ impl Inner {
     /// Attempts one handshake with every peer. The member does not serve before this returns.
     ///
     /// # Errors
-    /// [`FoundingError`] if this member must not take part in the cluster.
-    pub(super) async fn greet_everybody(&self) -> Result<(), FoundingError> {
+    /// [`BootstrapError`] if this member must not take part in the cluster.
+    pub(super) async fn handshake_with_all(&self) -> Result<(), BootstrapError> {
         let handshakes =
             self.others().into_iter().map(|(member, addresses)| self.handshake_with(member, addresses));
         for outcome in futures_util::future::join_all(handshakes).await {
             outcome?;
         }
-        let missing = self.acquaintances.peers_missing();
+        let missing = self.peer_table.peers_missing();
         if missing > 0 {
             tracing::warn!(
                 missing,
@@ -502,11 +501,11 @@ impl Inner {
         let stored = self.membership();
         let mut voters: BTreeSet<u64> = stored.membership().voter_ids().collect();
         if voters.is_empty() {
-            voters = self.acquaintances.own.named.keys().copied().collect();
+            voters = self.peer_table.own.initial_members.keys().copied().collect();
         }
         let trusting = voters
             .iter()
-            .filter(|voter| **voter == self.member.0 || self.acquaintances.has_accepted(**voter))
+            .filter(|voter| **voter == self.member.0 || self.peer_table.has_accepted(**voter))
             .count();
         trusting * 2 > voters.len() || voters.is_empty()
     }
@@ -514,7 +513,7 @@ impl Inner {
     /// Checks that Raft messages from `member` may be accepted. A sender whose address is unknown cannot get
     /// a handshake, so it is accepted once a majority of the known voters has completed one.
     pub(super) async fn check_sender(&self, member: u64) -> Result<(), PeerError> {
-        match self.acquaintances.check(member).await {
+        match self.peer_table.check(member).await {
             Err(_) if self.is_accepted_by_majority() && !self.others().contains_key(&member) => Ok(()),
             checked => checked,
         }
@@ -527,7 +526,7 @@ impl Inner {
             return;
         }
         let stored = self.membership();
-        let others = self.acquaintances.others.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let others = self.peer_table.others.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let own = self.advertised_address().filter(|own| {
             let is_alone = stored.membership().nodes().count() == 1;
             is_alone || others.values().any(|other| other.reaches_us_at == own.peer)
@@ -540,11 +539,14 @@ impl Inner {
         });
         let moved: BTreeMap<u64, MemberAddress> = reached
             .chain(own.map(|own| (self.member.0, own)))
-            .filter_map(|(member, present)| {
+            .filter_map(|(member, announced)| {
                 let known = stored.membership().get_node(&member)?;
-                let has_moved = (&known.peer, &known.client) != (&present.peer, &present.client);
+                let has_moved = (&known.peer, &known.client) != (&announced.peer, &announced.client);
                 has_moved.then(|| {
-                    (member, MemberAddress { peer: present.peer, client: present.client, ..known.clone() })
+                    (
+                        member,
+                        MemberAddress { peer: announced.peer, client: announced.client, ..known.clone() },
+                    )
                 })
             })
             .collect();
@@ -570,7 +572,7 @@ struct Schedule {
 
 /// Runs handshakes until shutdown: with backoff for unreachable peers, and periodically for the rest.
 pub(super) async fn run(inner: Arc<Inner>) {
-    let mut changes = inner.acquaintances.changes.subscribe();
+    let mut changes = inner.peer_table.changes.subscribe();
     let mut leadership = inner.leadership.clone();
     let mut schedules: BTreeMap<u64, Schedule> = BTreeMap::new();
     let mut in_flight = FuturesUnordered::new();
@@ -598,9 +600,9 @@ pub(super) async fn run(inner: Arc<Inner>) {
             Some((member, outcome)) = in_flight.next() => {
                 let succeeded = match outcome {
                     Ok(outcome) => outcome == HandshakeOutcome::Accepted,
-                    Err(error @ FoundingError::ClusterRestored { .. }) => {
+                    Err(error @ BootstrapError::ClusterRestored { .. }) => {
                         // A member that is already running only logs this error.
-                        inner.acquaintances.warn_once(member, error.to_string());
+                        inner.peer_table.warn_once(member, error.to_string());
                         true
                     }
                     Err(error) => {
@@ -620,7 +622,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
                     return;
                 }
                 for (member, schedule) in &mut schedules {
-                    let other = inner.acquaintances.of(*member);
+                    let other = inner.peer_table.of(*member);
                     let has_moved = other.announced.is_some_and(|announced| other.reached_at != Some(announced.peer));
                     if !other.has_accepted || has_moved {
                         schedule.due = schedule.due.min(Instant::now() + CHANGE_DELAY);
@@ -640,14 +642,14 @@ pub(super) async fn run(inner: Arc<Inner>) {
 
 /// Increments the boot counter once a majority has accepted this member: first on disk, then through the log.
 pub(super) async fn record_boot(inner: Arc<Inner>) {
-    let mut changes = inner.acquaintances.changes.subscribe();
+    let mut changes = inner.peer_table.changes.subscribe();
     while !inner.is_accepted_by_majority() {
         if let Ok(Err(_)) = timeout(BOOT_RETRY_INTERVAL, changes.changed()).await {
             return;
         }
     }
-    let own = &inner.acquaintances.own;
-    if own.is_verified || own.starts == Starts::Anew {
+    let own = &inner.peer_table.own;
+    if own.is_verified || own.starts == BootCounter::Bootstrapped {
         // Record the first boot only after catching up, so that every copy from before then is detected.
         while inner.read_barrier().await.is_err() {
             sleep(BOOT_RETRY_INTERVAL).await;
@@ -658,18 +660,21 @@ pub(super) async fn record_boot(inner: Arc<Inner>) {
         }
     }
     let number = own.found().number + 1;
-    let start = Start { number, mark: own.mark };
-    if let Err(error) = inner.starts_file.write(Starts::Latest(start)) {
+    let start = Boot { number, mark: own.mark };
+    if let Err(error) = inner.boot_counter_file.write(BootCounter::Latest(start)) {
         inner.fatal.send_replace(Some(error.to_string()));
         return;
     }
     let operation = Operation::Started { member: inner.member, start };
-    let encoded = Command { origin: Origin::House, identities: Vec::new(), operation }.encoded();
+    let encoded = Command { origin: Origin::Internal, identities: Vec::new(), operation }.encoded();
     let mut progress = inner.local.progress();
     loop {
         progress.mark_unchanged();
         let (keeps, known) = inner.local.with_state(|state| {
-            (state.rules().keeps_cluster_record(), state.cluster().starts.get(&inner.member.0).copied())
+            (
+                state.cluster_version().has_cluster_record(),
+                state.cluster().boots.get(&inner.member.0).copied(),
+            )
         });
         if let Some(known) = known
             && known.number >= number
@@ -708,26 +713,29 @@ mod tests {
 
     #[test]
     fn boot_recorded_by_another_copy_reveals_a_rollback() {
-        let start = |number, mark| Start { number, mark };
-        let own = |starts| Introduction {
+        let start = |number, mark| Boot { number, mark };
+        let own = |starts| LocalMember {
             member: 3,
             cluster: 1,
             starts,
             is_verified: false,
             mark: 30,
-            address: PresentAddress::default(),
-            named: BTreeMap::new(),
+            address: AdvertisedAddress::default(),
+            initial_members: BTreeMap::new(),
         };
-        let latest = own(Starts::Latest(start(2, 20)));
-        assert!(!latest.is_rolled_back(Start::default()), "the cluster has recorded no boot");
+        let latest = own(BootCounter::Latest(start(2, 20)));
+        assert!(!latest.is_rolled_back(Boot::default()), "the cluster has recorded no boot");
         assert!(!latest.is_rolled_back(start(1, 10)) && !latest.is_rolled_back(start(2, 20)));
         assert!(!latest.is_rolled_back(start(3, 30)), "the current boot");
         assert!(latest.is_rolled_back(start(3, 31)), "a later boot");
         assert!(latest.is_rolled_back(start(2, 21)), "another copy's second boot");
-        assert!(own(Starts::Anew).is_rolled_back(start(1, 10)), "a copy from before the first boot");
-        assert!(!own(Starts::Anew).is_rolled_back(Start::default()), "an interrupted bootstrap");
         assert!(
-            !own(Starts::Latest(Start::default())).is_rolled_back(Start::default()),
+            own(BootCounter::Bootstrapped).is_rolled_back(start(1, 10)),
+            "a copy from before the first boot"
+        );
+        assert!(!own(BootCounter::Bootstrapped).is_rolled_back(Boot::default()), "an interrupted bootstrap");
+        assert!(
+            !own(BootCounter::Latest(Boot::default())).is_rolled_back(Boot::default()),
             "no boot was ever recorded"
         );
     }

@@ -7,7 +7,7 @@ use quorate_transport::peer::StreamKind;
 use tokio::sync::watch;
 
 use crate::Replica;
-use crate::proposer::{Group, Room};
+use crate::proposer::{Capacity, Group};
 
 impl Replica {
     /// Queues a group of commands in order, waiting while the queue is full.
@@ -48,13 +48,13 @@ impl Replica {
     }
 
     /// Returns why the leader currently rejects all writes, if it does.
-    pub fn refusal(&self) -> Option<String> {
+    pub fn write_rejection(&self) -> Option<String> {
         self.inner.write_rejection.borrow().clone()
     }
 
     /// Sets the remaining disk and memory capacity, which determines the writes that this member rejects as
     /// leader.
-    pub fn set_room(&self, room: Room) {
+    pub fn set_capacity(&self, room: Capacity) {
         self.inner.room_left.send_if_modified(|known| std::mem::replace(known, room) != room);
     }
 }

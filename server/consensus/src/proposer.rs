@@ -21,10 +21,10 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use quorate_core::batch::BatchBuilder;
-use quorate_core::breaks::{Break, is_broken};
-use quorate_core::command::{Command, Operation, Stamp};
+use quorate_core::command::{Command, EntryHeader, Operation};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::tenants::Tenants;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Duration, Instant, sleep, sleep_until};
@@ -32,7 +32,7 @@ use tokio::time::{Duration, Instant, sleep, sleep_until};
 use crate::cluster_clock::ClusterClock;
 use crate::fair_queue::{FairQueue, is_large};
 use crate::messages::{Envelope, encode};
-use crate::peer_table::Acquaintances;
+use crate::peer_table::PeerTable;
 use crate::throttle::Throttle;
 use crate::{Leadership, QuorateRaft};
 use quorate_runtime::environment::Environment;
@@ -74,15 +74,15 @@ pub type Group = Vec<Bytes>;
 
 /// The disk space and memory left on a member's machine. On the leader it limits writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum Capacity {
     /// Both are above their reserves.
-    Enough,
+    Sufficient,
     /// Memory is low: writes that grow the tree are rejected.
-    LittleMemory,
+    LowMemory,
     /// Disk space is below the reserve: writes that grow the tree are rejected.
-    LittleDisk,
+    LowDisk,
     /// The disk is almost full: nothing is proposed. Queued commands wait, and new calls are rejected.
-    NoDisk,
+    DiskFull,
 }
 
 /// The queue's sending end.
@@ -248,12 +248,12 @@ pub struct Proposer {
     pub(super) transport: Arc<dyn PeerTransport>,
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) envelope: Envelope,
-    pub(super) acquaintances: Arc<Acquaintances>,
+    pub(super) peer_table: Arc<PeerTable>,
     pub(super) environment: Environment,
     pub(super) clock: Arc<ClusterClock>,
     pub(super) metrics: Metrics,
     pub(super) lost: watch::Sender<u64>,
-    pub(super) room_left: watch::Receiver<Room>,
+    pub(super) room_left: watch::Receiver<Capacity>,
     /// Why the leader currently rejects all writes, if it does.
     pub(super) write_rejection: watch::Sender<Option<String>>,
     pub(super) queue: ProposalReceiver,
@@ -301,7 +301,7 @@ impl Proposer {
                 Some(MemberId(leader)) if leader == self.envelope.from => self.lead(leadership).await,
                 Some(MemberId(leader)) => match self.address_of(leader) {
                     Some(address) => self.forward(leader, &address).await,
-                    None if is_broken(Break::ForgetsNewLeader) => self.wait_for_change().await,
+                    None if is_injected(InjectedBug::ForgetsNewLeader) => self.wait_for_change().await,
                     None => self.wait_for_address(leader).await,
                 },
                 None => self.wait_for_change().await,
@@ -352,7 +352,8 @@ impl Proposer {
         loop {
             let room = *self.room_left.borrow_and_update();
             self.set_write_rejection(
-                (room == Room::NoDisk).then(|| disk_full_rejection(MemberId(self.envelope.from)).to_string()),
+                (room == Capacity::DiskFull)
+                    .then(|| disk_full_rejection(MemberId(self.envelope.from)).to_string()),
             );
             tokio::select! {
                 biased;
@@ -375,7 +376,7 @@ impl Proposer {
                 }
                 Ok(()) = self.room_left.changed() => {}
                 count = self.queue.leader_only.recv_many(&mut leader_only, TAKE_LEADER_ONLY),
-                    if in_flight.len() < ENTRIES_IN_FLIGHT && room != Room::NoDisk => {
+                    if in_flight.len() < ENTRIES_IN_FLIGHT && room != Capacity::DiskFull => {
                     if count == 0 {
                         return Exit::Stopped;
                     }
@@ -390,7 +391,7 @@ impl Proposer {
                     }
                 }
                 count = next(&mut self.queue.groups, &self.queue.in_fair_queue, &mut taken),
-                    if in_flight.len() < ENTRIES_IN_FLIGHT && room != Room::NoDisk => {
+                    if in_flight.len() < ENTRIES_IN_FLIGHT && room != Capacity::DiskFull => {
                     if count == 0 {
                         return Exit::Stopped;
                     }
@@ -407,14 +408,14 @@ impl Proposer {
     /// Batches commands into as few entries as the size limit allows.
     fn build_entries(&self, term: u64, commands: impl Iterator<Item = Bytes>) -> Vec<Payload> {
         let time = self.clock.next_timestamp(term, || self.voters());
-        let stamp = Stamp { time, entropy: self.environment.entropy() };
+        let header = EntryHeader { time, entropy: self.environment.entropy() };
         let mut payloads = Vec::new();
-        let mut builder = BatchBuilder::new(stamp);
+        let mut builder = BatchBuilder::new(header);
         let (mut bytes, mut count) = (0, 0_u32);
         for command in commands {
             if count > 0 && bytes + command.len() > ENTRY_BYTES {
-                payloads.push(Payload(std::mem::replace(&mut builder, BatchBuilder::new(stamp)).finish()));
-                self.metrics.commands_an_entry.observe(f64::from(count));
+                payloads.push(Payload(std::mem::replace(&mut builder, BatchBuilder::new(header)).finish()));
+                self.metrics.commands_per_entry.observe(f64::from(count));
                 (bytes, count) = (0, 0);
             }
             bytes += command.len();
@@ -424,7 +425,7 @@ impl Proposer {
         }
         if count > 0 {
             payloads.push(Payload(builder.finish()));
-            self.metrics.commands_an_entry.observe(f64::from(count));
+            self.metrics.commands_per_entry.observe(f64::from(count));
         }
         payloads
     }
@@ -478,7 +479,7 @@ impl Proposer {
     async fn forward(&mut self, leader: u64, address: &MemberAddress) -> Exit {
         let (sender, receiver) = mpsc::channel::<Bytes>(FORWARD_DEPTH);
         let outbound = tokio_stream::wrappers::ReceiverStream::new(receiver);
-        let address = self.acquaintances.address_of(leader, &address.peer);
+        let address = self.peer_table.address_of(leader, &address.peer);
         let opening = self.transport.stream(&address, StreamKind::Propose, Box::pin(outbound));
         let opened = tokio::select! {
             biased;
@@ -570,11 +571,11 @@ pub(super) fn disk_full_rejection(leader: MemberId) -> Rejection {
 
 /// Flattens the groups in order. If disk space or memory is low, replaces commands that grow the tree with
 /// rejections.
-fn admitted(groups: &mut Vec<Group>, room: Room) -> impl Iterator<Item = Bytes> {
+fn admitted(groups: &mut Vec<Group>, room: Capacity) -> impl Iterator<Item = Bytes> {
     groups.drain(..).flatten().map(move |command| match room {
-        Room::Enough => command,
-        Room::LittleMemory => reject_if_growing(command, LOW_MEMORY),
-        Room::LittleDisk | Room::NoDisk => reject_if_growing(command, LOW_DISK),
+        Capacity::Sufficient => command,
+        Capacity::LowMemory => reject_if_growing(command, LOW_MEMORY),
+        Capacity::LowDisk | Capacity::DiskFull => reject_if_growing(command, LOW_DISK),
     })
 }
 
@@ -588,7 +589,7 @@ fn reject_if_growing(encoded: Bytes, why: &'static str) -> Bytes {
     if !command.operation.grows() {
         return encoded;
     }
-    command.operation = Operation::Refused(Error::new(ErrorKind::Overloaded, why));
+    command.operation = Operation::Rejected(Error::new(ErrorKind::Overloaded, why));
     command.encoded()
 }
 

@@ -50,7 +50,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
             if inner.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
-            inner.beat.next(raft_ticker.heartbeat)
+            inner.ticker.next(raft_ticker.heartbeat)
         } else {
             let may_elect = leader.is_none() || left.is_zero() && !inner.append_arriving.is_valid();
             inner.raft.runtime_config().tick(may_elect);

@@ -7,9 +7,9 @@
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_core::breaks::{Break, is_broken};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -95,7 +95,7 @@ async fn round(inner: &Inner, confirmation: &mut LeadershipCheck, leader: Option
     if leader == inner.member {
         return timeout(TIMEOUT, confirmation.round()).await.ok().flatten();
     }
-    if is_broken(Break::FollowersAskNobody) {
+    if is_injected(InjectedBug::FollowersSkipReadIndex) {
         return Some(inner.local.progress_now().index);
     }
     match inner.call_member(leader.0, &PeerRequest::ReadIndex, TIMEOUT).await {
@@ -122,7 +122,7 @@ impl Replica {
 impl Inner {
     pub(crate) async fn read_barrier(&self) -> Result<(), Error> {
         let index = self.barrier.index().await?;
-        if is_broken(Break::ReadsDoNotWait) {
+        if is_injected(InjectedBug::ReadsDoNotWait) {
             return Ok(());
         }
         self.local.wait_applied(index).await

@@ -15,8 +15,8 @@ use std::time::Duration;
 
 use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
-use quorate_core::breaks::{Break, is_broken};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
@@ -108,7 +108,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut steps: mpsc::Receiver<Step>) {
             },
             () = sleep(RETRY_INTERVAL), if !is_settled => {
                 let leads = leadership.borrow().leader == Some(inner.member);
-                let owes_nothing = !leads || !is_joint(&inner) || is_broken(Break::ChangeStaysCutShort);
+                let owes_nothing = !leads || !is_joint(&inner) || is_injected(InjectedBug::InterruptedChangeNotResumed);
                 is_settled = owes_nothing || settle(&inner).await.is_ok();
             }
         }
@@ -116,7 +116,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut steps: mpsc::Receiver<Step>) {
 }
 
 async fn take(inner: &Inner, change: Option<Change>) -> Result<(), Error> {
-    if is_joint(inner) && !is_broken(Break::ChangeStaysCutShort) {
+    if is_joint(inner) && !is_injected(InjectedBug::InterruptedChangeNotResumed) {
         settle(inner).await?;
     }
     match change {

@@ -12,7 +12,7 @@ use quorate_core::batch::Batch;
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::state::State;
 
-use crate::bootstrap::FoundingError;
+use crate::bootstrap::BootstrapError;
 use crate::config::ReplicaConfig;
 use crate::startup::{self, Disk, StorageError};
 use quorate_runtime::metrics::Metrics;
@@ -31,13 +31,13 @@ pub struct Survivor {
     /// The state after applying the whole log.
     pub state: State,
     /// The position of the end of the log.
-    pub reach: Reach,
+    pub log_end: LogEnd,
 }
 
 /// The end of a member's log. Among several members, the one with the highest term, and then index, is the
 /// most up to date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reach {
+pub struct LogEnd {
     /// The member's id.
     pub member: u64,
     /// The cluster id.
@@ -62,24 +62,27 @@ pub fn survivor(config: &ReplicaConfig) -> Result<Survivor, StorageError> {
     let directory = &config.data_dir;
     let missing = || StorageError::NoMember { directory: directory.clone() };
     // Read this first, because taking the lock would create a missing directory.
-    let record = bootstrap_file::read(&DiskFiles, directory).map_err(FoundingError::from)?;
+    let record = bootstrap_file::read(&DiskFiles, directory).map_err(BootstrapError::from)?;
     let record = record.filter(|record| record.is_member).ok_or_else(missing)?;
     let _lock = lock_data_dir(directory)?;
-    let disk = Disk { writer: WriterMode::Inline, ..Disk::machine() };
+    let disk = Disk { writer: WriterMode::Inline, ..Disk::real() };
     let startup::Opened { mut state, applied_index, mut stores } =
         startup::open(config, &disk, false, &Metrics::new(), 0)?;
     let mut last = stores.durable.as_ref().map(|meta| meta.applied);
     if let Some(applied) = last {
-        let settled =
-            stores.log.settle_behind(applied).now_or_never().expect("an inline writer does not wait");
+        let settled = stores
+            .log
+            .reconcile_with_checkpoint(applied)
+            .now_or_never()
+            .expect("an inline writer does not wait");
         settled.map_err(|error| StorageError::State(error.to_string()))?;
     }
     let reader = stores.log.reader();
-    let confirmed = reader.figures().committed.unwrap_or(0).max(applied_index);
+    let confirmed = reader.stats().committed.unwrap_or(0).max(applied_index);
     let first = if last.is_some() { applied_index + 1 } else { 0 };
     apply(&reader, first..u64::MAX, &mut state, &mut last, directory)?;
     let (term, index) = last.map_or((0, 0), |last| (last.leader_id.term, last.index));
-    let reach = Reach {
+    let log_end = LogEnd {
         member: record.id,
         cluster: record.cluster,
         term,
@@ -88,7 +91,7 @@ pub fn survivor(config: &ReplicaConfig) -> Result<Survivor, StorageError> {
         zxid: state.zxid(),
         time: state.time(),
     };
-    Ok(Survivor { state, reach })
+    Ok(Survivor { state, log_end })
 }
 
 /// Applies the log entries in `range` to `state`, and stores the id of the last one in `last`.
@@ -105,12 +108,12 @@ fn apply(
         let Some(end) = entries.last().map(|entry| entry.log_id) else { return Ok(()) };
         for entry in entries {
             let EntryPayload::Normal(payload) = &entry.payload else { continue };
-            let (stamp, commands) = Batch::to_apply(&payload.0).map_err(|error| {
+            let (header, commands) = Batch::decode_all(&payload.0).map_err(|error| {
                 let (index, path) = (entry.log_id.index, directory.display());
                 StorageError::State(format!("{path}: log entry {index} cannot be applied: {error}"))
             })?;
             for command in &commands {
-                state.apply(&stamp, command);
+                state.apply(&header, command);
             }
         }
         *last = Some(end);

@@ -8,15 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
-use quorate_core::cluster::Start;
+use quorate_core::cluster::Boot;
 use quorate_core::id::{MemberId, Timestamp};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_runtime::ticker::Beat;
+use quorate_runtime::ticker::Ticker;
 use quorate_state::local_state::LocalState;
-use quorate_storage::boot_counter_file::StartsFile;
-use quorate_storage::bootstrap_file::Birth;
+use quorate_storage::boot_counter_file::BootCounterFile;
+use quorate_storage::bootstrap_file::IncarnationId;
 use quorate_storage::log_store::LogReader;
 use quorate_storage::types::TypeConfig;
 use quorate_transport::peer::PeerTransport;
@@ -28,8 +28,8 @@ use crate::leadership::follow_leadership;
 use crate::link_lags::LinkLags;
 use crate::messages::Envelope;
 use crate::peer_service::PeerService;
-use crate::peer_table::Acquaintances;
-use crate::proposer::{ProposalQueue, Proposer, Room, proposal_queue};
+use crate::peer_table::PeerTable;
+use crate::proposer::{Capacity, ProposalQueue, Proposer, proposal_queue};
 use crate::raft_ticker::RaftTicker;
 use crate::read_barrier::Barrier;
 use crate::reconfiguration::Steps;
@@ -68,23 +68,23 @@ pub(crate) struct Inner {
     pub(crate) raft_ticker: RaftTicker,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) lost: watch::Sender<u64>,
-    pub(crate) births: BTreeMap<u64, Birth>,
-    pub(crate) acquaintances: Arc<Acquaintances>,
+    pub(crate) incarnation_ids: BTreeMap<u64, IncarnationId>,
+    pub(crate) peer_table: Arc<PeerTable>,
     /// The latest boot of each member that was found in the unapplied log at startup.
-    pub(crate) starts_in_log: BTreeMap<u64, Start>,
-    pub(crate) starts_file: StartsFile,
+    pub(crate) boots_in_log: BTreeMap<u64, Boot>,
+    pub(crate) boot_counter_file: BootCounterFile,
     /// The cluster id derived from the name alone, which bootstrapping and joining members use.
     pub(crate) name_id: u128,
     /// Set to the reason when this member must stop.
     pub(crate) fatal: watch::Sender<Option<String>>,
     /// Whether this machine is low on disk space or memory.
-    pub(crate) room_left: watch::Sender<Room>,
+    pub(crate) room_left: watch::Sender<Capacity>,
     /// Why the leader currently rejects all writes, if it does.
     pub(crate) write_rejection: watch::Sender<Option<String>>,
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) link_lags: LinkLags,
     pub(crate) health_reporter: std::sync::OnceLock<std::sync::Weak<dyn health_report::HealthReporter>>,
-    pub(crate) beat: Beat,
+    pub(crate) ticker: Ticker,
     pub(crate) timeouts: Timeouts,
     pub(crate) serving: ServingState,
     pub(crate) suspension: Arc<Suspension>,
@@ -113,15 +113,15 @@ pub struct Wiring {
     /// The durable checkpoint.
     pub snapshots: Arc<Snapshots>,
     /// The incarnation ids of the initial members.
-    pub births: BTreeMap<u64, Birth>,
+    pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// The cluster id derived from the name alone.
     pub name_id: u128,
     /// The peer table.
-    pub acquaintances: Arc<Acquaintances>,
+    pub peer_table: Arc<PeerTable>,
     /// The latest boot of each member that is recorded in the unapplied log.
-    pub starts_in_log: BTreeMap<u64, Start>,
+    pub boots_in_log: BTreeMap<u64, Boot>,
     /// The file with this member's boot counter.
-    pub starts_file: StartsFile,
+    pub boot_counter_file: BootCounterFile,
     /// A reader of Raft's log.
     pub log: LogReader,
     /// Shared with Raft's network.
@@ -155,7 +155,7 @@ impl Replica {
         let (queue, queued) = proposal_queue(wiring.local.tenants());
         let (steps, pending) = reconfiguration::steps();
         let lost = watch::Sender::new(0);
-        let room_left = watch::Sender::new(Room::Enough);
+        let room_left = watch::Sender::new(Capacity::Sufficient);
         let write_rejection = watch::Sender::new(None);
         let envelope = Envelope { cluster: wiring.cluster, from: wiring.member.0, to: 0 };
         let clock = Arc::new(ClusterClock::new(wiring.environment.clone(), wiring.local.clone()));
@@ -164,7 +164,7 @@ impl Replica {
             transport: wiring.transport.clone(),
             leadership: leadership.clone(),
             envelope,
-            acquaintances: wiring.acquaintances.clone(),
+            peer_table: wiring.peer_table.clone(),
             environment: wiring.environment,
             clock: clock.clone(),
             metrics: wiring.metrics,
@@ -189,10 +189,10 @@ impl Replica {
             raft_ticker: RaftTicker::new(wiring.heartbeat, wiring.lease),
             leadership: leadership.clone(),
             lost,
-            births: wiring.births,
-            acquaintances: wiring.acquaintances.clone(),
-            starts_in_log: wiring.starts_in_log,
-            starts_file: wiring.starts_file,
+            incarnation_ids: wiring.incarnation_ids,
+            peer_table: wiring.peer_table.clone(),
+            boots_in_log: wiring.boots_in_log,
+            boot_counter_file: wiring.boot_counter_file,
             name_id: wiring.name_id,
             fatal: watch::Sender::new(None),
             room_left: room_left.clone(),
@@ -200,7 +200,7 @@ impl Replica {
             clock,
             link_lags: LinkLags::default(),
             health_reporter: Default::default(),
-            beat: Beat::start(),
+            ticker: Ticker::start(),
             timeouts: Timeouts::new(wiring.lease),
             serving: ServingState::default(),
             suspension: wiring.suspension,
@@ -225,8 +225,8 @@ impl Replica {
     }
 
     /// Returns the ticker that this member's periodic tasks share.
-    pub fn beat(&self) -> Beat {
-        self.inner.beat
+    pub fn ticker(&self) -> Ticker {
+        self.inner.ticker
     }
 
     /// Returns the cluster id.

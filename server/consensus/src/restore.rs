@@ -14,16 +14,16 @@ use openraft::storage::RaftLogStorage;
 use openraft::vote::RaftLeaderId;
 use quorate_core::state::{LoadError, State};
 
-use crate::bootstrap::{self, FoundingError};
+use crate::bootstrap::{self, BootstrapError};
 use crate::cluster_id;
 use crate::config::ReplicaConfig;
 use crate::startup::StorageError;
 use quorate_runtime::environment::Environment;
-use quorate_storage::bootstrap_file::{self, BirthRecord};
+use quorate_storage::bootstrap_file::{self, BootstrapRecord};
 use quorate_storage::checkpoint::{CheckpointMeta, SledCheckpoints, store_state};
 use quorate_storage::data_dir::lock_data_dir;
 use quorate_storage::files::DiskFiles;
-use quorate_storage::log_store::{Begin, LogError, LogOptions, LogStore, WriterMode};
+use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
 use quorate_storage::snapshot_store::{SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
 
@@ -62,12 +62,12 @@ pub fn begin(
 ) -> Result<Restored, StorageError> {
     let _lock = lock_data_dir(&config.data_dir)?;
     bootstrap::check_empty(&DiskFiles, &config.data_dir).map_err(|error| match error {
-        FoundingError::Foreign { directory } => FoundingError::NotEmpty { directory },
+        BootstrapError::Foreign { directory } => BootstrapError::NotEmpty { directory },
         error => error,
     })?;
-    let birth = u128::from_le_bytes(environment.entropy());
-    let births = BTreeMap::from([(config.member.0, birth)]);
-    let cluster = cluster_id::by_initial_members(&config.cluster_name, &births);
+    let incarnation_id = u128::from_le_bytes(environment.entropy());
+    let incarnation_ids = BTreeMap::from([(config.member.0, incarnation_id)]);
+    let cluster = cluster_id::by_initial_members(&config.cluster_name, &incarnation_ids);
     let contradiction = |error: LoadError| StorageError::State(error.to_string());
     let state = state()?.into_restored(cluster, old).map_err(contradiction)?;
     let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0 };
@@ -82,14 +82,14 @@ pub fn begin(
         membership: StoredMembership::new(Some(applied), membership),
         zxid: state.zxid(),
         digest: state.digest(),
-        rules: state.rules(),
+        cluster_version: state.cluster_version(),
     };
     let store = SledCheckpoints::open(&config.data_dir.join("checkpoint"))?;
     store_state(&store, &state, &meta)?;
     begin_log(config.data_dir.join("log"), applied)?;
     // Write the bootstrap file last, because no member starts from a directory without it.
-    let record = BirthRecord { cluster, id: member, birth, births, is_member: true };
-    bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(FoundingError::from)?;
+    let record = BootstrapRecord { cluster, id: member, incarnation_id, incarnation_ids, is_member: true };
+    bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(BootstrapError::from)?;
     Ok(restored)
 }
 
@@ -97,7 +97,7 @@ pub fn begin(
 /// later, the empty log would be mistaken for the complete history.
 fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
     let options = LogOptions { writer: WriterMode::Inline, ..LogOptions::new(&directory) };
-    let (mut log, _) = LogStore::open(options, Begin::New)?;
+    let (mut log, _) = LogStore::open(options, OpenMode::New)?;
     let purged = async {
         log.purge(applied).await?;
         log.flush().await

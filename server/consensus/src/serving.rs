@@ -204,7 +204,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
         async move {
             // The result of a slow round is already old, so the next round starts at once.
             if previous.is_some_and(|previous| previous.elapsed() < ROUND_PERIOD) {
-                inner.beat.next(ROUND_PERIOD).await;
+                inner.ticker.next(ROUND_PERIOD).await;
             }
             let started = Instant::now();
             Some(((started, inner.barrier.index().await), Some(started)))
@@ -223,7 +223,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
             }
             Ok(()) = inner.local.wait_applied(awaited.unwrap_or(0)), if awaited.is_some() => {}
             Ok(()) = suspension.changed() => {}
-            () = inner.beat.next(ROUND_PERIOD) => {}
+            () = inner.ticker.next(ROUND_PERIOD) => {}
         }
         rounds.apply(inner.local.progress_now().index);
         inner.serving.current_at.send_replace(rounds.current_at);

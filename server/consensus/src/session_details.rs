@@ -12,7 +12,7 @@ use crate::{Inner, Replica, STATUS_TIMEOUT};
 
 /// The details of one session that only individual members know.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SessionFacts {
+pub struct SessionDetails {
     /// The client's authenticated identities, as reported by the member that it is connected to.
     pub identities: Vec<Identity>,
     /// The time since the leader last received a heartbeat for the session, in milliseconds.
@@ -21,13 +21,13 @@ pub struct SessionFacts {
 
 impl Inner {
     /// Returns this member's local details of the sessions.
-    pub(super) fn session_details(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionFacts> {
+    pub(super) fn session_details(&self, sessions: &[SessionId]) -> BTreeMap<SessionId, SessionDetails> {
         let is_leader = self.leadership.borrow().leader.is_some_and(|leader| leader == self.member);
         let identities = self.local.identities_of(sessions);
         let facts = |(session, identities): (&SessionId, Vec<Identity>)| {
             let silence = self.touches.silence(*session).filter(|_| is_leader);
             let silent_ms = silence.map(|silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX));
-            (*session, SessionFacts { identities, silent_ms })
+            (*session, SessionDetails { identities, silent_ms })
         };
         sessions.iter().zip(identities).map(facts).collect()
     }
@@ -35,7 +35,10 @@ impl Inner {
 
 impl Replica {
     /// Collects and merges the details of the sessions from all members. Members that time out are skipped.
-    pub async fn ask_sessions(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionFacts> {
+    pub async fn fetch_session_details(
+        &self,
+        sessions: Vec<SessionId>,
+    ) -> BTreeMap<SessionId, SessionDetails> {
         let mut known = self.inner.session_details(&sessions);
         let request = PeerRequest::Sessions(sessions);
         let others = self.members().into_iter().filter(|member| member.id != self.inner.member);

@@ -3,9 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use quorate_core::breaks::{Break, is_broken};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 
 use crate::messages::{PeerRequest, PeerResponse, TouchResponse};
 use crate::{Inner, Replica};
@@ -81,7 +81,7 @@ impl Inner {
             return Err(unavailable("this member is not the leader"));
         }
         let ending = self.touches.touch(sessions);
-        if is_broken(Break::HeartbeatWithoutQuorum) {
+        if is_injected(InjectedBug::HeartbeatWithoutQuorum) {
             return Ok(TouchResponse::default());
         }
         // The heartbeats count only if this member is still the leader *after* recording them.

@@ -29,13 +29,13 @@ use tokio::time::{Duration, Instant};
 use crate::Inner;
 use crate::config::Checkpoints;
 use crate::log_retention::{Log, LogHolds, Transfer};
-use crate::proposer::Room;
+use crate::proposer::Capacity;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource,
 };
 use quorate_storage::log_store::LogReader;
-use quorate_storage::snapshot_store::{Received, SnapshotReceiver, SnapshotStore};
+use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{Entry, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::{Inbound, PeerError};
 
@@ -56,14 +56,14 @@ pub enum SnapshotHandle {
     /// This member's own durable checkpoint.
     Checkpoint,
     /// A peer's snapshot, fully received and stored durably next to the current checkpoint.
-    Received(Box<Received>),
+    ReceivedSnapshot(Box<ReceivedSnapshot>),
 }
 
 impl std::fmt::Debug for SnapshotHandle {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(match self {
             SnapshotHandle::Checkpoint => "Checkpoint",
-            SnapshotHandle::Received(_) => "Received",
+            SnapshotHandle::ReceivedSnapshot(_) => "Received",
         })
     }
 }
@@ -140,7 +140,7 @@ impl Snapshots {
                 membership: meta.last_membership.clone(),
                 zxid: state.zxid(),
                 digest: state.digest(),
-                rules: state.rules(),
+                cluster_version: state.cluster_version(),
             }
         }));
         true
@@ -168,7 +168,7 @@ impl Snapshots {
     /// Makes a received snapshot the durable checkpoint and returns its state. The caller must replace the
     /// local state with it before anything is applied or frozen.
     pub async fn install(&self, snapshot: SnapshotHandle) -> io::Result<State> {
-        let SnapshotHandle::Received(received) = snapshot else {
+        let SnapshotHandle::ReceivedSnapshot(received) = snapshot else {
             return Err(io::Error::other("a snapshot to install was not received from a peer"));
         };
         // Discard the frozen view first, so that old state is not written into the new checkpoint.
@@ -194,12 +194,12 @@ impl Snapshots {
 
     /// Returns the size of the log on disk, in bytes.
     pub fn log_bytes(&self) -> u64 {
-        self.log.figures().disk_bytes
+        self.log.stats().disk_bytes
     }
 
     /// Returns the index up to which the log has been purged.
     pub fn purged_index(&self) -> u64 {
-        self.log.figures().purged.map_or(0, |id| id.index)
+        self.log.stats().purged.map_or(0, |id| id.index)
     }
 
     /// Reads entries `first..=last`, limited to about the size of one message.
@@ -221,7 +221,7 @@ impl Snapshots {
     /// for that peer.
     pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Chunks, Transfer), String> {
         let (meta, pieces) = self.open_file().await.map_err(|error| error.to_string())?;
-        let transfer = self.holds.begin(peer, meta.applied.index, self.log.figures().bytes_written);
+        let transfer = self.holds.begin(peer, meta.applied.index, self.log.stats().bytes_written);
         Ok((meta.snapshot_meta(), pieces, transfer))
     }
 
@@ -273,7 +273,7 @@ impl Snapshots {
             return Err("the snapshot received is older than the one offered".into());
         }
         tracing::info!(index = received.meta.applied.index, "received a snapshot from the leader");
-        Ok(Snapshot { meta, snapshot: SnapshotHandle::Received(Box::new(received)) })
+        Ok(Snapshot { meta, snapshot: SnapshotHandle::ReceivedSnapshot(Box::new(received)) })
     }
 }
 
@@ -314,22 +314,22 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// Triggers checkpoints when they are due and purges the log after them, until shutdown.
 pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
     let snapshots = inner.snapshots.clone();
-    let mut written = (snapshots.log.figures().bytes_written, Instant::now());
+    let mut written = (snapshots.log.stats().bytes_written, Instant::now());
     // Purge only up to the previous checkpoint, so that the log still covers the latest one if it turns out
     // to be corrupt.
     let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
     let mut purged = before;
     let mut warned_at = Duration::ZERO;
     loop {
-        inner.beat.next(POLL_INTERVAL).await;
+        inner.ticker.next(POLL_INTERVAL).await;
         let durable = snapshots.durable_index();
         if durable > last {
             (before, last) = (last, durable);
         }
-        if matches!(*inner.room_left.borrow(), Room::LittleDisk | Room::NoDisk) {
+        if matches!(*inner.room_left.borrow(), Capacity::LowDisk | Capacity::DiskFull) {
             snapshots.holds.clear();
         }
-        let appended = snapshots.log.figures().bytes_written;
+        let appended = snapshots.log.stats().bytes_written;
         let limit = snapshots.holds.limit(Log { purgeable: before, appended, matched: &inner.matched() });
         // Raft defers a purge while it is sending the affected entries to a follower. Wait for the previous
         // purge to finish: a target that kept advancing would always overlap a lagging follower's entries,

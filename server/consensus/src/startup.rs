@@ -15,16 +15,16 @@ use std::sync::Arc;
 use openraft::SnapshotPolicy;
 use openraft::storage::RaftLogReader;
 use quorate_core::batch::Batch;
-use quorate_core::breaks::{Break, is_broken};
-use quorate_core::cluster::Start;
+use quorate_core::cluster::Boot;
 use quorate_core::command::Operation;
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::state::State;
 
 use crate::QuorateRaft;
-use crate::bootstrap::{self, FoundingError};
+use crate::bootstrap::{self, BootstrapError};
 use crate::config::ReplicaConfig;
 use crate::network::PeerNetworkFactory;
-use crate::peer_table::Acquaintances;
+use crate::peer_table::PeerTable;
 use crate::snapshots::Snapshots;
 use crate::state_machine::StateMachine;
 use crate::suspension::Suspension;
@@ -33,7 +33,7 @@ use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, Checkpointer, SledCheckpoints, WorkMode};
 use quorate_storage::data_dir::DataDirError;
 use quorate_storage::files::{DiskFiles, Files, TEMPORARY_ENDING};
-use quorate_storage::log_store::{Begin, LogError, LogOptions, LogReader, LogStore, WriterMode};
+use quorate_storage::log_store::{LogError, LogOptions, LogReader, LogStore, OpenMode, WriterMode};
 use quorate_storage::snapshot_store::{OpenCheckpoints, OpenedCheckpoint, SnapshotStore, open_or_rebuild};
 use quorate_storage::types::{EntryPayload, StoredMembership};
 use quorate_transport::peer::PeerTransport;
@@ -55,7 +55,7 @@ pub enum StorageError {
     Thread(std::io::Error),
     /// Bootstrap failed, or the bootstrap file is unusable.
     #[error(transparent)]
-    Founding(#[from] FoundingError),
+    Bootstrap(#[from] BootstrapError),
     /// Raft's configuration is invalid.
     #[error("invalid raft configuration: {0}")]
     RaftConfig(String),
@@ -99,7 +99,7 @@ pub struct Disk {
 
 impl Disk {
     /// Uses the real file system.
-    pub fn machine() -> Disk {
+    pub fn real() -> Disk {
         Disk {
             files: Arc::new(DiskFiles),
             checkpoints: Arc::new(|path| Ok(Arc::new(SledCheckpoints::open(path)?))),
@@ -136,7 +136,7 @@ pub struct Started {
     /// The durable checkpoint.
     pub snapshots: Arc<Snapshots>,
     /// The latest boot of each member that is recorded in the unapplied log.
-    pub starts_in_log: BTreeMap<u64, Start>,
+    pub boots_in_log: BTreeMap<u64, Boot>,
     /// A reader of Raft's log.
     pub log: LogReader,
     /// Shared with Raft's network.
@@ -156,11 +156,11 @@ pub fn open(
     // first segment is durable leaves only a temporary file.
     let is_complete = |name: &String| !name.ends_with(TEMPORARY_ENDING);
     let has_begun = disk.files.list(&directory).is_ok_and(|names| names.iter().any(is_complete));
-    let begin = if is_new && !has_begun { Begin::New } else { Begin::Existing };
+    let begin = if is_new && !has_begun { OpenMode::New } else { OpenMode::Existing };
     let mut options = LogOptions::new(directory);
     options.files = disk.files.clone();
     options.writer = disk.writer.clone();
-    options.sync_meter = Some(metrics.fsync.clone());
+    options.sync_histogram = Some(metrics.fsync.clone());
     if let Some(sizes) = disk.segments {
         options.segment_bytes = sizes.segment_bytes;
         options.growth_bytes = sizes.growth_bytes;
@@ -171,7 +171,7 @@ pub fn open(
     }
     let path = config.data_dir.join("checkpoint");
     let files = SnapshotStore::open(disk.files.clone(), config.data_dir.join("snapshots"))?;
-    let purged = log.reader().figures().purged;
+    let purged = log.reader().stats().purged;
     let OpenedCheckpoint { store, loaded } =
         open_or_rebuild(&disk.checkpoints, &path, &files, purged, index_seed)?;
     let (state, durable) = match loaded {
@@ -187,8 +187,8 @@ pub fn open(
 /// Starts Raft. On a new cluster, the initial member with the lowest id initializes the membership.
 pub async fn start_raft(
     config: &ReplicaConfig,
-    founded: &bootstrap::Founded,
-    acquaintances: Arc<Acquaintances>,
+    bootstrapped: &bootstrap::Bootstrapped,
+    peer_table: Arc<PeerTable>,
     stores: Stores,
     local: Arc<LocalState>,
     transport: Arc<dyn PeerTransport>,
@@ -197,7 +197,9 @@ pub async fn start_raft(
     let raft_config = raft_config(config)?;
     let Stores { mut log, checkpointer, files, durable, disk } = stores;
     if let Some(meta) = &durable {
-        log.settle_behind(meta.applied).await.map_err(|error| StorageError::Raft(error.to_string()))?;
+        log.reconcile_with_checkpoint(meta.applied)
+            .await
+            .map_err(|error| StorageError::Raft(error.to_string()))?;
     }
     let (applied, membership) = match &durable {
         Some(meta) => (Some(meta.applied), meta.membership.clone()),
@@ -215,9 +217,9 @@ pub async fn start_raft(
     let network = PeerNetworkFactory {
         transport,
         snapshots: snapshots.clone(),
-        cluster: founded.cluster,
+        cluster: bootstrapped.cluster,
         member: config.member.0,
-        acquaintances,
+        peer_table,
         suspension: suspension.clone(),
     };
     let mut tail = log.reader();
@@ -225,26 +227,26 @@ pub async fn start_raft(
     let raft = QuorateRaft::new(config.member.0, Arc::new(raft_config), network, log, machine)
         .await
         .map_err(|fatal| StorageError::Raft(fatal.to_string()))?;
-    if founded.is_new {
+    if bootstrapped.is_new {
         // Only one initial member initializes Raft, so that there is no race for the first term.
-        let is_founder = !config.join && founded.births.contains_key(&config.member.0);
-        let initializes = is_founder && config.founders.keys().next() == Some(&config.member.0);
+        let is_initial_member = !config.join && bootstrapped.incarnation_ids.contains_key(&config.member.0);
+        let initializes = is_initial_member && config.initial_members.keys().next() == Some(&config.member.0);
         if initializes
             && !raft.is_initialized().await.map_err(|fatal| StorageError::Raft(fatal.to_string()))?
         {
-            raft.initialize(config.founders.clone())
+            raft.initialize(config.initial_members.clone())
                 .await
                 .map_err(|error| StorageError::Raft(error.to_string()))?;
         }
-        bootstrap::mark_as_member(disk.as_ref(), &config.data_dir, founded)?;
+        bootstrap::mark_as_member(disk.as_ref(), &config.data_dir, bootstrapped)?;
     }
-    let starts_in_log = read_boots(&mut tail, local.progress_now().index).await?;
-    Ok(Started { raft, snapshots, starts_in_log, log: tail, suspension })
+    let boots_in_log = read_boots(&mut tail, local.progress_now().index).await?;
+    Ok(Started { raft, snapshots, boots_in_log, log: tail, suspension })
 }
 
 /// Returns each member's latest boot in the log after `applied`. Uncommitted entries count too, because a
 /// member writes a boot to its disk before proposing it.
-async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Start>, StorageError> {
+async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Boot>, StorageError> {
     let mut starts = BTreeMap::new();
     let mut next = applied + 1;
     loop {
@@ -282,7 +284,7 @@ fn raft_config(config: &ReplicaConfig) -> Result<openraft::Config, StorageError>
         // A leader sends entries before its own write is durable, so after a crash it may lack entries that
         // followers have. If it resumed its term, it would write different entries under the same log ids. So
         // it must win a new election.
-        enable_leader_restore: Some(is_broken(Break::RestartedLeaderLeadsOn)),
+        enable_leader_restore: Some(is_injected(InjectedBug::RestartedLeaderKeepsTerm)),
         backoff: "20ms 40ms 80ms ..500ms".into(),
         ..openraft::Config::default()
     };

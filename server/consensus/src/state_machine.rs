@@ -11,7 +11,7 @@ use futures_util::{Stream, StreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
-use quorate_core::batch::{Batch, Inapplicable};
+use quorate_core::batch::{Batch, BatchError};
 
 use crate::snapshots::{Snapshot, SnapshotHandle, Snapshots};
 use quorate_runtime::log_throttle::SlowLog;
@@ -57,11 +57,11 @@ impl StateMachine {
                 ),
             )
         };
-        let (stamp, commands) = Batch::to_apply(payload).map_err(|error| match error {
-            Inapplicable::Malformed(error) => undecodable(&error),
-            Inapplicable::Rules(error) => io::Error::other(error),
+        let (header, commands) = Batch::decode_all(payload).map_err(|error| match error {
+            BatchError::Malformed(error) => undecodable(&error),
+            BatchError::ClusterVersion(error) => io::Error::other(error),
         })?;
-        self.local.apply(index, &stamp, &commands);
+        self.local.apply(index, &header, &commands);
         let took = Duration::from_secs_f64(timer.stop_and_record());
         self.slow.note(took, "applying one log entry took long: is the machine overloaded?");
         Ok(())
@@ -84,11 +84,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             let (entry, responder) = next?;
             let log_id = entry.log_id();
             match entry.payload {
-                EntryPayload::Blank => self.local.apply_nothing(log_id.index()),
+                EntryPayload::Blank => self.local.apply_empty_entry(log_id.index()),
                 EntryPayload::Normal(payload) => self.apply_payload(log_id.index(), &payload.0)?,
                 EntryPayload::Membership(membership) => {
                     self.membership = StoredMembership::new(Some(log_id), membership);
-                    self.local.apply_nothing(log_id.index());
+                    self.local.apply_empty_entry(log_id.index());
                 }
             }
             self.applied = Some(log_id);

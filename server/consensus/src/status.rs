@@ -9,7 +9,7 @@ use quorate_core::id::MemberId;
 use quorate_transport::peer::{StreamKind, StreamProgress};
 
 use crate::messages::MemberStatus;
-use crate::proposer::Room;
+use crate::proposer::Capacity;
 use crate::{Inner, Replica, membership};
 
 /// A member that has not responded to the leader for this long does not count as following it.
@@ -27,12 +27,12 @@ impl Replica {
     /// Returns descriptions of this member's current problems, for the operator.
     pub fn problems(&self) -> Vec<String> {
         let room = match *self.inner.room_left.borrow() {
-            Room::Enough => None,
-            Room::LittleMemory => Some("memory is almost exhausted; delete data or add memory"),
-            Room::LittleDisk => {
+            Capacity::Sufficient => None,
+            Capacity::LowMemory => Some("memory is almost exhausted; delete data or add memory"),
+            Capacity::LowDisk => {
                 Some("free disk space is below the reserve (disk_reserve_mb); free up disk space")
             }
-            Room::NoDisk => Some(
+            Capacity::DiskFull => Some(
                 "free disk space is below a quarter of the reserve (disk_reserve_mb); free up disk space",
             ),
         };
@@ -42,7 +42,12 @@ impl Replica {
         let suspended = self.inner.suspension.reason().filter(|_| disk.is_none());
         let suspended =
             suspended.map(|reason| format!("this member will not lead until it recovers: {reason}"));
-        room.map(str::to_owned).into_iter().chain(self.refusal()).chain(disk).chain(suspended).collect()
+        room.map(str::to_owned)
+            .into_iter()
+            .chain(self.write_rejection())
+            .chain(disk)
+            .chain(suspended)
+            .collect()
     }
 
     /// Returns the highest committed index that this member knows of.
@@ -60,7 +65,7 @@ impl Replica {
 
     /// Returns the followers that have responded recently and are nearly caught up. Empty unless this member
     /// is the leader.
-    pub fn following(&self) -> BTreeSet<MemberId> {
+    pub fn healthy_followers(&self) -> BTreeSet<MemberId> {
         let metrics = self.inner.raft.metrics();
         let metrics = metrics.borrow_watched();
         let last = metrics.last_log_index.unwrap_or(0);

@@ -41,7 +41,7 @@ impl Throttle {
     /// Returns the command unchanged, or a rejection if it exceeds a rate limit.
     fn admit(&mut self, tenants: &Tenants, encoded: Bytes) -> Bytes {
         let Ok(mut command) = Command::decode(&encoded) else { return encoded };
-        if command.origin == Origin::House {
+        if command.origin == Origin::Internal {
             return encoded;
         }
         // A transaction takes one token from each quota that it writes under, or none if any quota rejects
@@ -60,7 +60,7 @@ impl Throttle {
             return encoded;
         };
         let detail = format!("the quota of {path} allows {limit} writes a second; retry with backoff");
-        command.operation = Operation::Refused(Error::new(ErrorKind::Overloaded, detail));
+        command.operation = Operation::Rejected(Error::new(ErrorKind::Overloaded, detail));
         command.encoded()
     }
 

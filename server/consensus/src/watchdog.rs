@@ -141,7 +141,7 @@ fn diagnose(
 pub(super) async fn monitor_disk(inner: Arc<Inner>, log: LogReader) {
     let mut stall = Stall::default();
     loop {
-        inner.beat.next(POLL).await;
+        inner.ticker.next(POLL).await;
         let duration = stall.observe(log.write_in_progress());
         inner.disk_stall.send_if_modified(|known| std::mem::replace(known, duration) != duration);
     }
@@ -185,7 +185,7 @@ async fn detect(inner: &Inner) -> StaleReason {
 async fn monitor_leading(inner: &Inner) -> StaleReason {
     let mut followers: BTreeMap<u64, Follower> = BTreeMap::new();
     loop {
-        inner.beat.next(POLL).await;
+        inner.ticker.next(POLL).await;
         let (voters, contacts, matched) =
             (Voters::of(inner), inner.suspension.take_contacts(), inner.matched());
         let last = inner.raft.metrics().borrow_watched().last_log_index;
@@ -197,8 +197,7 @@ async fn monitor_leading(inner: &Inner) -> StaleReason {
             followers.entry(voter).or_default().observe(Sample {
                 has_responded: contacts.responded.contains(&voter),
                 // Release 0.1.0, which has no handshake, sends no periodic requests either.
-                has_requested: contacts.requested.contains(&voter)
-                    || !inner.acquaintances.has_handshake(voter),
+                has_requested: contacts.requested.contains(&voter) || !inner.peer_table.has_handshake(voter),
                 behind_at: (matched < last).then(|| matched.unwrap_or(0)),
                 acknowledged: inner.bytes_acknowledged(voter),
             });
@@ -214,7 +213,7 @@ async fn monitor_leading(inner: &Inner) -> StaleReason {
 async fn monitor_forwarding(inner: &Inner, leader: u64) -> StaleReason {
     let mut stall = Stall::default();
     loop {
-        inner.beat.next(POLL).await;
+        inner.ticker.next(POLL).await;
         let StreamProgress { acknowledged, in_flight } = inner.stream_progress(leader, StreamKind::Propose);
         if stall.observe((in_flight > 0).then_some(acknowledged)) < FORWARDING_STALL {
             continue;

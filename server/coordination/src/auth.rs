@@ -43,9 +43,9 @@ impl Authenticator {
 
     /// Returns the identities that a connection has without credentials: its IP address and the names in its
     /// client certificate.
-    pub fn welcome(&self, caller: &Caller) -> Vec<Identity> {
+    pub fn connection_identities(&self, caller: &Caller) -> Vec<Identity> {
         let mut identities = ip_identity(caller.address.map(|address| address.ip()));
-        identities.extend_from_slice(&caller.proved);
+        identities.extend_from_slice(&caller.authenticated);
         if self.supers.iter().any(|named| roles::is(named, &identities)) {
             identities.push(Identity::superuser());
         }
@@ -56,7 +56,7 @@ impl Authenticator {
     ///
     /// # Errors
     /// `AuthFailed` for an unknown scheme, or a credential that is malformed or too long.
-    pub fn prove(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
+    pub fn authenticate(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
         let failed = |detail: String| Err(Error::new(ErrorKind::AuthFailed, detail));
         if scheme != "digest" {
             let scheme: String = scheme.chars().take(SCHEME_CHARS_SHOWN).collect();
@@ -87,7 +87,7 @@ impl Authenticator {
 ///
 /// # Errors
 /// `TooLarge` if the total would exceed the limit. In that case `known` is unchanged.
-pub fn gather(known: &mut Vec<Identity>, proved: &[Identity]) -> Result<(), Error> {
+pub fn merge_identities(known: &mut Vec<Identity>, proved: &[Identity]) -> Result<(), Error> {
     let added: Vec<_> = proved.iter().filter(|identity| !known.contains(identity)).cloned().collect();
     check_count("identities", known.len() + added.len())?;
     known.extend(added);
@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     fn auth_error(scheme: &str, credential: &str) -> Error {
-        let proved = Authenticator::default().prove(scheme, credential.as_bytes());
+        let proved = Authenticator::default().authenticate(scheme, credential.as_bytes());
         proved.expect_err("authentication must fail")
     }
 
@@ -123,7 +123,8 @@ mod tests {
         let user = |bytes| "u".repeat(bytes);
         // The id adds a colon and the 28 characters of the digest.
         let longest = user(ID_BYTES_MAX - 29);
-        let proved = Authenticator::default().prove("digest", longest.as_bytes()).expect("authenticated");
+        let proved =
+            Authenticator::default().authenticate("digest", longest.as_bytes()).expect("authenticated");
         assert_eq!(proved[0].id.len(), ID_BYTES_MAX);
         for credential in [user(ID_BYTES_MAX - 28), user(1 << 20), format!("u:{}", user(1 << 20))] {
             let error = auth_error("digest", &credential);
@@ -138,9 +139,10 @@ mod tests {
         let identity = |index: usize| Identity { scheme: "digest".into(), id: index.to_string() };
         let mut known = Vec::new();
         for index in (0..IDENTITIES_MAX).chain(0..IDENTITIES_MAX) {
-            gather(&mut known, &[identity(index)]).expect("within the limit");
+            merge_identities(&mut known, &[identity(index)]).expect("within the limit");
         }
-        let error = gather(&mut known, &[identity(0), identity(IDENTITIES_MAX)]).expect_err("one too many");
+        let error =
+            merge_identities(&mut known, &[identity(0), identity(IDENTITIES_MAX)]).expect_err("one too many");
         assert_eq!((error.kind, known.len()), (ErrorKind::TooLarge, IDENTITIES_MAX));
         assert!(error.detail.contains("at most 64"), "{error}");
     }

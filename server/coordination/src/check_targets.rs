@@ -25,7 +25,7 @@ pub enum CheckTargets {
     Networks(Arc<[Network]>),
     /// The default: every address except loopback, link-local, unspecified, multicast and broadcast
     /// addresses.
-    Usual {
+    Standard {
         /// Also allows loopback. Set when only clients on this host can register instances.
         with_loopback: bool,
     },
@@ -90,8 +90,8 @@ impl CheckTargets {
         let address = address.to_canonical();
         match self {
             CheckTargets::Networks(networks) => networks.iter().any(|network| network.contains(address)),
-            CheckTargets::Usual { with_loopback } if address.is_loopback() => *with_loopback,
-            CheckTargets::Usual { .. } => match address {
+            CheckTargets::Standard { with_loopback } if address.is_loopback() => *with_loopback,
+            CheckTargets::Standard { .. } => match address {
                 IpAddr::V4(address) => is_default_target_v4(address),
                 IpAddr::V6(address) => is_default_target_v6(address),
             },
@@ -165,7 +165,7 @@ mod tests {
 
     #[test]
     fn default_targets_exclude_host_local_addresses() {
-        let default_targets = CheckTargets::Usual { with_loopback: false };
+        let default_targets = CheckTargets::Standard { with_loopback: false };
         for address in ["10.0.0.1", "192.0.2.1", "172.17.0.2", "fd12::1", "2001:db8::1"] {
             assert!(allowed(&default_targets, address), "{address}");
         }
@@ -188,13 +188,13 @@ mod tests {
         for address in forbidden {
             assert!(!allowed(&default_targets, address), "{address}");
         }
-        assert!(allowed(&CheckTargets::Usual { with_loopback: true }, "127.0.0.1"));
-        assert!(!allowed(&CheckTargets::Usual { with_loopback: true }, "169.254.169.254"));
+        assert!(allowed(&CheckTargets::Standard { with_loopback: true }, "127.0.0.1"));
+        assert!(!allowed(&CheckTargets::Standard { with_loopback: true }, "169.254.169.254"));
     }
 
     #[test]
     fn a_rejection_names_the_field() {
-        let default_targets = CheckTargets::Usual { with_loopback: false };
+        let default_targets = CheckTargets::Standard { with_loopback: false };
         let mut instance = Instance::new("a", "169.254.169.254", 80);
         default_targets.check(&instance).expect("an instance without a check may have any address");
         instance.check = Some(Check::new(CheckKind::Http { path: "/latest/meta-data".into() }));

@@ -24,13 +24,13 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::Coordinator;
-use crate::auth::gather;
+use crate::auth::merge_identities;
 use crate::read::{check_paths, required_consistency};
 use quorate_consensus::serving::Serving;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_state::local_state::Attaching;
-use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, Waiting, inbox};
-use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, PROMISED_BYTES, outbox};
+use quorate_state::local_state::AttachParams;
+use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, QueuedRequest, inbox};
+use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_REPLY_BYTES, outbox};
 
 /// Maximum number of requests taken from an inbox in one batch.
 const BATCH_MAX: usize = 512;
@@ -105,12 +105,12 @@ impl Coordinator {
             None => Operation::OpenSession { timeout_ms, member },
             Some((session, password)) => Operation::Attach { session, password, member, timeout_ms },
         };
-        let (outbox, outbox_reader) = outbox(Some(&self.shared.metrics.clients_cut_off));
+        let (outbox, outbox_reader) = outbox(Some(&self.shared.metrics.slow_clients_disconnected));
         let progress = Arc::new(Notify::new());
         // This instant is a safe lower bound: the leader starts the session's timer later, when it applies
         // the attach.
         let (confirmations, confirmed_at) = watch::channel(Instant::now());
-        let attaching = Attaching {
+        let attaching = AttachParams {
             confirmed_at: confirmations,
             outbox: outbox.clone(),
             identities: connect.identities.clone(),
@@ -263,7 +263,7 @@ impl SessionLoop {
         Ok(())
     }
 
-    async fn serve_batch(&mut self, taken: &mut Vec<Waiting>) -> Result<(), Detached> {
+    async fn serve_batch(&mut self, taken: &mut Vec<QueuedRequest>) -> Result<(), Detached> {
         let (session, epoch) = self.id;
         let mut reads = Vec::new();
         for waiting in taken.drain(..) {
@@ -291,11 +291,11 @@ impl SessionLoop {
                 Incoming::Identified { xid, identities } => {
                     self.serve_reads(&mut reads).await?;
                     self.wait_in_flight(0, 0).await?;
-                    let merged = gather(&mut self.identities, &identities);
+                    let merged = merge_identities(&mut self.identities, &identities);
                     self.coordinator.shared.local.identify(session, epoch, &self.identities);
                     self.respond_to_read(xid, merged.map(|()| ReadResult::Identities(identities)));
                 }
-                Incoming::Refused { xid, error } => {
+                Incoming::Rejected { xid, error } => {
                     self.serve_reads(&mut reads).await?;
                     self.wait_in_flight(0, 0).await?;
                     self.respond_to_read(xid, Err(error));
@@ -366,9 +366,9 @@ impl SessionLoop {
             return Err(self.end(reason.into()));
         }
         let local = &self.coordinator.shared.local;
-        let waiting_max = (PROMISED_BYTES / self.coordinator.limits().znode_bytes.max(1)).max(1);
+        let waiting_max = (RESERVED_REPLY_BYTES / self.coordinator.limits().znode_bytes.max(1)).max(1);
         for (xid, request, consistency) in reads.drain(..) {
-            if !self.outbox.has_room() {
+            if !self.outbox.has_capacity() {
                 self.wait_outbox_capacity().await?;
             }
             let rejection = match &fresh {
@@ -401,7 +401,7 @@ impl SessionLoop {
     /// so they need this backpressure. Disconnects a client that consumes nothing for [`SLOW_CLIENT_TIMEOUT`].
     async fn wait_outbox_capacity(&self) -> Result<(), Detached> {
         let mut taken = Instant::now();
-        while !self.outbox.has_room() {
+        while !self.outbox.has_capacity() {
             match timeout(self.timeout / 3, self.outbox.taken()).await {
                 Ok(()) => taken = Instant::now(),
                 Err(_) if taken.elapsed() < SLOW_CLIENT_TIMEOUT => {}

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_core::breaks::{Break, is_broken};
 use quorate_core::id::{AttachEpoch, SessionId};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::state::SessionView;
 use tokio::time::Instant;
 
@@ -145,7 +145,7 @@ impl Timers {
         });
         for session in new.into_iter().chain(sessions) {
             let mut timer = Timer { epoch: session.epoch, since: now, ending: None };
-            if is_broken(Break::NewLeaderExpiresAll) {
+            if is_injected(InjectedBug::NewLeaderExpiresAll) {
                 timer.since = now.checked_sub(2 * timeout_of(&session)).unwrap_or(now);
             }
             check(&session, &mut timer);
@@ -156,7 +156,7 @@ impl Timers {
 
 fn timeout_of(session: &SessionView) -> Duration {
     let timeout = Duration::from_millis(session.timeout_ms.into());
-    if is_broken(Break::HalfTheTimeout) { timeout / 2 } else { timeout }
+    if is_injected(InjectedBug::HalfTheTimeout) { timeout / 2 } else { timeout }
 }
 
 #[cfg(test)]

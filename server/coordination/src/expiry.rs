@@ -11,9 +11,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::breaks::{Break, is_broken};
 use quorate_core::command::{CloseReason, Operation};
 use quorate_core::id::Zxid;
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::state::{Expirable, ExpirableNode};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -112,7 +112,8 @@ impl Coordinator {
                 () = sleep(pause) => {}
             }
             let current = *leadership.borrow_and_update();
-            leads = current.leader == Some(self.shared.member) || is_broken(Break::ExpireByLocalClock);
+            leads =
+                current.leader == Some(self.shared.member) || is_injected(InjectedBug::ExpireByLocalClock);
             if !leads {
                 term_served = None;
             } else if term_served != Some(current.term) {
@@ -121,7 +122,7 @@ impl Coordinator {
                     continue;
                 }
                 term_served = Some(current.term);
-                if !is_broken(Break::OldDeadlines) {
+                if !is_injected(InjectedBug::OldDeadlines) {
                     self.shared.deadlines.clear();
                 }
                 nodes_next = Instant::now();
@@ -178,7 +179,7 @@ impl Coordinator {
 
     /// Returns whether a quorum currently responds. Nothing may be expired without one.
     async fn has_quorum(&self) -> bool {
-        is_broken(Break::ExpireByLocalClock)
+        is_injected(InjectedBug::ExpireByLocalClock)
             || matches!(timeout(QUORUM_TIMEOUT, self.shared.replica.touch(Vec::new())).await, Ok(Ok(_)))
     }
 

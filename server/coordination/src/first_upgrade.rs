@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use quorate_core::acl::Identity;
+use quorate_core::cluster_version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::rules::Rules;
 use tokio::time::timeout;
 
 use crate::Coordinator;
@@ -31,7 +31,7 @@ impl Coordinator {
                 "cannot change roles or links until the new cluster has elected its first leader; try again",
             )
         })?;
-        match self.shared.local.with_state(|state| state.rules().knows_roles()) {
+        match self.shared.local.with_state(|state| state.cluster_version().supports_roles()) {
             true => Ok(()),
             false => self.check_admin(identities, "roles and links"),
         }
@@ -40,6 +40,6 @@ impl Coordinator {
     /// Returns whether this is a new cluster that has not set its cluster version yet.
     pub fn awaits_first_upgrade(&self) -> bool {
         self.shared.replica.has_own_id()
-            && self.shared.local.with_state(|state| state.rules()) == Rules::FIRST
+            && self.shared.local.with_state(|state| state.cluster_version()) == ClusterVersion::FIRST
     }
 }

@@ -85,7 +85,7 @@ impl Coordinator {
                         // An expiring session gets no response. If the session survives, its client sends
                         // another heartbeat.
                         if touched.ending.binary_search(&(session, epoch)).is_err() {
-                            self.shared.local.answer_heartbeat(session, epoch, sequence);
+                            self.shared.local.queue_heartbeat_response(session, epoch, sequence);
                         }
                     }
                 }

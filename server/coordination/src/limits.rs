@@ -36,7 +36,7 @@ pub struct Limits {
     pub check_targets: CheckTargets,
     /// Whether administration requires a role. If so, writes to roles, links and quotas require one at every
     /// cluster version.
-    pub needs_roles: bool,
+    pub requires_roles: bool,
 }
 
 /// Maximum length of a sequential node's suffix: ten digits and a sign.
@@ -59,8 +59,8 @@ impl Default for Limits {
             session_timeout_max_ms: 40_000,
             session_writes: 4096,
             session_write_bytes: 8 << 20,
-            check_targets: CheckTargets::Usual { with_loopback: true },
-            needs_roles: false,
+            check_targets: CheckTargets::Standard { with_loopback: true },
+            requires_roles: false,
         }
     }
 }

@@ -34,12 +34,12 @@ pub struct Contender {
     /// The name of the contender's node.
     pub name: String,
     /// The contender's details, or `None` if the caller lacks READ permission on its node.
-    pub known: Option<Known>,
+    pub details: Option<ContenderDetails>,
 }
 
 /// The details stored in a contender's node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Known {
+pub struct ContenderDetails {
     /// The fencing token that the contender has while it holds the lock.
     pub token: Zxid,
     /// When the contender joined the queue.
@@ -85,7 +85,7 @@ impl Coordinator {
     /// The same as [`Coordinator::read`].
     pub async fn lock(&self, identities: &[Identity], path: &str) -> Result<Lock, Error> {
         let exists = ReadRequest::Exists { path: path.into(), watch: None };
-        if let ReadResult::Exists(stat) = self.look(identities, &exists).await?
+        if let ReadResult::Exists(stat) = self.read_local(identities, &exists).await?
             && stat.num_children > CHILDREN_MAX
         {
             return Ok(Lock { path: path.into(), queue: Vec::new(), waiting: None });
@@ -98,7 +98,7 @@ impl Coordinator {
             with_data: false,
             watch: None,
         };
-        let ReadResult::Children { children, .. } = self.look(identities, &list).await? else {
+        let ReadResult::Children { children, .. } = self.read_local(identities, &list).await? else {
             return Err(Error::new(ErrorKind::Internal, "unexpected result of a list request"));
         };
         let mut queue: Vec<(u32, String)> = children
@@ -111,14 +111,17 @@ impl Coordinator {
         for (_, name) in queue.into_iter().take(SHOWN_MAX) {
             let get =
                 ReadRequest::Get { path: format!("{}/{name}", path.trim_end_matches('/')), watch: None };
-            let known = match self.look(identities, &get).await {
-                Ok(ReadResult::Data { data, stat }) => {
-                    Some(Known { token: stat.czxid, since: stat.ctime, session: stat.ephemeral_owner, data })
-                }
+            let details = match self.read_local(identities, &get).await {
+                Ok(ReadResult::Data { data, stat }) => Some(ContenderDetails {
+                    token: stat.czxid,
+                    since: stat.ctime,
+                    session: stat.ephemeral_owner,
+                    data,
+                }),
                 Err(error) if error.kind == ErrorKind::NoNode => continue,
                 _ => None,
             };
-            shown.push(Contender { name, known });
+            shown.push(Contender { name, details });
         }
         Ok(Lock { path: path.into(), queue: shown, waiting: Some(waiting) })
     }

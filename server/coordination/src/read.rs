@@ -9,9 +9,9 @@
 use std::time::Duration;
 
 use quorate_core::acl::Identity;
-use quorate_core::breaks::{Break, is_broken};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::reply::{ReadReply, ReadResult};
 use quorate_core::request::{Consistency, ReadRequest};
 use tokio::time::{Instant, sleep, timeout};
@@ -49,7 +49,11 @@ impl Coordinator {
     ///
     /// # Errors
     /// The same as [`Coordinator::read`], and the error inside its reply.
-    pub async fn look(&self, identities: &[Identity], request: &ReadRequest) -> Result<ReadResult, Error> {
+    pub async fn read_local(
+        &self,
+        identities: &[Identity],
+        request: &ReadRequest,
+    ) -> Result<ReadResult, Error> {
         self.read(identities, request, Consistency::Session).await?.result
     }
 
@@ -79,7 +83,7 @@ impl Coordinator {
     /// # Errors
     /// `Overloaded` if writes are being rejected; `Unavailable` if no quorum responds in time.
     pub async fn wait_ready(&self) -> Result<(), Error> {
-        if let Some(why) = self.shared.replica.refusal() {
+        if let Some(why) = self.shared.replica.write_rejection() {
             return Err(Error::new(ErrorKind::Overloaded, why));
         }
         let confirmed = timeout(READY_TIMEOUT, self.shared.replica.read_barrier()).await;
@@ -97,7 +101,7 @@ impl Coordinator {
                 self.ensure_serving().await
             }
             Consistency::Session => Ok(()),
-            Consistency::Linearizable if is_broken(Break::StaleReads) => Ok(()),
+            Consistency::Linearizable if is_injected(InjectedBug::StaleReads) => Ok(()),
             Consistency::Linearizable => {
                 self.ensure_serving().await?;
                 tokio::select! {

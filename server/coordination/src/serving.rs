@@ -75,7 +75,10 @@ impl Coordinator {
         if let Serving::Stale(reason) = self.serving() {
             return Err(reason.into());
         }
-        self.shared.replica.refusal().map_or(Ok(()), |why| Err(Error::new(ErrorKind::Overloaded, why)))
+        self.shared
+            .replica
+            .write_rejection()
+            .map_or(Ok(()), |why| Err(Error::new(ErrorKind::Overloaded, why)))
     }
 
     /// Subscribes to the result of [`Coordinator::check_ready`].
@@ -102,7 +105,7 @@ impl Coordinator {
             tokio::select! {
                 biased;
                 Ok(()) = serving.changed() => {}
-                () = self.replica().beat().next(REFRESH) => {}
+                () = self.replica().ticker().next(REFRESH) => {}
             }
         }
     }

@@ -13,14 +13,14 @@ use crate::Coordinator;
 
 impl Coordinator {
     /// Reads the local state as the superuser, without waiting for freshness.
-    pub fn peek(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
+    pub fn read_as_superuser(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
         let identities = [Identity::superuser()];
         let caller = Caller { identities: &identities, session: None };
         self.shared.local.with_state(|state| state.read(request, &caller))
     }
 
     /// Creates a chain of nodes, each a child of the previous one. Existing nodes are left unchanged.
-    pub async fn make_nodes(
+    pub async fn create_missing_nodes(
         &self,
         nodes: impl IntoIterator<Item = (String, CreateMode)>,
         identities: &[Identity],
@@ -65,7 +65,7 @@ impl Coordinator {
         let exists = ReadRequest::Exists { path: path.to_owned(), watch: None };
         let mut is_retry = false;
         loop {
-            let ReadResult::Exists(stat) = self.peek(&exists)? else {
+            let ReadResult::Exists(stat) = self.read_as_superuser(&exists)? else {
                 return Err(Error::new(ErrorKind::NoNode, path));
             };
             if is_retry && stat.mtime > received {

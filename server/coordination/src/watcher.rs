@@ -19,7 +19,7 @@ pub struct Watcher {
 impl Watcher {
     /// Creates a watcher that receives only the events that `identities` may read.
     pub fn new(coordinator: &Coordinator, identities: Vec<Identity>) -> Watcher {
-        let (sender, reader) = outbox(Some(&coordinator.metrics().clients_cut_off));
+        let (sender, reader) = outbox(Some(&coordinator.metrics().slow_clients_disconnected));
         let id = coordinator.local().add_watcher(sender, identities);
         Watcher { coordinator: coordinator.clone(), id, reader }
     }

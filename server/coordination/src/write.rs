@@ -12,17 +12,17 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_core::acl::Identity;
-use quorate_core::breaks::{Break, is_broken};
 use quorate_core::command::{Command, Operation, Origin, RequestId};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::roles::{self, Role};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
 use crate::Coordinator;
 use quorate_runtime::traces::TARGET;
-use quorate_state::local_state::{Attaching, CallResult};
+use quorate_state::local_state::{AttachParams, CallResult};
 
 /// How long a write without a session waits for its result.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -56,7 +56,7 @@ impl Coordinator {
     /// Rejects a write that exceeds a limit or lacks a required role, before it reaches the log.
     async fn admit(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
         self.shared.limits.check(operation)?;
-        if roles::touches_guarded(operation) {
+        if roles::touches_admin_only(operation) {
             // Boxed, as it is rare and would enlarge every write's future.
             Box::pin(self.authorize_role_write(identities)).await?;
         }
@@ -69,7 +69,7 @@ impl Coordinator {
     /// Rejects a caller without the `admin` role, if this member requires roles for administration.
     pub(super) fn check_admin(&self, identities: &[Identity], changed: &str) -> Result<(), Error> {
         let is_admin = || self.shared.local.with_state(|state| state.has_role(identities, Role::Admin));
-        if self.shared.limits.needs_roles && !is_admin() {
+        if self.shared.limits.requires_roles && !is_admin() {
             return Err(Error::new(ErrorKind::NoAuth, format!("only the role admin changes {changed}")));
         }
         Ok(())
@@ -82,15 +82,15 @@ impl Coordinator {
         identities: Vec<Identity>,
         operation: Operation,
         request: Option<RequestId>,
-        attaching: Option<Attaching>,
+        attaching: Option<AttachParams>,
     ) -> CallResult {
-        let fence = self.fence.filter(|_| !is_broken(Break::UnfencedLeaderWrites));
+        let fence = self.fence.filter(|_| !is_injected(InjectedBug::UnfencedLeaderWrites));
         let is_resent = request.is_some() && fence.is_none();
         let origin = Origin::Call { member: self.shared.member, ticket, request };
         let command = Command { origin, identities, operation }.encoded();
         self.shared.limits.check_encoded(command.len())?;
         self.ensure_serving().await?;
-        if let Some(why) = self.shared.replica.refusal() {
+        if let Some(why) = self.shared.replica.write_rejection() {
             return Err(Error::new(ErrorKind::Overloaded, why));
         }
         let _started = self.shared.metrics.proposal.start_timer();
@@ -125,8 +125,8 @@ impl Coordinator {
     /// is based on, so applying it late is harmless. It is fenced by `term`, because a later leader may have
     /// newer information.
     pub(super) fn propose_internal(&self, term: u64, operation: Operation) -> Result<(), Error> {
-        let command = Command { origin: Origin::House, identities: Vec::new(), operation };
-        if is_broken(Break::ExpireByLocalClock) {
+        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        if is_injected(InjectedBug::ExpireByLocalClock) {
             return self.shared.replica.try_propose(command.encoded());
         }
         self.shared.replica.try_propose_as_leader(term, command.encoded())
@@ -150,14 +150,14 @@ impl Coordinator {
     ) -> bool {
         let operation = match self.admit(&operation, identities).await {
             Ok(()) => operation,
-            Err(rejection) => Operation::Refused(rejection),
+            Err(rejection) => Operation::Rejected(rejection),
         };
         let origin = Origin::Session { session, epoch, number, acknowledged };
         let mut command = Command { origin, identities: identities.to_vec(), operation };
         let mut encoded = command.encoded();
         if let Err(rejection) = self.shared.limits.check_encoded(encoded.len()) {
             // Drop the identities too, because they may be what exceeds the limit.
-            (command.identities, command.operation) = (Vec::new(), Operation::Refused(rejection));
+            (command.identities, command.operation) = (Vec::new(), Operation::Rejected(rejection));
             encoded = command.encoded();
         }
         self.shared.local.expect_write(&command, encoded.clone())
@@ -220,7 +220,7 @@ impl Coordinator {
                 self.shared.local.fail_calls_before(ticket);
                 calls_lost.pop_front();
             }
-            if resend && known.leader.is_some() && !is_broken(Break::LostWritesStayLost) {
+            if resend && known.leader.is_some() && !is_injected(InjectedBug::LostWritesNotResent) {
                 let commands = self.shared.local.unapplied();
                 if !commands.is_empty() && self.shared.replica.propose(commands).await.is_err() {
                     return;

@@ -37,21 +37,21 @@ const WRITES_MAX: usize = 64;
 
 /// The result of one probe.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum ProbeResult {
     /// The instance is healthy.
-    Good,
+    Healthy,
     /// The instance responded but is degraded, for the given reason.
-    Doubtful(String),
+    Degraded(String),
     /// The probe failed, for the given reason.
-    Bad(String),
+    Failed(String),
     /// This member lacked a local resource to run the probe. The result does not affect the instance's
     /// health.
-    Unasked,
+    Skipped,
 }
 
 /// Probes the health of an instance. An implementation opens a new connection for each probe and needs no
 /// timeout of its own: the caller cancels the probe after `limit`. Any wait for a local resource must end
-/// before that, with [`Finding::Unasked`].
+/// before that, with [`ProbeResult::Skipped`].
 pub trait Prober: Send + Sync + Debug + 'static {
     /// Probes `address` (host:port) with the protocol that `kind` selects.
     fn probe<'a>(
@@ -59,7 +59,7 @@ pub trait Prober: Send + Sync + Debug + 'static {
         address: &'a str,
         kind: &'a CheckKind,
         limit: Duration,
-    ) -> Pin<Box<dyn Future<Output = Finding> + Send + 'a>>;
+    ) -> Pin<Box<dyn Future<Output = ProbeResult> + Send + 'a>>;
 }
 
 /// Counts an instance's consecutive successes and failures.
@@ -71,19 +71,19 @@ struct ConsecutiveResults {
 
 impl ConsecutiveResults {
     /// Records a probe result, and returns the new health if it differs from `current`.
-    fn count(&mut self, check: &Check, current: Health, finding: &Finding) -> Option<Health> {
+    fn count(&mut self, check: &Check, current: Health, finding: &ProbeResult) -> Option<Health> {
         let new_health = match finding {
-            Finding::Bad(_) => {
+            ProbeResult::Failed(_) => {
                 (self.good, self.bad) = (0, self.bad.saturating_add(1));
                 (self.bad >= check.fall).then_some(Health::Critical)
             }
-            Finding::Good | Finding::Doubtful(_) => {
+            ProbeResult::Healthy | ProbeResult::Degraded(_) => {
                 (self.good, self.bad) = (self.good.saturating_add(1), 0);
-                let health = if *finding == Finding::Good { Health::Passing } else { Health::Warning };
+                let health = if *finding == ProbeResult::Healthy { Health::Passing } else { Health::Warning };
                 // Leaving critical takes `rise` successes. One result switches between passing and warning.
                 (current != Health::Critical || self.good >= check.rise).then_some(health)
             }
-            Finding::Unasked => None,
+            ProbeResult::Skipped => None,
         };
         new_health.filter(|health| *health != current)
     }
@@ -219,10 +219,18 @@ impl Discovery {
     }
 }
 
-async fn probe(prober: Arc<dyn Prober>, probed: Probed, address: String, check: Check) -> (Probed, Finding) {
+async fn probe(
+    prober: Arc<dyn Prober>,
+    probed: Probed,
+    address: String,
+    check: Check,
+) -> (Probed, ProbeResult) {
     let limit = Duration::from_millis(check.timeout_ms.into());
     let finding = timeout(limit, prober.probe(&address, &check.kind, limit)).await;
-    (probed, finding.unwrap_or_else(|_| Finding::Bad(format!("timed out after {} ms", check.timeout_ms))))
+    (
+        probed,
+        finding.unwrap_or_else(|_| ProbeResult::Failed(format!("timed out after {} ms", check.timeout_ms))),
+    )
 }
 
 /// Returns whether a probe result for `one` is also valid for `other`. An instance that re-registers in place
@@ -338,15 +346,15 @@ impl CheckScheduler {
     }
 
     /// Records a probe result, and queues an update if the instance's health changes.
-    fn record_result(&mut self, (name, target): &Probed, finding: &Finding) {
+    fn record_result(&mut self, (name, target): &Probed, finding: &ProbeResult) {
         let is_same = |tracked: &&mut TrackedInstance| is_same_target(&tracked.entry, target);
         let Some(tracked) = self.instances.get_mut(name).filter(is_same) else { return };
         let instance = &tracked.entry.instance;
         let Some(check) = &instance.check else { return };
         let Some(health) = tracked.results.count(check, instance.health, finding) else { return };
         let mut reason = match finding {
-            Finding::Good | Finding::Unasked => String::new(),
-            Finding::Doubtful(why) | Finding::Bad(why) => why.replace(char::is_control, " "),
+            ProbeResult::Healthy | ProbeResult::Skipped => String::new(),
+            ProbeResult::Degraded(why) | ProbeResult::Failed(why) => why.replace(char::is_control, " "),
         };
         let reason_bytes_max = quorate_core::registry::instance::TEXT_BYTES_MAX;
         while reason.len() > reason_bytes_max {
@@ -408,8 +416,8 @@ mod tests {
 
     use super::*;
 
-    fn bad() -> Finding {
-        Finding::Bad("refused".into())
+    fn bad() -> ProbeResult {
+        ProbeResult::Failed("refused".into())
     }
 
     #[test]
@@ -419,15 +427,15 @@ mod tests {
         let mut health = Health::Critical;
         let mut transitions = Vec::new();
         for finding in [
-            Finding::Good,
+            ProbeResult::Healthy,
             bad(),
-            Finding::Good,
-            Finding::Good, // second success: now passing
+            ProbeResult::Healthy,
+            ProbeResult::Healthy, // second success: now passing
             bad(),
             bad(),
-            Finding::Good, // resets the failure count
-            Finding::Doubtful("429".into()),
-            Finding::Good,
+            ProbeResult::Healthy, // resets the failure count
+            ProbeResult::Degraded("429".into()),
+            ProbeResult::Healthy,
             bad(),
             bad(),
             bad(), // third failure: now critical
@@ -448,7 +456,7 @@ mod tests {
         let mut results = ConsecutiveResults::default();
         for _ in 0..1000 {
             assert_eq!(results.count(&check, Health::Passing, &bad()), None);
-            assert_eq!(results.count(&check, Health::Passing, &Finding::Good), None);
+            assert_eq!(results.count(&check, Health::Passing, &ProbeResult::Healthy), None);
         }
     }
 
@@ -529,7 +537,7 @@ mod tests {
         let mut results = ConsecutiveResults::default();
         assert_eq!(results.count(&check, Health::Passing, &bad()), None);
         for _ in 0..10 {
-            assert_eq!(results.count(&check, Health::Passing, &Finding::Unasked), None);
+            assert_eq!(results.count(&check, Health::Passing, &ProbeResult::Skipped), None);
         }
         assert_eq!(results.count(&check, Health::Passing, &bad()), Some(Health::Critical));
     }
@@ -561,7 +569,7 @@ mod tests {
         let at = start + Duration::from_secs(1);
         let (old_probe, address, _) = scheduler.next_due(at).expect("the first check");
         assert_eq!(address, "10.0.0.1:80");
-        (0..2).for_each(|_| scheduler.record_result(&old_probe, &Finding::Good));
+        (0..2).for_each(|_| scheduler.record_result(&old_probe, &ProbeResult::Healthy));
         // A change of load alone keeps the count, so one more success would make the instance pass.
         scheduler.sync_instances(&catalog(&Instance { load: Some(3), ..old.clone() }, 7, 8), at);
         let known = scheduler.instances.values().next().expect("the instance is tracked");
@@ -569,14 +577,14 @@ mod tests {
 
         let new = Instance { ports: Instance::new("a", "10.0.0.1", 81).ports, ..old };
         scheduler.sync_instances(&catalog(&new, 7, 9), at);
-        scheduler.record_result(&old_probe, &Finding::Good);
+        scheduler.record_result(&old_probe, &ProbeResult::Healthy);
         assert!(scheduler.updates.is_empty(), "the old port's result must not count for the new one");
         let at = at + Duration::from_secs(1);
         let (new_probe, address, _) = scheduler.next_due(at).expect("the new port is checked promptly");
         assert_eq!(address, "10.0.0.1:81");
-        (0..2).for_each(|_| scheduler.record_result(&new_probe, &Finding::Good));
+        (0..2).for_each(|_| scheduler.record_result(&new_probe, &ProbeResult::Healthy));
         assert!(scheduler.updates.is_empty(), "the new port needs three successes of its own");
-        scheduler.record_result(&new_probe, &Finding::Good);
+        scheduler.record_result(&new_probe, &ProbeResult::Healthy);
         assert_eq!(scheduler.updates.len(), 1);
     }
 

@@ -41,7 +41,7 @@ impl Discovery {
         identities: &[Identity],
     ) -> Result<(), Error> {
         check_label("caller", caller)?;
-        self.check_open(service, identities)?;
+        self.check_readable(service, identities)?;
         let parent = demand_path(service);
         let path = format!("{parent}/{caller}");
         let known = self.reports_of(&parent)?;
@@ -70,7 +70,7 @@ impl Discovery {
             (above.to_owned(), CreateMode::Container),
             (parent.clone(), CreateMode::Container),
         ];
-        self.coordinator.make_nodes(parents, identities).await?;
+        self.coordinator.create_missing_nodes(parents, identities).await?;
         let create =
             Create { path, data, acl: AclEntry::open(), mode: CreateMode::Ttl { ttl_ms: REPORT_TTL_MS } };
         match self.coordinator.write(identities.to_vec(), Operation::Create(create), None).await?.result {

@@ -1,6 +1,6 @@
 //! The service registry on this member: one catalog for all clients, kept up to date by a watch.
 //!
-//! [`Discovery::service`] returns a service and [`Discovery::follow_service`] subscribes to it. Records are
+//! [`Discovery::service`] returns a service and [`Discovery::subscribe`] subscribes to it. Records are
 //! decoded once and shared by all subscribers. A slow subscriber skips versions, but always gets the latest
 //! one.
 //!
@@ -44,7 +44,7 @@ const NOTIFICATIONS_MAX: usize = 4096;
 
 /// A change notification for subscribers to the whole registry.
 #[derive(Clone, Debug)]
-pub enum News {
+pub enum RegistryChange {
     /// Any service may have changed.
     All,
     /// One service has changed.
@@ -67,7 +67,7 @@ pub(super) struct Directory {
 #[derive(Debug)]
 struct Inner {
     /// Notifies the subscribers to the whole registry.
-    notifications: broadcast::Sender<News>,
+    notifications: broadcast::Sender<RegistryChange>,
     /// Each service's shape at its last notification. Maintained only while `notifications` has subscribers.
     shapes: HashMap<ServiceName, Shape>,
     registry_watch: Option<RegistryWatch>,
@@ -159,7 +159,7 @@ impl Discovery {
     }
 
     /// Subscribes to a service. The receiver starts with the current version.
-    pub fn follow_service(&self, name: &ServiceName) -> watch::Receiver<Arc<Service>> {
+    pub fn subscribe(&self, name: &ServiceName) -> watch::Receiver<Arc<Service>> {
         let mut inner = self.directory();
         if inner.subscriptions.len() >= inner.sweep_at {
             inner.subscriptions.retain(|_, subscription| subscription.now.receiver_count() > 0);
@@ -191,14 +191,14 @@ impl Discovery {
     }
 
     /// Subscribes to change notifications for all services.
-    pub fn follow_all(&self) -> broadcast::Receiver<News> {
+    pub fn subscribe_all(&self) -> broadcast::Receiver<RegistryChange> {
         self.directory().notifications.subscribe()
     }
 
     /// Returns the services that roles allow the caller to read, sorted by name.
-    pub fn services_open_to(&self, identities: &[Identity]) -> Vec<Arc<Service>> {
+    pub fn readable_services(&self, identities: &[Identity]) -> Vec<Arc<Service>> {
         let mut services = self.services();
-        services.retain(|service| self.check_open(service.name(), identities).is_ok());
+        services.retain(|service| self.check_readable(service.name(), identities).is_ok());
         services
     }
 
@@ -207,10 +207,10 @@ impl Discovery {
     ///
     /// # Errors
     /// `NoAuth` if roles deny access.
-    pub fn check_open(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
+    pub fn check_readable(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
         self.coordinator
             .local()
-            .with_state(|state| state.demand_of_roles(&name.path(), Permissions::READ, identities))
+            .with_state(|state| state.check_role_permissions(&name.path(), Permissions::READ, identities))
     }
 
     /// Filters `entries` down to the instances that the caller may READ.
@@ -266,7 +266,7 @@ impl Discovery {
                     }
                     tokio::select! {
                         () = self.shared.directory.first_use.notified() => {}
-                        () = self.coordinator.replica().beat().next(POLL_INTERVAL) => {}
+                        () = self.coordinator.replica().ticker().next(POLL_INTERVAL) => {}
                     }
                 }
             }
@@ -360,7 +360,7 @@ impl Inner {
         self.registry_watch = Some(RegistryWatch { watcher, reader });
         self.settle();
         // Sending fails only if there are no subscribers.
-        let _ = self.notifications.send(News::All);
+        let _ = self.notifications.send(RegistryChange::All);
         // Services that were deleted meanwhile are reported as empty.
         for (name, subscription) in &self.subscriptions {
             if self.catalog.service(name).is_none() {
@@ -414,7 +414,7 @@ impl Inner {
             }
         };
         // The last subscriber may just have been dropped.
-        let _ = self.notifications.send(News::Service { name: name.clone(), has_new_shape });
+        let _ = self.notifications.send(RegistryChange::Service { name: name.clone(), has_new_shape });
     }
 
     fn settle(&mut self) {
@@ -478,7 +478,7 @@ fn read_all(state: &State) -> Vec<LoadedNode> {
 #[cfg(test)]
 mod tests {
     use quorate_core::acl::AclEntry;
-    use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
+    use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
     use quorate_core::error::ErrorKind;
     use quorate_core::id::MemberId;
     use quorate_core::registry::{Instance, registration};
@@ -510,8 +510,8 @@ mod tests {
         fn apply(&mut self, operation: Operation) -> Zxid {
             let before = self.local.progress_now().zxid;
             self.applied += 1;
-            let command = Command { origin: Origin::House, identities: Vec::new(), operation };
-            self.local.apply(self.applied, &Stamp::default(), &[command]);
+            let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+            self.local.apply(self.applied, &EntryHeader::default(), &[command]);
             let zxid = self.local.progress_now().zxid;
             assert!(zxid > before, "the write was rejected");
             zxid

@@ -38,7 +38,7 @@ const COUNTED_MAX: usize = 65_536;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lifetime {
     /// The instance stays registered until it is explicitly removed.
-    Lasting,
+    Persistent,
     /// The instance is tied to a new, dedicated session.
     Leased {
         /// The session timeout in milliseconds, clamped to the allowed range.
@@ -102,32 +102,32 @@ impl RegistrationLimiter {
 /// If the call has a request id, a retry on any member may reuse the session. The guard then leaves the
 /// session open, and it expires if it is not used.
 #[derive(Debug)]
-pub struct Abandon {
+pub struct SessionGuard {
     coordinator: Coordinator,
     session: Option<(SessionId, [u8; 16])>,
 }
 
-impl Abandon {
+impl SessionGuard {
     /// Guards the session of `lease`. The guard does nothing if the call has a request id.
-    pub fn new(coordinator: &Coordinator, lease: &Connection, request: Option<&RequestId>) -> Abandon {
+    pub fn new(coordinator: &Coordinator, lease: &Connection, request: Option<&RequestId>) -> SessionGuard {
         let session = (lease.attachment.session, lease.attachment.password);
-        Abandon { coordinator: coordinator.clone(), session: request.is_none().then_some(session) }
+        SessionGuard { coordinator: coordinator.clone(), session: request.is_none().then_some(session) }
     }
 
     /// Disarms the guard, because the session now belongs to the caller or has already been closed.
-    pub fn keep(&mut self) {
+    pub fn disarm(&mut self) {
         self.session = None;
     }
 
     /// Disarms the guard if the call succeeded, or if a retry has taken over the session.
-    pub fn settle<T>(&mut self, outcome: &Result<T, Error>) {
+    pub fn disarm_on_success<T>(&mut self, outcome: &Result<T, Error>) {
         if outcome.as_ref().err().is_none_or(|error| error.kind == ErrorKind::SessionMoved) {
-            self.keep();
+            self.disarm();
         }
     }
 }
 
-impl Drop for Abandon {
+impl Drop for SessionGuard {
     fn drop(&mut self) {
         if let Some((session, password)) = self.session {
             self.coordinator.abandon_session(session, password);
@@ -162,10 +162,10 @@ impl Discovery {
         if let (Some(existing), Lifetime::Leased { .. }, None) = (&existing, lifetime, &request) {
             registration::register(service, &instance, Some(SessionId(0)), Some(existing))?;
         }
-        instance.begin(existing.as_ref().map(|existing| &existing.instance));
+        instance.init_health(existing.as_ref().map(|existing| &existing.instance));
         let mut guard = None;
         let mut lease = match lifetime {
-            Lifetime::Lasting => None,
+            Lifetime::Persistent => None,
             Lifetime::Shared { session, password } => {
                 Some(self.connect_lease(Some((session, password)), 0, &identities).await?)
             }
@@ -177,13 +177,13 @@ impl Discovery {
                     None => None,
                 };
                 let lease = self.connect_lease(resume, ttl_ms, &identities).await?;
-                guard = Some(Abandon::new(&self.coordinator, &lease, request.as_ref()));
+                guard = Some(SessionGuard::new(&self.coordinator, &lease, request.as_ref()));
                 Some(lease)
             }
         };
         let registered = self.register_with(service, &instance, lease.as_mut(), &identities).await;
         if let Some(guard) = &mut guard {
-            guard.settle(&registered);
+            guard.disarm_on_success(&registered);
         }
         let zxid = registered?;
         let lease = lease.map(|lease| lease.attachment);
@@ -281,7 +281,7 @@ impl Discovery {
     ) -> Result<(), Error> {
         let mode = |is_container| if is_container { CreateMode::Container } else { CreateMode::Persistent };
         let nodes = parents.into_iter().map(|(path, is_container)| (path, mode(is_container)));
-        self.coordinator.make_nodes(nodes, identities).await
+        self.coordinator.create_missing_nodes(nodes, identities).await
     }
 
     /// Removes an instance and returns the zxid, or 0 if it was not registered. A concurrent new registration

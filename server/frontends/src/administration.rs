@@ -27,7 +27,7 @@ impl Administration {
     ///
     /// # Errors
     /// `NoAuth` names the role that is missing.
-    pub async fn admit(
+    pub async fn authorise(
         &self,
         coordinator: &Coordinator,
         operation: &'static str,
@@ -38,7 +38,7 @@ impl Administration {
         if let Some(audit) = &self.audit
             && (role > Role::Reader || checked.is_err())
         {
-            audit.administration(operation, identities, checked.as_ref().err().map(|error| error.kind));
+            audit.record_admin_call(operation, identities, checked.as_ref().err().map(|error| error.kind));
         }
         checked
     }
@@ -56,10 +56,10 @@ impl Administration {
         members: Vec<u64>,
         change: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
-        self.admit(coordinator, operation, identities, Role::Admin).await?;
+        self.authorise(coordinator, operation, identities, Role::Admin).await?;
         let changed = change.await;
         if let Some(audit) = &self.audit {
-            audit.members_changed(operation, identities, members, changed.as_ref().err());
+            audit.record_membership_change(operation, identities, members, changed.as_ref().err());
         }
         changed
     }

@@ -14,29 +14,29 @@ use axum::response::{IntoResponse, Response};
 /// The allowed host names. IP addresses, `*.localhost` and names without a dot are always allowed, because a
 /// public site cannot use them for rebinding.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Hosts(Vec<String>);
+pub struct AllowedHosts(Vec<String>);
 
-impl Hosts {
+impl AllowedHosts {
     /// Allows every host name.
-    pub fn any() -> Hosts {
-        Hosts(vec!["*".into()])
+    pub fn any() -> AllowedHosts {
+        AllowedHosts(vec!["*".into()])
     }
 
     /// Allows the host names in a comma-separated list.
-    pub fn named(names: &str) -> Hosts {
+    pub fn named(names: &str) -> AllowedHosts {
         let names = names.split(',').map(str::trim).filter(|name| !name.is_empty());
-        Hosts(names.map(str::to_ascii_lowercase).collect())
+        AllowedHosts(names.map(str::to_ascii_lowercase).collect())
     }
 
     /// Returns the request's `Host` header or URI authority if it is not allowed.
-    pub fn refused<'a>(&self, request: &'a Request) -> Option<&'a str> {
+    pub fn disallowed_host<'a>(&self, request: &'a Request) -> Option<&'a str> {
         let named = request.headers().get(header::HOST).map(|host| host.to_str().unwrap_or("."));
         let authority = request.uri().authority().map(|authority| authority.as_str());
-        [named, authority].into_iter().flatten().find(|host| !self.admits(host))
+        [named, authority].into_iter().flatten().find(|host| !self.allows(host))
     }
 
     /// Returns whether `authority` (`HOST` or `HOST:PORT`) is allowed.
-    pub fn admits(&self, authority: &str) -> bool {
+    pub fn allows(&self, authority: &str) -> bool {
         let host = match authority.strip_prefix('[') {
             Some(rest) => rest.split(']').next().unwrap_or_default(),
             None => authority.split(':').next().unwrap_or_default(),
@@ -50,8 +50,8 @@ impl Hosts {
 }
 
 /// Middleware that responds with 421 Misdirected Request if the host name is not allowed.
-pub async fn guard(State(hosts): State<Hosts>, request: Request, next: Next) -> Response {
-    if let Some(host) = hosts.refused(&request) {
+pub async fn guard(State(hosts): State<AllowedHosts>, request: Request, next: Next) -> Response {
+    if let Some(host) = hosts.disallowed_host(&request) {
         let why = format!("host name {host:?} is not allowed on this port: add it to http_hosts\n");
         return (StatusCode::MISDIRECTED_REQUEST, why).into_response();
     }
@@ -74,9 +74,9 @@ mod tests {
             ("127.0.0.1.evil.example", false),
             ("metrics.example.org.", false),
         ] {
-            assert_eq!(Hosts::default().admits(host), expected, "{host}");
+            assert_eq!(AllowedHosts::default().allows(host), expected, "{host}");
         }
-        assert!(Hosts::named("a.example, Metrics.Example.org").admits("metrics.example.org:80"));
-        assert!(Hosts::any().admits("evil.example"));
+        assert!(AllowedHosts::named("a.example, Metrics.Example.org").allows("metrics.example.org:80"));
+        assert!(AllowedHosts::any().allows("evil.example"));
     }
 }

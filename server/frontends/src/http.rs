@@ -18,15 +18,15 @@ use axum::{Router, middleware};
 use tokio::sync::watch;
 
 use crate::Backend;
-use crate::hosts::{self, Hosts};
+use crate::hosts::{self, AllowedHosts};
 use crate::targets;
 use quorate_runtime::metrics::Metrics;
-use quorate_transport::listener::Arrivals;
+use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 
 /// State shared by the HTTP handlers.
 #[derive(Clone)]
-pub struct Door {
+pub struct HttpFrontend {
     /// The member's metrics registry.
     pub metrics: Metrics,
     /// Unset until the member has joined its cluster.
@@ -38,7 +38,7 @@ pub struct Door {
 }
 
 /// Serves HTTP requests until the future is dropped.
-pub async fn serve(listener: Arrivals, hosts: Hosts, frontend: Door) {
+pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: HttpFrontend) {
     let router = Router::new()
         .route("/metrics", get(metrics))
         .route("/healthz", get(|| async { "ok\n" }))
@@ -58,7 +58,7 @@ async fn zookeeper_ruok() -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "application/json")], "{\"command\":\"ruok\",\"error\":null}\n")
 }
 
-async fn metrics(State(frontend): State<Door>) -> impl IntoResponse {
+async fn metrics(State(frontend): State<HttpFrontend>) -> impl IntoResponse {
     if let Some(backend) = frontend.backend.get() {
         backend.monitor.refresh_gauges();
     }
@@ -66,14 +66,14 @@ async fn metrics(State(frontend): State<Door>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text)
 }
 
-async fn ready(State(frontend): State<Door>) -> impl IntoResponse {
+async fn ready(State(frontend): State<HttpFrontend>) -> impl IntoResponse {
     match frontend.readiness() {
         Ok(()) => (StatusCode::OK, "ready\n".to_owned()),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n")),
     }
 }
 
-impl Door {
+impl HttpFrontend {
     /// Checks whether this member can serve clients.
     ///
     /// # Errors

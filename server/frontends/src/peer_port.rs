@@ -8,16 +8,16 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::grpc::serve_peers;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_transport::frames::server::answer;
+use quorate_transport::frames::server::serve_connection;
 use quorate_transport::grpc_server::peer_server;
-use quorate_transport::listener::Arrivals;
+use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 
 /// Capacity of the queue of connections waiting to be handed to the gRPC server.
 const GRPC_QUEUE_MAX: usize = 16;
 
 /// Serves other members until the future is dropped.
-pub async fn serve(mut listener: Arrivals, switch: PeerSwitch) {
+pub async fn serve(mut listener: Listener, switch: PeerSwitch) {
     let (grpc, others) = mpsc::channel(GRPC_QUEUE_MAX);
     let others = ReceiverStream::new(others).boxed();
     let _grpc = TaskGuard::spawn("grpc for members", serve_peers(others, peer_server(switch.clone())));
@@ -31,7 +31,7 @@ pub async fn serve(mut listener: Arrivals, switch: PeerSwitch) {
                     // explains the problem.
                     let other = match connection.lacks_tls {
                         true => Some(connection),
-                        false => answer(connection, &switch).await.map(|(mut socket, read)| {
+                        false => serve_connection(connection, &switch).await.map(|(mut socket, read)| {
                             socket.put_back(&read);
                             socket
                         }),

@@ -12,7 +12,7 @@ use quorate_core::registry::Instance;
 use quorate_core::request::Consistency;
 use serde::{Deserialize, Serialize};
 
-use crate::http::Door;
+use crate::http::HttpFrontend;
 
 /// Query parameters that select instances and their port.
 #[derive(Debug, Default, Deserialize)]
@@ -35,7 +35,7 @@ pub struct Target {
 
 /// Handles `GET /v1/prometheus/targets`: returns the targets that match the query.
 pub async fn targets(
-    State(frontend): State<Door>,
+    State(frontend): State<HttpFrontend>,
     Query(query): Query<TargetQuery>,
 ) -> Result<Json<Vec<Target>>, (StatusCode, String)> {
     let unavailable = |why: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));

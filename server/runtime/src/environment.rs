@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quorate_core::id::Timestamp;
 
 /// A source of wall-clock time and randomness. `entropy` must be unpredictable to clients.
-pub trait World: Send + Sync + Debug + 'static {
+pub trait EnvironmentSource: Send + Sync + Debug + 'static {
     /// Returns milliseconds since the Unix epoch. Not monotonic.
     fn wall_clock(&self) -> Timestamp;
 
@@ -18,18 +18,18 @@ pub trait World: Send + Sync + Debug + 'static {
     fn entropy(&self) -> [u8; 16];
 }
 
-/// A cheaply cloneable handle to a [`World`].
+/// A cheaply cloneable handle to a [`EnvironmentSource`].
 #[derive(Clone, Debug)]
-pub struct Environment(Arc<dyn World>);
+pub struct Environment(Arc<dyn EnvironmentSource>);
 
 impl Environment {
     /// Uses the operating system's clock and random number generator.
     pub fn system() -> Environment {
-        Environment::new(SystemWorld)
+        Environment::new(SystemSource)
     }
 
     /// Uses the given source, such as a simulated one.
-    pub fn new(world: impl World) -> Environment {
+    pub fn new(world: impl EnvironmentSource) -> Environment {
         Environment(Arc::new(world))
     }
 
@@ -51,9 +51,9 @@ impl Environment {
 }
 
 #[derive(Debug)]
-struct SystemWorld;
+struct SystemSource;
 
-impl World for SystemWorld {
+impl EnvironmentSource for SystemSource {
     fn wall_clock(&self) -> Timestamp {
         let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
         Timestamp(since.map_or(0, |since| i64::try_from(since.as_millis()).unwrap_or(i64::MAX)))

@@ -21,7 +21,7 @@ pub fn install_with(extra: Option<ExtraLayer>, as_json: bool, default_filter: &s
     let parse = |text: &str| text.parse::<Targets>();
     let chosen = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
     let filter = match chosen.as_deref().map(parse) {
-        Some(Ok(filter)) => filter,
+        Some(Ok(filter)) => with_server_crates(filter),
         Some(Err(error)) => {
             eprintln!(
                 "ignoring invalid RUST_LOG: {error}; expected levels and targets, such as info,openraft=warn"
@@ -41,5 +41,27 @@ pub fn install_with(extra: Option<ExtraLayer>, as_json: bool, default_filter: &s
     };
     if installed.is_err() {
         tracing::debug!("a logger is already installed");
+    }
+}
+
+/// Extends a directive for the target `quorate_server` to all crates of the server.
+fn with_server_crates(filter: Targets) -> Targets {
+    let level = filter.iter().find(|(target, _)| *target == "quorate_server").map(|(_, level)| level);
+    filter.with_targets(level.map(|level| ("quorate_", level)))
+}
+
+#[cfg(test)]
+mod tests {
+    use tracing::Level;
+
+    use super::*;
+
+    #[test]
+    fn the_server_target_selects_all_its_crates() {
+        let filter =
+            with_server_crates("warn,quorate_server=debug,quorate_storage=info".parse().expect("valid"));
+        assert!(filter.would_enable("quorate_consensus::proposer", &Level::DEBUG));
+        assert!(!filter.would_enable("quorate_storage::log_store", &Level::DEBUG));
+        assert!(!filter.would_enable("openraft", &Level::INFO));
     }
 }

@@ -17,13 +17,13 @@ pub struct Memory {
 
 impl Memory {
     /// Returns whether an OOM kill is near: free memory is below both 128 MiB and 5% of the total.
-    pub fn is_little(self) -> bool {
+    pub fn is_low(self) -> bool {
         self.free < (self.total / 20).min(128 << 20)
     }
 }
 
 /// Returns the memory of the machine or of the cgroup, whichever has less available.
-pub fn left() -> Option<Memory> {
+pub fn available() -> Option<Memory> {
     available_under(Path::new("/"))
 }
 
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn low_memory_threshold_is_5_percent_capped_at_128_mib() {
-        assert!(Memory { free: 4, total: 100 }.is_little() && !Memory { free: 5, total: 100 }.is_little());
-        assert!(!Memory { free: 200 << 20, total: 1 << 40 }.is_little());
+        assert!(Memory { free: 4, total: 100 }.is_low() && !Memory { free: 5, total: 100 }.is_low());
+        assert!(!Memory { free: 200 << 20, total: 1 << 40 }.is_low());
     }
 }

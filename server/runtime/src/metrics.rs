@@ -24,7 +24,7 @@ pub struct Metrics {
     /// Time to encode a batch of replies and events into a frame for a client.
     pub delivery: Histogram,
     /// Number of commands per log entry.
-    pub commands_an_entry: Histogram,
+    pub commands_per_entry: Histogram,
     /// Commands proposed by this member as leader.
     pub commands_proposed: IntCounter,
     /// Requests by frontend, method and outcome.
@@ -32,7 +32,7 @@ pub struct Metrics {
     /// Sessions that this member, as leader, expired for lack of heartbeats.
     pub sessions_expired: IntCounter,
     /// Clients disconnected for reading too slowly.
-    pub clients_cut_off: IntCounter,
+    pub slow_clients_disconnected: IntCounter,
     /// Gauges, which the caller updates before [`Metrics::show`].
     pub gauges: Gauges,
 }
@@ -118,7 +118,7 @@ impl Metrics {
                 "quorate_delivery_seconds",
                 "Time to encode a batch of replies and watch events into a frame for a client.",
             ),
-            commands_an_entry: register(
+            commands_per_entry: register(
                 &registry,
                 Histogram::with_opts(
                     HistogramOpts::new("quorate_commands_per_entry", "Number of commands per log entry.")
@@ -151,7 +151,7 @@ impl Metrics {
                     "Sessions that this member, as leader, expired for lack of heartbeats.",
                 ),
             ),
-            clients_cut_off: register(
+            slow_clients_disconnected: register(
                 &registry,
                 IntCounter::new(
                     "quorate_clients_cut_off_total",

@@ -9,14 +9,14 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// Aligns periodic timers to a common origin.
 #[derive(Clone, Copy, Debug)]
-pub struct Beat {
+pub struct Ticker {
     origin: Instant,
 }
 
-impl Beat {
+impl Ticker {
     /// Creates a ticker whose origin is the current time.
-    pub fn start() -> Beat {
-        Beat { origin: Instant::now() }
+    pub fn start() -> Ticker {
+        Ticker { origin: Instant::now() }
     }
 
     /// Sleeps until the next multiple of `period` since the origin, so for at most `period`. Missed ticks are
@@ -34,7 +34,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn ticks_are_aligned_and_at_most_one_period_away() {
-        let (ticker, millis) = (Beat::start(), Duration::from_millis);
+        let (ticker, millis) = (Ticker::start(), Duration::from_millis);
         let due = |period| ticker.next(millis(period)).deadline() - ticker.origin;
         assert_eq!([due(50), due(1000)], [millis(50), millis(1000)], "a tick does not fire twice");
         tokio::time::advance(millis(1970)).await;

@@ -95,7 +95,7 @@ mod exporter {
         /// # Errors
         /// Always.
         pub fn start(_endpoint: &str) -> Result<(Traces, ExtraLayer), String> {
-            Err("this build cannot export traces. Install a packaged build, or build with: cargo build --features quorate-server/otlp".into())
+            Err("this build cannot export traces. Install a packaged build, or build with: cargo build --release".into())
         }
 
         /// Unreachable, because no `Traces` value exists in this build.

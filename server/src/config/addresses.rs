@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-use quorate_consensus::peer_table::PresentAddress;
+use quorate_consensus::peer_table::AdvertisedAddress;
 use quorate_storage::types::MemberAddress;
 
 use super::ConfigError;
@@ -44,7 +44,7 @@ pub(super) fn is_loopback(address: &str) -> bool {
 
 /// Parses the value of `initial_cluster`, such as `1=peer/client,2=peer/client`.
 pub(super) fn parse_initial_members(text: &str) -> Result<BTreeMap<u64, MemberAddress>, ConfigError> {
-    let mut founders = BTreeMap::new();
+    let mut initial_members = BTreeMap::new();
     for part in text.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let parsed = part.split_once('=').and_then(|(id, addresses)| {
             let id: u64 = id.trim().parse().ok().filter(|id| *id > 0)?;
@@ -58,18 +58,18 @@ pub(super) fn parse_initial_members(text: &str) -> Result<BTreeMap<u64, MemberAd
             ));
         };
         let address = MemberAddress { name: format!("member-{id}"), peer, client, http: String::new() };
-        if founders.insert(id, address).is_some() {
+        if initial_members.insert(id, address).is_some() {
             return Err(invalid("initial_cluster", format!("lists member {id} twice")));
         }
     }
-    Ok(founders)
+    Ok(initial_members)
 }
 
 /// Sets the empty fields of `addresses` to `peer` and `client`, unless those are wildcard addresses.
-pub(super) fn fill_addresses(addresses: &mut PresentAddress, peer: &str, client: &str) {
-    for (present, address) in [(&mut addresses.peer, peer), (&mut addresses.client, client)] {
-        if present.is_empty() && !is_wildcard(address) {
-            *present = address.to_owned();
+pub(super) fn fill_addresses(addresses: &mut AdvertisedAddress, peer: &str, client: &str) {
+    for (announced, address) in [(&mut addresses.peer, peer), (&mut addresses.client, client)] {
+        if announced.is_empty() && !is_wildcard(address) {
+            *announced = address.to_owned();
         }
     }
 }

@@ -19,8 +19,8 @@ use std::path::PathBuf;
 use quorate_consensus::config::ReplicaConfig;
 use quorate_coordination::auth::Authenticator;
 use quorate_coordination::limits::Limits;
-use quorate_frontends::dns::answers::DnsSettings;
-use quorate_frontends::hosts::Hosts;
+use quorate_frontends::dns::responder::DnsSettings;
+use quorate_frontends::hosts::AllowedHosts;
 use quorate_transport::security::AdminAccess;
 
 pub use self::error::ConfigError;
@@ -36,7 +36,7 @@ pub struct Console {
     /// The listen address, as `HOST:PORT`.
     pub listen: String,
     /// The `Host` headers that the console accepts.
-    pub hosts: Hosts,
+    pub hosts: AllowedHosts,
     /// Whether the console allows changes.
     pub may_write: bool,
 }
@@ -53,7 +53,7 @@ pub struct Config {
     /// The listen address for metrics and health probes.
     pub http_listen: String,
     /// The `Host` headers accepted on `http_listen`.
-    pub http_hosts: Hosts,
+    pub http_hosts: AllowedHosts,
     /// The web console's configuration, if the console is enabled.
     pub console: Option<Console>,
     /// The DNS frontend's configuration, if DNS is enabled.

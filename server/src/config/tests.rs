@@ -26,7 +26,7 @@ fn the_default_file_is_valid_and_matches_the_defaults() {
     let settings: Settings = toml::from_str(DEFAULT_FILE).expect("the default file parses");
     let config = settings.into_config().expect("the default file is valid");
     assert_eq!(config.client_listen, "127.0.0.1:7400");
-    assert_eq!(config.limits, Limits { needs_roles: true, ..Limits::default() });
+    assert_eq!(config.limits, Limits { requires_roles: true, ..Limits::default() });
     assert_eq!(config.replica.timing.election_max, Timing::default().election_max);
 }
 
@@ -37,7 +37,7 @@ fn loopback_checks_require_loopback_listeners_or_check_targets() {
         change(&mut settings);
         settings.into_config().map(|config| config.limits.check_targets)
     };
-    let usual = |with_loopback| CheckTargets::Usual { with_loopback };
+    let usual = |with_loopback| CheckTargets::Standard { with_loopback };
     assert_eq!(targets(|_| {}).expect("valid"), usual(true));
     let open = targets(|settings| settings.client_listen = Some("0.0.0.0:7400".into()));
     assert_eq!(open.expect("valid"), usual(false));
@@ -72,10 +72,10 @@ fn wildcard_addresses_are_never_advertised() {
         ..Settings::default()
     };
     let config = settings.into_config().expect("valid settings");
-    let own = &config.replica.founders[&1];
+    let own = &config.replica.initial_members[&1];
     assert!(own.peer.ends_with(":7401") && !is_wildcard(&own.peer), "{own}");
     assert!(own.client.ends_with(":7400") && !is_wildcard(&own.client), "{own}");
-    assert!(!is_wildcard(&config.replica.advertise.peer) && !is_wildcard(&config.replica.present.peer));
+    assert!(!is_wildcard(&config.replica.advertise.peer) && !is_wildcard(&config.replica.announced.peer));
 }
 
 #[test]

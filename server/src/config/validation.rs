@@ -6,13 +6,13 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use quorate_consensus::config::{Checkpoints, ReplicaConfig, Timing};
-use quorate_consensus::peer_table::PresentAddress;
+use quorate_consensus::peer_table::AdvertisedAddress;
 use quorate_coordination::auth::{Authenticator, SecretDigest};
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_coordination::limits::Limits;
 use quorate_core::id::MemberId;
 use quorate_core::roles;
-use quorate_frontends::hosts::Hosts;
+use quorate_frontends::hosts::AllowedHosts;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::security::AdminAccess;
 
@@ -47,11 +47,11 @@ impl Settings {
         let client_listen = self.client_listen.unwrap_or_else(|| "127.0.0.1:7400".into());
         let peer_listen = self.peer_listen.unwrap_or_else(|| "127.0.0.1:7401".into());
         let http_listen = self.http_listen.unwrap_or_else(|| "127.0.0.1:7480".into());
-        let mut present = PresentAddress {
+        let mut announced = AdvertisedAddress {
             peer: self.peer_advertise.clone().unwrap_or_default(),
             client: self.client_advertise.clone().unwrap_or_default(),
             zookeeper: self.zookeeper_listen.as_deref().map(zookeeper_address).unwrap_or_default(),
-            is_guess: false,
+            is_inferred: false,
         };
         let advertise = MemberAddress {
             name: format!("member-{member}"),
@@ -60,22 +60,22 @@ impl Settings {
             http: http_listen.clone(),
         };
         let join = self.join.unwrap_or(false);
-        let mut founders = match &self.initial_cluster {
+        let mut initial_members = match &self.initial_cluster {
             Some(text) => parse_initial_members(text)?,
             None => BTreeMap::new(),
         };
-        if let Some(own) = founders.get_mut(&member.0) {
+        if let Some(own) = initial_members.get_mut(&member.0) {
             (own.peer, own.client) = (advertised_address(&own.peer), advertised_address(&own.client));
         }
-        if let Some(named) = founders.get(&member.0) {
-            fill_addresses(&mut present, &named.peer, &named.client);
+        if let Some(named) = initial_members.get(&member.0) {
+            fill_addresses(&mut announced, &named.peer, &named.client);
         }
-        present.is_guess = present.peer.is_empty();
-        fill_addresses(&mut present, &peer_listen, &client_listen);
-        if founders.is_empty() && !join {
-            founders.insert(member.0, advertise.clone());
+        announced.is_inferred = announced.peer.is_empty();
+        fill_addresses(&mut announced, &peer_listen, &client_listen);
+        if initial_members.is_empty() && !join {
+            initial_members.insert(member.0, advertise.clone());
         }
-        if !join && !founders.contains_key(&member.0) {
+        if !join && !initial_members.contains_key(&member.0) {
             return Err(invalid(
                 "initial_cluster",
                 format!("does not include member {member}; add it, or set join = true for a new member"),
@@ -103,14 +103,14 @@ impl Settings {
             None => {
                 let mut addresses = vec![&client_listen];
                 addresses.extend([&self.zookeeper_listen, &self.zookeeper_tls_listen].into_iter().flatten());
-                CheckTargets::Usual {
+                CheckTargets::Standard {
                     with_loopback: addresses.into_iter().all(|address| is_loopback(address)),
                 }
             }
         };
         let limits = Limits {
             check_targets,
-            needs_roles: self.admin_access == Some(AdminAccess::Roles),
+            requires_roles: self.admin_access == Some(AdminAccess::Roles),
             session_timeout_min_ms: self.session_timeout_min_ms.unwrap_or(4_000),
             session_timeout_max_ms: self.session_timeout_max_ms.unwrap_or(40_000),
             znode_bytes: self.znode_bytes.unwrap_or(1 << 20),
@@ -135,25 +135,25 @@ impl Settings {
             replica: ReplicaConfig {
                 member,
                 data_dir,
-                founders,
+                initial_members,
                 join,
                 cluster_name,
                 advertise,
-                present,
+                announced,
                 timing,
                 checkpoints,
             },
             client_listen,
             peer_listen,
             http_hosts: match &self.http_hosts {
-                Some(names) => Hosts::named(names),
-                None if is_loopback(&http_listen) => Hosts::default(),
-                None => Hosts::any(),
+                Some(names) => AllowedHosts::named(names),
+                None if is_loopback(&http_listen) => AllowedHosts::default(),
+                None => AllowedHosts::any(),
             },
             console: self.console_listen.map(|listen| {
                 let own = listen.rsplit_once(':').map_or("", |(host, _)| host);
                 let named = self.console_hosts.as_deref().unwrap_or_default();
-                let hosts = Hosts::named(&format!("{named},{own}"));
+                let hosts = AllowedHosts::named(&format!("{named},{own}"));
                 Console { listen, hosts, may_write: self.console_writes.unwrap_or(false) }
             }),
             dns,

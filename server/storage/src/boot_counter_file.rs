@@ -7,7 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate_core::cluster::Start;
+use quorate_core::cluster::Boot;
 
 use crate::files::{self, Files};
 
@@ -16,13 +16,13 @@ const FORMAT: &str = "quorate starts 1";
 
 /// The contents of the boot counter file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Starts {
+pub enum BootCounter {
     /// The most recent boot. Its number is 0 before the first boot.
-    Latest(Start),
+    Latest(Boot),
     /// An initial member has bootstrapped in this directory and has not counted its first boot yet.
-    Anew,
+    Bootstrapped,
     /// The data directory was rolled back: the cluster knew of a later boot.
-    TurnedBack {
+    RolledBack {
         /// The highest boot number known to the cluster.
         known: u64,
     },
@@ -30,7 +30,7 @@ pub enum Starts {
 
 /// An error while reading or writing the boot counter file.
 #[derive(Debug, thiserror::Error)]
-pub enum StartsFileError {
+pub enum BootCounterFileError {
     /// An I/O operation failed.
     #[error("{}: {source}", path.display())]
     Io {
@@ -52,15 +52,15 @@ pub enum StartsFileError {
 
 /// A handle to a member's boot counter file.
 #[derive(Clone)]
-pub struct StartsFile {
+pub struct BootCounterFile {
     files: Arc<dyn Files>,
     path: PathBuf,
 }
 
-impl StartsFile {
+impl BootCounterFile {
     /// Returns a handle to the file in the data directory `directory`.
-    pub fn new(files: Arc<dyn Files>, directory: &Path) -> StartsFile {
-        StartsFile { files, path: directory.join(NAME) }
+    pub fn new(files: Arc<dyn Files>, directory: &Path) -> BootCounterFile {
+        BootCounterFile { files, path: directory.join(NAME) }
     }
 
     /// Returns the data directory.
@@ -69,47 +69,50 @@ impl StartsFile {
     }
 
     /// Reads the boot counter. A missing file means that no boot has been counted yet.
-    pub fn read(&self) -> Result<Starts, StartsFileError> {
+    pub fn read(&self) -> Result<BootCounter, BootCounterFileError> {
         match files::read_whole(self.files.as_ref(), &self.path) {
             Ok(bytes) => std::str::from_utf8(&bytes)
                 .ok()
                 .and_then(parse)
-                .ok_or_else(|| StartsFileError::Damaged { path: self.path.clone() }),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Starts::Latest(Start::default())),
-            Err(source) => Err(StartsFileError::Io { path: self.path.clone(), source }),
+                .ok_or_else(|| BootCounterFileError::Damaged { path: self.path.clone() }),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BootCounter::Latest(Boot::default())),
+            Err(source) => Err(BootCounterFileError::Io { path: self.path.clone(), source }),
         }
     }
 
     /// Writes the boot counter atomically and durably.
-    pub fn write(&self, starts: Starts) -> Result<(), StartsFileError> {
-        files::replace_whole(self.files.as_ref(), &self.path, show(starts).as_bytes())
-            .map_err(|source| StartsFileError::Io { path: self.path.clone(), source })
+    pub fn write(&self, counter: BootCounter) -> Result<(), BootCounterFileError> {
+        files::replace_whole(self.files.as_ref(), &self.path, show(counter).as_bytes())
+            .map_err(|source| BootCounterFileError::Io { path: self.path.clone(), source })
     }
 }
 
-fn show(starts: Starts) -> String {
-    let line = match starts {
-        Starts::Latest(Start { number, mark }) => format!("latest {number} {mark:016x}"),
-        Starts::Anew => "anew".to_owned(),
-        Starts::TurnedBack { known } => format!("turned-back {known}"),
+fn show(counter: BootCounter) -> String {
+    let line = match counter {
+        BootCounter::Latest(Boot { number, mark }) => format!("latest {number} {mark:016x}"),
+        BootCounter::Bootstrapped => "anew".to_owned(),
+        BootCounter::RolledBack { known } => format!("turned-back {known}"),
     };
     let body = format!("{FORMAT}\n{line}\n");
     format!("{body}sum {:08x}\n", crc32fast::hash(body.as_bytes()))
 }
 
 /// Parses the file's text. Returns `None` if it is corrupt.
-pub fn parse(text: &str) -> Option<Starts> {
+pub fn parse(text: &str) -> Option<BootCounter> {
     let line = text.lines().nth(1)?;
-    let starts = match line.split_once(' ') {
-        None if line == "anew" => Starts::Anew,
+    let counter = match line.split_once(' ') {
+        None if line == "anew" => BootCounter::Bootstrapped,
         Some(("latest", start)) => {
             let (number, mark) = start.split_once(' ')?;
-            Starts::Latest(Start { number: number.parse().ok()?, mark: u64::from_str_radix(mark, 16).ok()? })
+            BootCounter::Latest(Boot {
+                number: number.parse().ok()?,
+                mark: u64::from_str_radix(mark, 16).ok()?,
+            })
         }
-        Some(("turned-back", known)) => Starts::TurnedBack { known: known.parse().ok()? },
+        Some(("turned-back", known)) => BootCounter::RolledBack { known: known.parse().ok()? },
         _ => return None,
     };
-    (show(starts) == text).then_some(starts)
+    (show(counter) == text).then_some(counter)
 }
 
 #[cfg(test)]
@@ -118,11 +121,13 @@ mod tests {
 
     #[test]
     fn boot_counter_round_trips_and_corruption_is_detected() {
-        for starts in
-            [Starts::Latest(Start { number: 12, mark: 7 }), Starts::Anew, Starts::TurnedBack { known: 3 }]
-        {
-            let text = show(starts);
-            assert_eq!(parse(&text), Some(starts));
+        for counter in [
+            BootCounter::Latest(Boot { number: 12, mark: 7 }),
+            BootCounter::Bootstrapped,
+            BootCounter::RolledBack { known: 3 },
+        ] {
+            let text = show(counter);
+            assert_eq!(parse(&text), Some(counter));
             for index in 0..text.len() {
                 let mut bytes = text.clone().into_bytes();
                 bytes[index] ^= 1;

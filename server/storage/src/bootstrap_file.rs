@@ -10,30 +10,30 @@ use std::path::{Path, PathBuf};
 use crate::files::{self, Files};
 
 /// An incarnation id: a random number generated when an empty data directory is first used.
-pub type Birth = u128;
+pub type IncarnationId = u128;
 
 const NAME: &str = "founding";
 const FORMAT: &str = "quorate founding 1";
 
 /// The contents of the bootstrap file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BirthRecord {
+pub struct BootstrapRecord {
     /// The cluster's id.
     pub cluster: u128,
     /// The id of the member that owns this data directory.
     pub id: u64,
     /// The incarnation id of this data directory.
-    pub birth: Birth,
+    pub incarnation_id: IncarnationId,
     /// The incarnation ids of the initial members, by member id. Empty until this member may participate in
     /// Raft.
-    pub births: BTreeMap<u64, Birth>,
+    pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// Whether this member may participate in Raft.
     pub is_member: bool,
 }
 
 /// An error while reading or writing the bootstrap file.
 #[derive(Debug, thiserror::Error)]
-pub enum BirthFileError {
+pub enum BootstrapFileError {
     /// An I/O operation failed.
     #[error("{path}: {source}")]
     Io {
@@ -56,21 +56,25 @@ pub enum BirthFileError {
 }
 
 /// Reads the bootstrap file. Returns `None` if it does not exist.
-pub fn read(files: &dyn Files, directory: &Path) -> Result<Option<BirthRecord>, BirthFileError> {
+pub fn read(files: &dyn Files, directory: &Path) -> Result<Option<BootstrapRecord>, BootstrapFileError> {
     let path = directory.join(NAME);
     match files::read_whole(files, &path) {
         Ok(bytes) => {
             // Report invalid UTF-8 as corruption in line 1.
             let parsed = std::str::from_utf8(&bytes).map_err(|_| 1).and_then(parse);
-            parsed.map(Some).map_err(|line| BirthFileError::Damaged { path, line })
+            parsed.map(Some).map_err(|line| BootstrapFileError::Damaged { path, line })
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(source) => Err(BirthFileError::Io { path, source }),
+        Err(source) => Err(BootstrapFileError::Io { path, source }),
     }
 }
 
 /// Writes the bootstrap file atomically and durably.
-pub fn write(files: &dyn Files, directory: &Path, record: &BirthRecord) -> Result<(), BirthFileError> {
+pub fn write(
+    files: &dyn Files,
+    directory: &Path,
+    record: &BootstrapRecord,
+) -> Result<(), BootstrapFileError> {
     let path = directory.join(NAME);
     let written = files.create_directory(directory).and_then(|()| {
         files::replace_whole(files, &path, show(record).as_bytes())?;
@@ -80,16 +84,16 @@ pub fn write(files: &dyn Files, directory: &Path, record: &BirthRecord) -> Resul
             None => Ok(()),
         }
     });
-    written.map_err(|source| BirthFileError::Io { path, source })
+    written.map_err(|source| BootstrapFileError::Io { path, source })
 }
 
-fn show(record: &BirthRecord) -> String {
+fn show(record: &BootstrapRecord) -> String {
     let mut text = format!(
         "{FORMAT}\ncluster {:032x}\nid {}\nmember {}\nbirth {:032x}\n",
-        record.cluster, record.id, record.is_member, record.birth
+        record.cluster, record.id, record.is_member, record.incarnation_id
     );
-    for (member, birth) in &record.births {
-        text.push_str(&format!("founder {member} {birth:032x}\n"));
+    for (member, incarnation_id) in &record.incarnation_ids {
+        text.push_str(&format!("founder {member} {incarnation_id:032x}\n"));
     }
     let sum = crc32fast::hash(text.as_bytes());
     text.push_str(&format!("sum {sum:08x}\n"));
@@ -97,7 +101,7 @@ fn show(record: &BirthRecord) -> String {
 }
 
 /// Parses the file's text. On failure, returns the number of the first invalid line.
-pub fn parse(text: &str) -> Result<BirthRecord, usize> {
+pub fn parse(text: &str) -> Result<BootstrapRecord, usize> {
     let lines = text.lines().count();
     let (body, sum) = text.trim_end_matches('\n').rsplit_once('\n').ok_or(1_usize)?;
     let body = &text[..body.len() + 1];
@@ -105,7 +109,13 @@ pub fn parse(text: &str) -> Result<BirthRecord, usize> {
     if expected != Some(crc32fast::hash(body.as_bytes())) {
         return Err(lines);
     }
-    let mut record = BirthRecord { cluster: 0, id: 0, birth: 0, births: BTreeMap::new(), is_member: false };
+    let mut record = BootstrapRecord {
+        cluster: 0,
+        id: 0,
+        incarnation_id: 0,
+        incarnation_ids: BTreeMap::new(),
+        is_member: false,
+    };
     for (index, line) in body.lines().enumerate() {
         let mut words = line.split(' ');
         let (name, mut word) = (words.next(), || words.next().ok_or(index + 1));
@@ -114,10 +124,10 @@ pub fn parse(text: &str) -> Result<BirthRecord, usize> {
             (Some("cluster"), 1) => record.cluster = hex(word()?).ok_or(index + 1)?,
             (Some("id"), 2) => record.id = word()?.parse().map_err(|_| index + 1)?,
             (Some("member"), 3) => record.is_member = word()?.parse().map_err(|_| index + 1)?,
-            (Some("birth"), 4) => record.birth = hex(word()?).ok_or(index + 1)?,
+            (Some("birth"), 4) => record.incarnation_id = hex(word()?).ok_or(index + 1)?,
             (Some("founder"), 5..) => {
                 let member = word()?.parse().map_err(|_| index + 1)?;
-                record.births.insert(member, hex(word()?).ok_or(index + 1)?);
+                record.incarnation_ids.insert(member, hex(word()?).ok_or(index + 1)?);
             }
             _ => return Err(index + 1),
         }
@@ -133,9 +143,9 @@ fn hex(word: &str) -> Option<u128> {
 mod tests {
     use super::*;
 
-    fn record() -> BirthRecord {
-        let births = BTreeMap::from([(1, 7), (2, u128::MAX)]);
-        BirthRecord { cluster: 0xabc, id: 1, birth: 7, births, is_member: true }
+    fn record() -> BootstrapRecord {
+        let incarnation_ids = BTreeMap::from([(1, 7), (2, u128::MAX)]);
+        BootstrapRecord { cluster: 0xabc, id: 1, incarnation_id: 7, incarnation_ids, is_member: true }
     }
 
     #[test]

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 use quorate_core::record::RecordWrite;
 use quorate_storage::checkpoint::{
-    CheckpointError, CheckpointMeta, CheckpointStore, Replacement, Ticket, Visitor,
+    CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket,
 };
 
 /// An in-memory [`CheckpointStore`]. Clones share the data, so it can outlive a simulated member.
@@ -101,7 +101,7 @@ impl CheckpointStore for MemoryCheckpoints {
         Ok(())
     }
 
-    fn visit(&self, visitor: Visitor<'_>) -> Result<(), CheckpointError> {
+    fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
         let records = self.lock().records.clone();
         for (key, value) in &records {
             if visitor(key, value) == ControlFlow::Break(()) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use quorate_consensus::bootstrap::{Founded, FoundingError, Hello, found_or_join};
+use quorate_consensus::bootstrap::{BootstrapError, Bootstrapped, Hello, bootstrap_or_join};
 use quorate_consensus::cluster_id;
 use quorate_consensus::messages::{Envelope, MALFORMED, PeerRequest, PeerResponse, decode, encode};
 use quorate_runtime::environment::Environment;
@@ -29,9 +29,9 @@ impl PeerTransport for FakePeers {
         let response = self.0.clone().ok_or_else(|| PeerError::Unreachable("connection refused".into()));
         async move {
             let (Envelope { cluster, from, to }, request) = decode::<PeerRequest>(&request)?;
-            if let PeerRequest::Greet(_) = request {
+            if let PeerRequest::Handshake(_) = request {
                 // Release 0.1.0 does not know the handshake request.
-                return Err(PeerError::Refused(format!("{MALFORMED}: unknown variant")));
+                return Err(PeerError::rejected(format!("{MALFORMED}: unknown variant")));
             }
             Ok(encode(&Envelope { cluster, from: to, to: from }, &PeerResponse::Hello(response?)))
         }
@@ -45,9 +45,9 @@ impl PeerTransport for FakePeers {
 
 /// Returns peers that have recorded a different incarnation id for member 1. Member 4 is a learner.
 fn members() -> FakePeers {
-    let births = BTreeMap::from([(1, 11), (2, 22), (3, 33)]);
+    let incarnation_ids = BTreeMap::from([(1, 11), (2, 22), (3, 33)]);
     let members = BTreeMap::from([(1, true), (2, true), (3, true), (4, false)]);
-    FakePeers(Some(Hello::Member { births, members }))
+    FakePeers(Some(Hello::Member { incarnation_ids, members }))
 }
 
 fn config(member: u64, join: bool) -> Config {
@@ -70,15 +70,15 @@ async fn start(
     switch: &PeerSwitch,
     config: &Config,
     peers: FakePeers,
-) -> Result<Founded, FoundingError> {
+) -> Result<Bootstrapped, BootstrapError> {
     let environment = Environment::system();
     let peers = std::sync::Arc::new(peers);
-    let starting = found_or_join(config, &environment, peers, switch, files);
+    let starting = bootstrap_or_join(config, &environment, peers, switch, files);
     tokio::time::timeout(Duration::from_secs(30), starting).await.expect("bootstrap finishes in time")
 }
 
-fn is_lost<T>(outcome: &Result<T, FoundingError>) -> bool {
-    matches!(outcome, Err(FoundingError::DiskLost { member: 1, .. }))
+fn is_lost<T>(outcome: &Result<T, BootstrapError>) -> bool {
+    matches!(outcome, Err(BootstrapError::DiskLost { member: 1, .. }))
 }
 
 #[tokio::test]
@@ -88,7 +88,8 @@ async fn a_lost_disk_stays_rejected_whatever_peers_respond() {
     assert!(switch.current().is_err(), "a rejected member must not respond to peers");
     assert!(is_lost(&start(&files, &switch, &config(1, false), FakePeers(None)).await.map(drop)));
     // The other initial members have also lost their disks.
-    let initial_members = || FakePeers(Some(Hello::Founding { birth: 7, births: BTreeMap::from([(1, 7)]) }));
+    let initial_members =
+        || FakePeers(Some(Hello::Bootstrap { incarnation_id: 7, incarnation_ids: BTreeMap::from([(1, 7)]) }));
     assert!(is_lost(&start(&files, &switch, &config(1, false), initial_members()).await.map(drop)));
     assert!(switch.current().is_err(), "a rejected member must not respond to peers");
 }
@@ -112,6 +113,11 @@ async fn a_rejected_directory_can_join_with_a_new_id() {
     assert!(rejection.to_string().contains("member_id = 5, join = true"), "{rejection}");
     let founded = start(&files, &switch, &config(4, true), members()).await.expect("a learner");
     assert!(founded.is_new);
-    assert_eq!(founded.births.len(), 3, "incarnation ids of the initial members: {:?}", founded.births);
+    assert_eq!(
+        founded.incarnation_ids.len(),
+        3,
+        "incarnation ids of the initial members: {:?}",
+        founded.incarnation_ids
+    );
     assert_eq!(founded.cluster, cluster_id::by_name(NAME), "a cluster of release 0.1.0 keeps its id");
 }

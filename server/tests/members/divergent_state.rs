@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_consensus::startup::Disk;
 use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
+use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::znode::CreateMode;
 use quorate_frontends::peer_port;
 use quorate_runtime::environment::Environment;
@@ -15,11 +15,11 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_server::config::Settings;
 use quorate_server::member::{Member, Platform, bootstrap};
 use quorate_transport::frames::client::FrameTransport;
-use quorate_transport::listener::Arrivals;
+use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::TlsMode;
-use quorate_transport::security::acceptor::{Gate, Port};
-use quorate_transport::security::metrics::Refusals;
+use quorate_transport::security::acceptor::{Acceptor, Port};
+use quorate_transport::security::metrics::RejectedConnections;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
@@ -62,12 +62,12 @@ async fn cluster(directory: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>)
             environment: Environment::system(),
             transport: Arc::new(FrameTransport::default()),
             switch: PeerSwitch::default(),
-            disk: Disk::machine(),
+            disk: Disk::real(),
             observer: None,
         };
-        let refusals = Refusals::new(&Metrics::new());
-        let acceptor = Gate::new(Port::Members, TlsMode::Off, None, refusals);
-        let peers = Arrivals::of_anybody(listener, acceptor);
+        let refusals = RejectedConnections::new(&Metrics::new());
+        let acceptor = Acceptor::new(Port::Members, TlsMode::Off, None, refusals);
+        let peers = Listener::unlimited(listener, acceptor);
         peer_tasks.push(TaskGuard::spawn("peers", peer_port::serve(peers, platform.switch.clone())));
         starting.push(async move {
             let founded = bootstrap(&config, &platform).await.expect("bootstrap succeeds");
@@ -90,19 +90,20 @@ async fn a_member_that_diverges_from_the_majority_stops() {
     let leader = &members[leading.0 as usize - 1];
     let damaged = members.iter().find(|member| !leads(member)).expect("there are two followers");
 
-    leader.coordinator.stop_damaged().await.expect("the digests are compared");
+    leader.coordinator.stop_diverged_members().await.expect("the digests are compared");
     assert!(
         timeout(Duration::from_millis(200), damaged.replica.failed()).await.is_err(),
         "a member stopped although all states are equal"
     );
 
     damaged.local.with_state_mut(|state| {
-        let command = Command { origin: Origin::House, identities: Vec::new(), operation: create("/damage") };
-        state.apply(&Stamp::default(), &command);
+        let command =
+            Command { origin: Origin::Internal, identities: Vec::new(), operation: create("/damage") };
+        state.apply(&EntryHeader::default(), &command);
     });
     let reason = async {
         loop {
-            leader.coordinator.stop_damaged().await.expect("the digests are compared");
+            leader.coordinator.stop_diverged_members().await.expect("the digests are compared");
             tokio::select! {
                 reason = damaged.replica.failed() => return reason,
                 () = sleep(Duration::from_millis(100)) => {}

@@ -12,12 +12,12 @@ use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::grpc_server::peer_server;
-use quorate_transport::listener::Arrivals;
+use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerTransport, StreamKind};
 use quorate_transport::security::TlsMode;
-use quorate_transport::security::acceptor::{Gate, Port};
-use quorate_transport::security::metrics::Refusals;
+use quorate_transport::security::acceptor::{Acceptor, Port};
+use quorate_transport::security::metrics::RejectedConnections;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -51,7 +51,7 @@ impl PeerHandler for Echo {
                     let _waiting = Waiting(waiting);
                     std::future::pending().await
                 }
-                b"no" => Err(PeerError::Refused("rejected for the test".to_owned())),
+                b"no" => Err(PeerError::rejected("rejected for the test".to_owned())),
                 _ => Ok(request),
             }
         }
@@ -61,7 +61,7 @@ impl PeerHandler for Echo {
     fn stream(&self, _kind: StreamKind, input: Inbound) -> Inbound {
         let responses = input.map(|message| match message {
             Ok(message) if &message[..] == b"no" => {
-                Err(PeerError::Refused("rejected for the test".to_owned()))
+                Err(PeerError::rejected("rejected for the test".to_owned()))
             }
             message => message,
         });
@@ -80,8 +80,9 @@ enum PeerProtocol {
 async fn open(address: &str, protocol: PeerProtocol) -> (String, Arc<AtomicUsize>, TaskGuard) {
     let listener = TcpListener::bind(address).await.expect("a port");
     let address = listener.local_addr().expect("an address").to_string();
-    let acceptor = Gate::new(Port::Members, TlsMode::Off, None, Refusals::new(&Metrics::new()));
-    let arrivals = Arrivals::of_anybody(listener, acceptor);
+    let acceptor =
+        Acceptor::new(Port::Members, TlsMode::Off, None, RejectedConnections::new(&Metrics::new()));
+    let arrivals = Listener::unlimited(listener, acceptor);
     let (switch, echo) = (PeerSwitch::default(), Echo::default());
     let waiting = echo.waiting.clone();
     switch.set(Arc::new(echo));
@@ -113,7 +114,7 @@ async fn calls_and_streams_work_over_frames_and_grpc() {
         let (address, _, _listener) = open("127.0.0.1:0", protocol).await;
         let transport = FrameTransport::default();
         assert_eq!(call(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
-        let rejected = Err(PeerError::Refused("rejected for the test".to_owned()));
+        let rejected = Err(PeerError::rejected("rejected for the test".to_owned()));
         assert_eq!(call(&transport, &address, "no").await, rejected);
         assert_eq!(call(&transport, &address, "two").await, Ok(Bytes::from_static(b"two")));
 

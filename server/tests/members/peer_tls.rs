@@ -7,12 +7,12 @@ use std::time::Duration;
 use quorate_authority::{Authority, Owner, Pair};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
-use quorate_transport::security::acceptor::{Gate, Port};
+use quorate_transport::security::acceptor::{Acceptor, Port};
 use quorate_transport::security::certificates::{Certificates, Uses};
 use quorate_transport::security::dialer::Dialer;
 use quorate_transport::security::files::TlsFiles;
 use quorate_transport::security::member_names::MemberNames;
-use quorate_transport::security::metrics::{CertificateMeters, Refusals};
+use quorate_transport::security::metrics::{CertificateMetrics, RejectedConnections};
 use quorate_transport::security::socket::Socket;
 use quorate_transport::security::{ClientAuth, TlsMode};
 use tempfile::TempDir;
@@ -56,13 +56,18 @@ impl Machine {
         let uses = Uses { clients: true, members: Some(MemberNames::of_cluster("prod")) };
         let metrics = Metrics::new();
         let certificates =
-            Certificates::load(files, uses, CertificateMeters::new(&metrics), Environment::system())
+            Certificates::load(files, uses, CertificateMetrics::new(&metrics), Environment::system())
                 .expect("valid certificate files");
         Machine { directory, certificates, metrics }
     }
 
-    fn acceptor(&self, mode: TlsMode) -> Gate {
-        Gate::new(Port::Members, mode, Some(self.certificates.clone()), Refusals::new(&self.metrics))
+    fn acceptor(&self, mode: TlsMode) -> Acceptor {
+        Acceptor::new(
+            Port::Members,
+            mode,
+            Some(self.certificates.clone()),
+            RejectedConnections::new(&self.metrics),
+        )
     }
 
     fn dialer(&self, mode: TlsMode) -> Dialer {
@@ -72,7 +77,7 @@ impl Machine {
 
 /// Connects `dialer` to `acceptor` and exchanges one message. Returns the accepted socket, or `None` if the
 /// exchange fails.
-async fn call(acceptor: &Gate, mut dialer: Dialer) -> Option<Socket> {
+async fn call(acceptor: &Acceptor, mut dialer: Dialer) -> Option<Socket> {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let address: SocketAddr = listener.local_addr().expect("an address");
     let calling = async {
@@ -142,8 +147,12 @@ async fn tls_mode_both_interoperates_with_every_other_mode() {
         (Both, Required, true),
         (Required, Both, true),
     ] {
-        let acceptor =
-            Gate::new(Port::Members, takes, Some(one.certificates.clone()), Refusals::new(&Metrics::new()));
+        let acceptor = Acceptor::new(
+            Port::Members,
+            takes,
+            Some(one.certificates.clone()),
+            RejectedConnections::new(&Metrics::new()),
+        );
         assert_eq!(call(&acceptor, two.dialer(dials)).await.is_some(), meet, "{dials:?} dials {takes:?}");
     }
 }
@@ -164,7 +173,8 @@ async fn renewed_certificates_are_reloaded_and_invalid_ones_ignored() {
         |name: &str, text: &str| std::fs::write(machine.directory.path().join(name), text).expect("a file");
     let next = issue(&new, 1);
     write("own.pem", &next.certificate);
-    let error = machine.certificates.look().expect_err("the key does not match the certificate").to_string();
+    let error =
+        machine.certificates.reload().expect_err("the key does not match the certificate").to_string();
     assert!(error.contains("own-key.pem"), "{error}");
     for (year, why) in [(2000, "has expired"), (4000, "is not valid yet")] {
         let mut parameters = rcgen::CertificateParams::default();
@@ -173,7 +183,7 @@ async fn renewed_certificates_are_reloaded_and_invalid_ones_ignored() {
         let key = rcgen::KeyPair::generate().expect("a key");
         write("own.pem", &parameters.self_signed(&key).expect("a certificate").pem());
         write("own-key.pem", &key.serialize_pem());
-        let error = machine.certificates.look().expect_err(why).to_string();
+        let error = machine.certificates.reload().expect_err(why).to_string();
         assert!(error.contains(why), "{error}");
     }
     let problems = machine.certificates.problems().join("; ");
@@ -187,7 +197,7 @@ async fn renewed_certificates_are_reloaded_and_invalid_ones_ignored() {
     write("own.pem", &next.certificate);
     write("own-key.pem", &next.key);
     write("ca.pem", &new_own.certificate);
-    machine.certificates.look().expect("valid certificate files");
+    machine.certificates.reload().expect("valid certificate files");
     assert!(
         call(&acceptor, newcomer.dialer(TlsMode::Required)).await.is_some(),
         "the new certificate and CA must be in use"

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_core::command::Operation;
 use quorate_core::id::SessionId;
 use quorate_core::request::ReadRequest;
-use quorate_frontends::zookeeper::requests::{self, Asked};
+use quorate_frontends::zookeeper::requests::{self, DecodedRequest};
 use quorate_proto::zookeeper::jute::{Reader, take_frame};
 use quorate_proto::zookeeper::records::ConnectRequest;
 
@@ -124,15 +124,15 @@ impl Random {
 }
 
 /// Returns a lower bound on the encoded size of a request, from its names, data and number of parts.
-fn size(request: &Asked) -> usize {
+fn size(request: &DecodedRequest) -> usize {
     match request {
-        Asked::Write(Operation::Multi(operations)) => operations.len(),
-        Asked::Write(Operation::Create(create)) => {
+        DecodedRequest::Write(Operation::Multi(operations)) => operations.len(),
+        DecodedRequest::Write(Operation::Create(create)) => {
             create.path.len() / 3 + create.data.as_ref().map_or(0, Bytes::len) + create.acl.len()
         }
-        Asked::Read(ReadRequest::Multi(requests)) => requests.len(),
-        Asked::Rearm { watches, .. } => watches.len(),
-        Asked::Auth { scheme, credential } => scheme.len() / 3 + credential.len(),
+        DecodedRequest::Read(ReadRequest::Multi(requests)) => requests.len(),
+        DecodedRequest::Rearm { watches, .. } => watches.len(),
+        DecodedRequest::Auth { scheme, credential } => scheme.len() / 3 + credential.len(),
         _ => 0,
     }
 }
@@ -220,7 +220,7 @@ fn the_decoder_survives_arbitrary_frames() {
             let _ = ConnectRequest::read(&mut Reader::new(frame.clone()));
             let (request, _) = requests::read(code, &mut Reader::new(frame.clone()), SessionId(1));
             assert!(size(&request) <= length, "{code}: {request:?} of {length} bytes");
-            !matches!(request, Asked::Refused(..))
+            !matches!(request, DecodedRequest::Rejected(..))
         });
         match checked {
             Ok(is_understood) => understood += u64::from(is_understood),

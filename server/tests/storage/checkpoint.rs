@@ -13,7 +13,7 @@ use quorate_storage::checkpoint::{
     check_covers_purged, load_state,
 };
 use quorate_storage::files::DiskFiles;
-use quorate_storage::snapshot_store::{Received, SnapshotReceiver, SnapshotStore, open_or_rebuild};
+use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore, open_or_rebuild};
 use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 
 fn label() -> &'static Path {
@@ -145,7 +145,7 @@ fn pieces_of(tree: &Arc<TestTree>) -> Vec<Bytes> {
     std::iter::from_fn(|| reader.next_piece().expect("the data is valid")).collect()
 }
 
-fn receive(store: &dyn CheckpointStore, pieces: &[Bytes]) -> Result<Received, CheckpointError> {
+fn receive(store: &dyn CheckpointStore, pieces: &[Bytes]) -> Result<ReceivedSnapshot, CheckpointError> {
     let mut receiver = SnapshotReceiver::begin(store, &pieces[0], Path::new("a peer"), 0)?;
     for piece in &pieces[1..] {
         receiver.piece(piece.clone())?;
@@ -348,7 +348,7 @@ fn concurrent_snapshots_do_not_interfere() {
     let directory = tempfile::tempdir().expect("the directory is created");
     let store = sled_with(&Arc::new(TestTree::new()), directory.path());
     let last = receive(store.as_ref(), &newer).expect("the data is valid");
-    receive(store.as_ref(), &older).and_then(Received::install).expect("the checkpoint is installed");
+    receive(store.as_ref(), &older).and_then(ReceivedSnapshot::install).expect("the checkpoint is installed");
     let (_, meta) = last.install().expect("the checkpoint is installed");
     drop(store);
     let store = SledCheckpoints::open(directory.path()).expect("opened");
@@ -490,7 +490,7 @@ fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
     files.build(store.as_ref()).expect("built");
     drop(store);
     let none = snapshots(&directory.path().join("none"));
-    let on_disk = Disk::machine().checkpoints;
+    let on_disk = Disk::real().checkpoints;
 
     let opened = open_or_rebuild(&on_disk, &home, &none, purged, 0).expect("the data is valid");
     assert_eq!(opened.loaded.map(|(_, meta)| meta), Some(expected.0.clone()));

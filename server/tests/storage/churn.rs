@@ -39,7 +39,7 @@ fn checkpoints_that_replace_all_records_do_not_deadlock() {
         let store = SledCheckpoints::open(&path).expect("opens");
         for round in 1..=CHECKPOINTS {
             checkpoint(&store, round);
-            store.rest();
+            store.release_resources();
             done.send(()).expect("the test is still receiving");
         }
     });
@@ -65,7 +65,7 @@ fn checkpoint(store: &SledCheckpoints, round: u32) {
         membership: StoredMembership::default(),
         zxid: Zxid(round.into()),
         digest: Digest(round.into()),
-        rules: quorate_core::rules::Rules::FIRST,
+        cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
     };
     store.commit(ticket, &meta).expect("the write succeeds");
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use openraft::storage::RaftLogStorage;
 use quorate_storage::files::{File, Files};
-use quorate_storage::log_store::{Begin, LogOptions, LogStore};
+use quorate_storage::log_store::{LogOptions, LogStore, OpenMode};
 use quorate_testing::MemoryFiles;
 
 use crate::support::{appended, entry, id};
@@ -21,7 +21,7 @@ async fn closing_a_purged_segment_does_not_block_appends() {
     let (freed, all_freed) = mpsc::channel();
     let files = Slow { files: MemoryFiles::new(), released: Arc::new(Mutex::new(released)), freed };
     let options = LogOptions { files: Arc::new(files), segment_bytes: 1000, ..LogOptions::new("/log") };
-    let (mut log, _) = LogStore::open(options, Begin::New).expect("a new log");
+    let (mut log, _) = LogStore::open(options, OpenMode::New).expect("a new log");
     for index in 0..3 {
         appended(&mut log, [entry(1, index, 1000)]).await.expect("the write succeeds");
     }

@@ -96,7 +96,7 @@ fn meta(index: u64) -> CheckpointMeta {
         membership: StoredMembership::default(),
         zxid: Zxid(index),
         digest: Digest(index.into()),
-        rules: quorate_core::rules::Rules::FIRST,
+        cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
     }
 }
 

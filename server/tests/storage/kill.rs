@@ -19,7 +19,7 @@ use quorate_core::id::Zxid;
 use quorate_core::record::RecordWrite;
 use quorate_core::state::Digest;
 use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoints};
-use quorate_storage::log_store::{Begin, LogOptions, LogStore};
+use quorate_storage::log_store::{LogOptions, LogStore, OpenMode};
 use quorate_storage::types::{StoredMembership, TypeConfig, Vote};
 
 const DIRECTORY: &str = "QUORATE_KILL_DIRECTORY";
@@ -87,7 +87,7 @@ fn child_appends() {
     let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
     runtime.block_on(async {
         let directory = directory();
-        let begin = if directory.join("log").exists() { Begin::Existing } else { Begin::New };
+        let begin = if directory.join("log").exists() { OpenMode::Existing } else { OpenMode::New };
         let (mut log, _) = LogStore::open(log_options(&directory), begin).expect("opened");
         let mut next = log
             .get_log_state()
@@ -132,7 +132,7 @@ fn acknowledged_appends_survive_a_kill() {
         let reported = run_and_kill("child_appends", scratch.path(), 1 + rng.below(60), wait);
         let acknowledged = numbers(&reported, "entry").into_iter().max().expect("an entry at least");
         voted = numbers(&reported, "vote").into_iter().max().unwrap_or(voted);
-        let (mut log, opened) = LogStore::open(log_options(scratch.path()), Begin::Existing)
+        let (mut log, opened) = LogStore::open(log_options(scratch.path()), OpenMode::Existing)
             .unwrap_or_else(|error| panic!("cycle {cycle}: {error}"));
         torn += u32::from(opened.cut.is_some());
         runtime.block_on(async {
@@ -153,7 +153,7 @@ fn acknowledged_appends_survive_a_kill() {
                 .expect("the read succeeds")
                 .map_or(0, |vote| vote.leader_id().term);
             assert!(vote >= voted, "cycle {cycle}: the vote's term went back from {voted} to {vote}");
-            assert!(log.reader().figures().segments < 20, "purged segments are deleted");
+            assert!(log.reader().stats().segments < 20, "purged segments are deleted");
         });
     }
     println!("{} cycles, {torn} torn tails", cycles());
@@ -188,7 +188,7 @@ fn meta(number: u64) -> CheckpointMeta {
         membership: StoredMembership::default(),
         zxid: Zxid(number),
         digest: Digest(u128::from(number)),
-        rules: quorate_core::rules::Rules::FIRST,
+        cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::support::{Rng, append, block_on, entry, id, read_all};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use quorate_storage::files::Files;
-use quorate_storage::log_store::{Begin, LogError, LogOptions, LogStore, WriterMode};
+use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
 use quorate_storage::types::{Entry, EntryPayload, Payload, Vote};
 use quorate_testing::{Fault, MemoryFiles};
 
@@ -21,16 +21,16 @@ fn options(files: &MemoryFiles, segment_bytes: u64) -> LogOptions {
         segment_bytes,
         growth_bytes: 4096,
         writer: WriterMode::Inline,
-        sync_meter: None,
+        sync_histogram: None,
     }
 }
 
 fn create(files: &MemoryFiles, segment_bytes: u64) -> LogStore {
-    LogStore::open(options(files, segment_bytes), Begin::New).expect("a new log").0
+    LogStore::open(options(files, segment_bytes), OpenMode::New).expect("a new log").0
 }
 
 fn reopen(files: &MemoryFiles, segment_bytes: u64) -> Result<LogStore, LogError> {
-    LogStore::open(options(files, segment_bytes), Begin::Existing).map(|(log, _)| log)
+    LogStore::open(options(files, segment_bytes), OpenMode::Existing).map(|(log, _)| log)
 }
 
 fn segment(number: u64) -> PathBuf {
@@ -99,11 +99,11 @@ fn a_tail_that_contradicts_an_installed_snapshot_is_removed() {
     let mut log = create(&files, 1 << 20);
     append(&mut log, (1..20).map(|index| entry(1, index, 10))).expect("the write succeeds");
     for untouched in [id(1, 15), id(2, 20), id(1, 25)] {
-        block_on(log.settle_behind(untouched)).expect("the log is reconciled");
+        block_on(log.reconcile_with_checkpoint(untouched)).expect("the log is reconciled");
         assert_eq!(read_all(&mut log).len(), 19, "{untouched}");
     }
     // The checkpoint has a different leader's entry at index 12.
-    block_on(log.settle_behind(id(3, 12))).expect("the log is reconciled");
+    block_on(log.reconcile_with_checkpoint(id(3, 12))).expect("the log is reconciled");
     assert_eq!(read_all(&mut log).last().map(|entry| entry.log_id), Some(id(1, 11)));
     block_on(log.purge(id(3, 12))).expect("purged");
     append(&mut log, [entry(3, 13, 10)]).expect("follows the snapshot");
@@ -122,7 +122,7 @@ fn a_later_term_log_that_conflicts_with_a_snapshot_is_purged() {
         append(&mut log, (1..6).map(|index| entry(1, index, 10))).expect("the write succeeds");
         append(&mut log, (6..10).map(|index| entry(3, index, 10))).expect("the write succeeds");
         let applied = id(2, end);
-        block_on(log.settle_behind(applied)).expect("the log is reconciled");
+        block_on(log.reconcile_with_checkpoint(applied)).expect("the log is reconciled");
         drop(log);
         files.crash(|| false);
         let mut log = reopen(&files, 1 << 20).expect("the data is valid");
@@ -141,10 +141,10 @@ fn purged_segments_are_deleted_and_the_vote_in_them_survives() {
     for index in 0..200 {
         append(&mut log, [entry(7, index, 200)]).expect("the write succeeds");
     }
-    let before = log.reader().figures();
+    let before = log.reader().stats();
     block_on(log.purge(id(7, 190))).expect("purged");
     append(&mut log, [entry(7, 200, 200)]).expect("the write succeeds");
-    let after = log.reader().figures();
+    let after = log.reader().stats();
     assert!(before.segments > 5 && after.segments <= 2, "{before:?} {after:?}");
     assert!(files.contents(&segment(1)).is_none());
     drop(log);
@@ -499,7 +499,7 @@ fn a_missing_or_empty_log_is_not_a_fresh_one() {
     files.overwrite(&segment(1), Vec::new());
     assert!(matches!(reopen(&files, 400), Err(LogError::Damaged { .. })));
     let (files, _) = small_log();
-    let fresh = LogStore::open(options(&files, 400), Begin::New);
+    let fresh = LogStore::open(options(&files, 400), OpenMode::New);
     assert!(matches!(fresh, Err(LogError::NotEmpty { .. })));
 }
 

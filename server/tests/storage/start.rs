@@ -196,7 +196,7 @@ fn a_restored_member_whose_checkpoint_is_damaged_does_not_start_empty() {
     let home = scratch.path().join("home");
     let restored =
         restore(&config(&home).replica, &snapshot, &Environment::system()).expect("the data is valid");
-    let opened = start(&Disk::machine(), &home, false).expect("the data is valid");
+    let opened = start(&Disk::real(), &home, false).expect("the data is valid");
     assert_eq!((opened.state.counts().znodes, opened.applied_index), (restored.znodes, 1));
     drop(opened);
 
@@ -205,7 +205,7 @@ fn a_restored_member_whose_checkpoint_is_damaged_does_not_start_empty() {
     let databases: Vec<_> = databases.filter(|path| path.exists()).collect();
     assert_eq!(databases.len(), 1, "{databases:?}");
     std::fs::write(&databases[0], "").expect("written");
-    let Err(error) = start(&Disk::machine(), &home, false) else {
+    let Err(error) = start(&Disk::real(), &home, false) else {
         panic!("the member started with an empty state")
     };
     assert!(error.to_string().contains("home"), "{error}");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures_util::{Stream, TryStreamExt};
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine, Snapshot};
 use openraft::testing::log::{StoreBuilder, Suite};
-use quorate_storage::log_store::{Begin, LogOptions, LogStore, Pace, WriterMode};
+use quorate_storage::log_store::{LogOptions, LogStore, OpenMode, TaskHooks, WriterMode};
 use quorate_storage::types::{EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 #[derive(Clone, Default)]
@@ -101,7 +101,7 @@ impl StoreBuilder<TypeConfig, LogStore, Machine, tempfile::TempDir> for OnDisk {
         // Use tiny limits to exercise segment rotation and reads from disk.
         options.segment_bytes = 512;
         options.cache_bytes = 256;
-        let (log, _) = LogStore::open(options, Begin::New).expect("a new log");
+        let (log, _) = LogStore::open(options, OpenMode::New).expect("a new log");
         Ok((directory, log, Machine::default()))
     }
 }
@@ -118,7 +118,7 @@ async fn openraft_accepts_the_log_written_inline() {
 
 #[tokio::test]
 async fn openraft_accepts_the_log_written_by_a_task() {
-    let pace = Pace {
+    let pace = TaskHooks {
         spawn: Arc::new(|task| drop(tokio::spawn(task))),
         pause: Arc::new(|| std::time::Duration::ZERO),
     };

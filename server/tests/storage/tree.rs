@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use bytes::Bytes;
 use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, Operation, Origin, Stamp};
+use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::id::{MemberId, Timestamp};
 use quorate_core::record::{Record, RecordWrite};
 use quorate_core::state::State;
@@ -83,10 +83,10 @@ impl Inner {
     fn apply(&mut self, operation: Operation) {
         self.applied += 1;
         let time = Timestamp(1_700_000_000_000 + self.applied as i64);
-        let stamp = Stamp { time, entropy: [self.applied as u8; 16] };
+        let header = EntryHeader { time, entropy: [self.applied as u8; 16] };
         let origin = Origin::Call { member: MemberId(1), ticket: self.applied, request: None };
         // Failed commands, such as one for a deleted node, also change the state.
-        self.state.apply(&stamp, &Command { origin, identities: vec![], operation });
+        self.state.apply(&header, &Command { origin, identities: vec![], operation });
     }
 
     fn meta(&self) -> CheckpointMeta {
@@ -95,7 +95,7 @@ impl Inner {
             membership: StoredMembership::default(),
             zxid: self.state.zxid(),
             digest: self.state.digest(),
-            rules: quorate_core::rules::Rules::FIRST,
+            cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
         }
     }
 }

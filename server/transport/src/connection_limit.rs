@@ -22,25 +22,25 @@ pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The limit on client connections, shared by all frontends of a process.
 #[derive(Clone, Debug)]
-pub struct Admission {
+pub struct ConnectionLimit {
     permits: Arc<Semaphore>,
     max: usize,
     is_full: Arc<AtomicBool>,
 }
 
-impl Admission {
+impl ConnectionLimit {
     /// Returns the process-wide limit, derived from `RLIMIT_NOFILE`.
-    pub fn of_process() -> Admission {
-        static ADMISSION: LazyLock<Admission> = LazyLock::new(|| {
+    pub fn of_process() -> ConnectionLimit {
+        static ADMISSION: LazyLock<ConnectionLimit> = LazyLock::new(|| {
             let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-            Admission::for_file_limit(files.unwrap_or(usize::MAX))
+            ConnectionLimit::for_file_limit(files.unwrap_or(usize::MAX))
         });
         ADMISSION.clone()
     }
 
-    fn for_file_limit(files: usize) -> Admission {
+    fn for_file_limit(files: usize) -> ConnectionLimit {
         let max = (files - (files / RESERVED_DIVISOR).min(RESERVED_MAX)).min(Semaphore::MAX_PERMITS);
-        Admission { permits: Arc::new(Semaphore::new(max)), max, is_full: Arc::default() }
+        ConnectionLimit { permits: Arc::new(Semaphore::new(max)), max, is_full: Arc::default() }
     }
 
     /// Accepts the next client within the limit, and returns it with its permit. Closes connections beyond
@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn some_file_descriptors_are_reserved_for_the_member() {
-        assert_eq!(Admission::for_file_limit(256).max, 192);
-        assert_eq!(Admission::for_file_limit(1_000_000).max, 998_976);
+        assert_eq!(ConnectionLimit::for_file_limit(256).max, 192);
+        assert_eq!(ConnectionLimit::for_file_limit(1_000_000).max, 998_976);
     }
 }

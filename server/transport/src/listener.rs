@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::connection_limit::{Admission, accept};
-use crate::security::acceptor::Gate;
+use crate::connection_limit::{ConnectionLimit, accept};
+use crate::security::acceptor::Acceptor;
 use crate::security::socket::Socket;
 use quorate_runtime::tasks::TaskGuard;
 
@@ -34,23 +34,23 @@ this port requires TLS: write https:// first\n";
 
 /// A TCP listener that yields connections once their TLS handshake, if any, is complete.
 #[derive(Debug)]
-pub struct Arrivals {
+pub struct Listener {
     listener: TcpListener,
-    acceptor: Gate,
+    acceptor: Acceptor,
     /// The connection limit, or `None` for a port without one.
-    limit: Option<Admission>,
+    limit: Option<ConnectionLimit>,
     handshakes: JoinSet<Option<Socket>>,
 }
 
-impl Arrivals {
+impl Listener {
     /// Creates a listener that is subject to the process's limit on client connections.
-    pub fn of_clients(listener: TcpListener, acceptor: Gate) -> Arrivals {
-        Arrivals { limit: Some(Admission::of_process()), ..Arrivals::of_anybody(listener, acceptor) }
+    pub fn for_clients(listener: TcpListener, acceptor: Acceptor) -> Listener {
+        Listener { limit: Some(ConnectionLimit::of_process()), ..Listener::unlimited(listener, acceptor) }
     }
 
     /// Creates a listener without a connection limit, for peers and operators.
-    pub fn of_anybody(listener: TcpListener, acceptor: Gate) -> Arrivals {
-        Arrivals { listener, acceptor, limit: None, handshakes: JoinSet::new() }
+    pub fn unlimited(listener: TcpListener, acceptor: Acceptor) -> Listener {
+        Listener { listener, acceptor, limit: None, handshakes: JoinSet::new() }
     }
 
     /// Returns the next accepted connection.
@@ -77,7 +77,7 @@ impl Arrivals {
 
     /// Converts the listener into a stream of connections.
     pub fn into_stream(self) -> BoxStream<'static, Socket> {
-        let next = |mut listener: Arrivals| async move { Some((listener.next().await, listener)) };
+        let next = |mut listener: Listener| async move { Some((listener.next().await, listener)) };
         futures_util::stream::unfold(self, next).boxed()
     }
 }
@@ -85,16 +85,16 @@ impl Arrivals {
 /// Hands a port's connections to successive servers: first the one that reports startup progress, then the
 /// real one. No connection is lost in the switch, even during its TLS handshake.
 #[derive(Debug)]
-pub struct Reception {
+pub struct ListenerHandoff {
     to: Arc<Mutex<mpsc::Sender<Socket>>>,
     _task: TaskGuard,
 }
 
-impl Reception {
+impl ListenerHandoff {
     /// Starts accepting. Connections wait until the first server is attached.
-    pub fn open(listener: Arrivals) -> Reception {
+    pub fn open(listener: Listener) -> ListenerHandoff {
         let to = Arc::new(Mutex::new(mpsc::channel(1).0));
-        Reception { _task: TaskGuard::spawn("accept loop", forward(listener, to.clone())), to }
+        ListenerHandoff { _task: TaskGuard::spawn("accept loop", forward(listener, to.clone())), to }
     }
 
     /// Returns a stream of all future connections. The previous server receives no more.
@@ -105,7 +105,7 @@ impl Reception {
     }
 }
 
-async fn forward(mut listener: Arrivals, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
+async fn forward(mut listener: Listener, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
     loop {
         let mut arrival = listener.next().await;
         loop {
@@ -126,7 +126,7 @@ fn lock(to: &Mutex<mpsc::Sender<Socket>>) -> MutexGuard<'_, mpsc::Sender<Socket>
 
 async fn take(
     listener: &TcpListener,
-    limit: Option<&Admission>,
+    limit: Option<&ConnectionLimit>,
 ) -> (TcpStream, SocketAddr, Option<OwnedSemaphorePermit>) {
     match limit {
         Some(limit) => {
@@ -140,7 +140,7 @@ async fn take(
     }
 }
 
-impl axum::serve::Listener for Arrivals {
+impl axum::serve::Listener for Listener {
     type Io = Socket;
     type Addr = Option<SocketAddr>;
 

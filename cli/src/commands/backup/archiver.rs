@@ -409,7 +409,7 @@ impl<'a> Archiver<'a> {
         let request = v1::ReportBackupRequest { backup: Some(backup) };
         self.context
             .api
-            .cluster(Call::NamedWrite, async |client| client.report_backup(request.clone()).await)
+            .cluster(Call::IdempotentWrite, async |client| client.report_backup(request.clone()).await)
             .await?;
         self.reported = Some(Instant::now());
         Ok(())

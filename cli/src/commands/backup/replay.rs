@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use indicatif::ProgressBar;
 use quorate_core::batch::Batch;
-use quorate_core::command::{Command, Stamp};
+use quorate_core::command::{Command, EntryHeader};
 use quorate_core::state::State;
 
 use super::objects::{Entries, Object};
@@ -62,7 +62,7 @@ impl Replay {
             if Batch::parse(commands).is_ok_and(|(header, _)| until.is_before(header.time)) {
                 return Ok(true);
             }
-            let (header, commands) = Batch::to_apply(commands).map_err(|error| {
+            let (header, commands) = Batch::decode_all(commands).map_err(|error| {
                 Failure::other(format!("{name}: entry {index} cannot be applied: {error}"))
             })?;
             if self.apply(&header, &commands, until) {
@@ -86,7 +86,7 @@ impl Replay {
     }
 
     /// Applies the commands of one entry. Returns true if it stopped early at the restore point.
-    fn apply(&mut self, header: &Stamp, commands: &[Command], until: RestorePoint) -> bool {
+    fn apply(&mut self, header: &EntryHeader, commands: &[Command], until: RestorePoint) -> bool {
         for command in commands {
             if until.is_reached(&self.state) {
                 return true;

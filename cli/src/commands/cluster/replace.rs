@@ -48,7 +48,7 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
     };
     let response = context
         .api
-        .cluster(Call::LongWrite, async |client| client.replace_member(request.clone()).await)
+        .cluster(Call::MultiStepWrite, async |client| client.replace_member(request.clone()).await)
         .await;
     let response = match response {
         Ok(response) => response.into_inner(),

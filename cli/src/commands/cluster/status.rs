@@ -3,7 +3,7 @@
 //! It needs one member that responds, and no quorum.
 
 use clap::Args;
-use quorate_core::health::{CLOCK_WRONG_MS, Cause, MemberState};
+use quorate_core::health::{CLOCK_SKEW_MS, Cause, MemberState};
 use quorate_core::id::Timestamp;
 use quorate_proto::convert::health::{MemberSummary, members};
 use quorate_proto::v1;
@@ -255,7 +255,7 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
         .members
         .iter()
         .filter_map(|member| Some((member.id, member.clock_ahead_ms?)))
-        .filter(|(_, ahead)| ahead.unsigned_abs() >= CLOCK_WRONG_MS)
+        .filter(|(_, ahead)| ahead.unsigned_abs() >= CLOCK_SKEW_MS)
         .map(|(id, ahead)| {
             let side = if ahead > 0 { "ahead" } else { "behind" };
             format!("member {id} is {} {side}", duration(ahead.unsigned_abs()))

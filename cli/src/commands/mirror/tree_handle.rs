@@ -78,7 +78,7 @@ impl TreeHandle {
     pub async fn reconnect(&self) -> Outcome {
         if let Tree::Quorate(client) = &self.tree {
             let successor =
-                session(client).successor().await.map_err(|error| Failure::from_client(&error, ""))?;
+                session(client).ensure_session().await.map_err(|error| Failure::from_client(&error, ""))?;
             *client.lock().unwrap_or_else(PoisonError::into_inner) = successor;
         }
         Ok(())

@@ -35,7 +35,7 @@ pub async fn run(arguments: DemandArguments, context: &mut Context) -> Outcome {
     // The request is idempotent, so it is safe to retry.
     context
         .api
-        .registry(Call::NamedWrite, async |client| client.report_demand(request.clone()).await)
+        .registry(Call::IdempotentWrite, async |client| client.report_demand(request.clone()).await)
         .await?;
     let document = ChangedJson { service: service.to_string(), id: caller, zxid: 0 };
     context.output.show(&document, |_| {

@@ -367,7 +367,7 @@ async fn set_mode(
     };
     // Setting a mode is idempotent, so it is safe to retry.
     let response =
-        context.api.registry(Call::NamedWrite, async |client| client.set_mode(request.clone()).await);
+        context.api.registry(Call::IdempotentWrite, async |client| client.set_mode(request.clone()).await);
     let zxid = response.await?.into_inner().zxid;
     context.api.observe_zxid(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
@@ -388,7 +388,7 @@ async fn deregister(context: &mut Context, service: ServiceName, id: String) -> 
         credentials: context.api.credentials(),
     };
     let response =
-        context.api.registry(Call::NamedWrite, async |client| client.deregister(request.clone()).await);
+        context.api.registry(Call::IdempotentWrite, async |client| client.deregister(request.clone()).await);
     let zxid = response.await?.into_inner().zxid;
     if zxid == 0 {
         return Err(Failure::not_found(format!("{service} has no instance {id}")));

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate::Client;
-use quorate::registry::{KeptRegistration, RegistrationState};
+use quorate::registry::{ManagedRegistration, RegistrationState};
 use quorate_core::error::ErrorKind;
 use quorate_core::registry::instance::WEIGHT_MAX;
 use quorate_core::registry::names::check_range;
@@ -209,7 +209,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
 async fn register_persistent(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome<u64> {
     request.request_id = context.api.request_id().await?;
     let response =
-        context.api.registry(Call::NamedWrite, async |client| client.register(request.clone()).await);
+        context.api.registry(Call::IdempotentWrite, async |client| client.register(request.clone()).await);
     Ok(response.await?.into_inner().zxid)
 }
 
@@ -236,7 +236,7 @@ async fn register(
     service: &ServiceName,
     instance: Instance,
     ttl: Duration,
-) -> Outcome<(Client, KeptRegistration)> {
+) -> Outcome<(Client, ManagedRegistration)> {
     let failed = |error| Failure::from_client(&error, "");
     let mut client = context.open_session(|builder| builder.session_timeout(ttl)).await?;
     let deadline = Instant::now() + STALE_REGISTRATION_TIMEOUT;
@@ -255,12 +255,12 @@ async fn register(
             context.output.note(&format!("{failure}; waiting for that registration to end"));
         }
         sleep(REGISTER_RETRY_INTERVAL).await;
-        client = client.successor().await.map_err(failed)?;
+        client = client.ensure_session().await.map_err(failed)?;
     }
 }
 
 /// Reports what happens to the registration. Returns only if it fails.
-async fn report(context: &Context, registration: &KeptRegistration, name: &str) -> Outcome {
+async fn report(context: &Context, registration: &ManagedRegistration, name: &str) -> Outcome {
     let output = &context.output;
     let (mut states, mut registered) = (registration.state(), registration.registered());
     let mut outage = Outage::default();

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! - [`namespaces`]: creates and removes the namespaces;
-//! - [`switch`]: the thread that forwards frames; [`Weather`]: the faults on a route between two hosts;
+//! - [`switch`]: the thread that forwards frames; [`NetworkConditions`]: the faults on a route between two hosts;
 //! - connections.rs: drops single TCP connections; bandwidth.rs: limits the rate of a host.
 //!
 //! The members use the kernel's TCP stack, and no kernel module is needed. Namespaces require root. Without
@@ -26,7 +26,7 @@ use std::net::Ipv4Addr;
 use std::sync::MutexGuard;
 
 pub use connections::ConnectionKind;
-pub use switch::Weather;
+pub use switch::NetworkConditions;
 
 use super::ClusterError;
 use connections::Connections;
@@ -161,17 +161,17 @@ impl Network {
 
     /// Sets the network conditions from one member to another, in that direction only. The default has no
     /// faults.
-    pub fn set(&self, from: u64, to: u64, conditions: Weather) {
+    pub fn set(&self, from: u64, to: u64, conditions: NetworkConditions) {
         self.set_route(self.host(from), self.host(to), conditions);
     }
 
     /// Sets the network conditions between a member and all clients, in both directions.
-    pub fn set_clients(&self, id: u64, conditions: Weather) {
+    pub fn set_clients(&self, id: u64, conditions: NetworkConditions) {
         self.set_route(HARNESS, self.host(id), conditions);
         self.set_route(self.host(id), HARNESS, conditions);
     }
 
-    fn set_route(&self, from: u8, to: u8, conditions: Weather) {
+    fn set_route(&self, from: u8, to: u8, conditions: NetworkConditions) {
         match &self.backend {
             Backend::TapNetwork(taps) => taps.switch.set(from, to, conditions),
             Backend::Proxies(proxies) => proxies.set(from, to, conditions),
@@ -206,11 +206,11 @@ impl Network {
     }
 
     /// Clears all network faults.
-    pub fn calm(&self) {
+    pub fn clear_faults(&self) {
         self.connections().heal();
         match &self.backend {
-            Backend::TapNetwork(taps) => taps.switch.calm(),
-            Backend::Proxies(proxies) => proxies.calm(),
+            Backend::TapNetwork(taps) => taps.switch.clear_faults(),
+            Backend::Proxies(proxies) => proxies.clear_faults(),
         }
     }
 

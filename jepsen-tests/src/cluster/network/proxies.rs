@@ -29,7 +29,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::bandwidth::Uplinks;
 use super::connections::{ConnectionId, Connections};
-use super::{HARNESS, Weather};
+use super::{HARNESS, NetworkConditions};
 
 /// The IP address on which members listen.
 pub(super) const MEMBER_IP: &str = "127.0.0.1";
@@ -53,7 +53,7 @@ const REORDER_DELAY: Duration = Duration::from_millis(30);
 
 #[derive(Debug, Default)]
 struct Shared {
-    routes: Mutex<HashMap<(u8, u8), Weather>>,
+    routes: Mutex<HashMap<(u8, u8), NetworkConditions>>,
     /// The process id of each host's member, used to identify the source of a connection.
     processes: Mutex<HashMap<u8, u32>>,
     connections: Mutex<Connections>,
@@ -105,7 +105,7 @@ impl Proxies {
         lock(&self.shared.processes).insert(host, pid);
     }
 
-    pub(super) fn set(&self, from: u8, to: u8, conditions: Weather) {
+    pub(super) fn set(&self, from: u8, to: u8, conditions: NetworkConditions) {
         lock(&self.shared.routes).insert((from, to), conditions);
     }
 
@@ -113,7 +113,7 @@ impl Proxies {
         lock(&self.shared.connections)
     }
 
-    pub(super) fn calm(&self) {
+    pub(super) fn clear_faults(&self) {
         lock(&self.shared.routes).clear();
     }
 }
@@ -130,7 +130,7 @@ impl Drop for Proxies {
 }
 
 impl Shared {
-    fn conditions(&self, route: (u8, u8)) -> Weather {
+    fn conditions(&self, route: (u8, u8)) -> NetworkConditions {
         lock(&self.routes).get(&route).copied().unwrap_or_default()
     }
 
@@ -325,8 +325,8 @@ mod tests {
         SocketAddr::new(parse(PROXY_IP), port)
     }
 
-    fn echoes(stream: &mut Stream, patience: Duration) -> bool {
-        stream.set_read_timeout(Some(patience)).expect("set the read timeout");
+    fn echoes(stream: &mut Stream, timeout: Duration) -> bool {
+        stream.set_read_timeout(Some(timeout)).expect("set the read timeout");
         stream.write_all(b"x").expect("write to the proxy");
         stream.read_exact(&mut [0]).is_ok()
     }
@@ -339,12 +339,12 @@ mod tests {
         assert!(echoes(&mut stream, Duration::from_secs(10)));
         // A partition of another route has no effect. A partition of this route, in either direction, blocks
         // the echo.
-        proxies.set(HARNESS, 1, Weather::cut());
+        proxies.set(HARNESS, 1, NetworkConditions::cut());
         assert!(echoes(&mut stream, Duration::from_secs(10)));
         for route in [(2, 1), (1, 2)] {
-            proxies.set(route.0, route.1, Weather::cut());
+            proxies.set(route.0, route.1, NetworkConditions::cut());
             assert!(!echoes(&mut stream, Duration::from_millis(100)));
-            proxies.calm();
+            proxies.clear_faults();
             stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set the read timeout");
             stream.read_exact(&mut [0]).expect("held-back data arrives after healing");
         }

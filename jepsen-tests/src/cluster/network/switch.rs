@@ -35,7 +35,7 @@ const IPV4: [u8; 2] = [0x08, 0x00];
 
 /// The network conditions on a route from one host to another. The default has no faults.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Weather {
+pub struct NetworkConditions {
     /// Whether the route is partitioned, so that all frames are dropped.
     pub is_cut: bool,
     /// The minimum and maximum delay of a frame, in milliseconds. Delayed frames stay in order.
@@ -52,10 +52,10 @@ pub struct Weather {
     pub bits_per_second: Option<u64>,
 }
 
-impl Weather {
+impl NetworkConditions {
     /// Returns the conditions of a partitioned route, which drops all frames.
-    pub fn cut() -> Weather {
-        Weather { is_cut: true, ..Weather::default() }
+    pub fn cut() -> NetworkConditions {
+        NetworkConditions { is_cut: true, ..NetworkConditions::default() }
     }
 
     /// Returns whether a packet of this size is always dropped.
@@ -66,7 +66,7 @@ impl Weather {
 
 #[derive(Debug, Default)]
 struct Shared {
-    routes: Mutex<HashMap<(u8, u8), Weather>>,
+    routes: Mutex<HashMap<(u8, u8), NetworkConditions>>,
     taps: Mutex<Vec<(u8, Arc<File>)>>,
     connections: Mutex<Connections>,
     stop: AtomicBool,
@@ -91,7 +91,7 @@ impl Switch {
         lock(&self.shared.taps).push((host, Arc::new(device)));
     }
 
-    pub(super) fn set(&self, from: u8, to: u8, conditions: Weather) {
+    pub(super) fn set(&self, from: u8, to: u8, conditions: NetworkConditions) {
         lock(&self.shared.routes).insert((from, to), conditions);
     }
 
@@ -99,7 +99,7 @@ impl Switch {
         lock(&self.shared.connections)
     }
 
-    pub(super) fn calm(&self) {
+    pub(super) fn clear_faults(&self) {
         lock(&self.shared.routes).clear();
     }
 }
@@ -169,8 +169,10 @@ fn serve(shared: &Shared) {
         for ((from, device), is_readable) in taps.iter().zip(readable) {
             while is_readable && let Ok(length) = device.as_ref().read(&mut frame) {
                 if let Some(to) = destination(&frame[..length]) {
-                    let is_between_members = *from != HARNESS && to != HARNESS;
-                    if is_between_members && !lock(&shared.connections).admit((*from, to), &frame[..length]) {
+                    let is_in_joint_consensus = *from != HARNESS && to != HARNESS;
+                    if is_in_joint_consensus
+                        && !lock(&shared.connections).admit((*from, to), &frame[..length])
+                    {
                         continue;
                     }
                     let conditions = lock(&shared.routes).get(&(*from, to)).copied().unwrap_or_default();
@@ -192,7 +194,7 @@ fn forward(
     taps: &[(u8, Arc<File>)],
     waiting: &mut DelayQueue,
     random: &mut fastrand::Rng,
-    conditions: Weather,
+    conditions: NetworkConditions,
     route: (u8, u8),
     frame: &[u8],
 ) {

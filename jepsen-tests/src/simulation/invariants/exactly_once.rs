@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use quorate_core::command::{Command, Origin};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::reply::{WriteReply, WriteResult};
-use quorate_core::state::{Answer, Applied};
+use quorate_core::state::{Applied, CommandOutcome};
 
 /// The current epoch and the last applied write number of each session.
 #[derive(Debug, Default)]
@@ -17,11 +17,11 @@ pub struct ExactlyOnce {
 impl ExactlyOnce {
     /// Checks the next applied command. Must be called in log order.
     pub fn applied(&mut self, command: &Command, applied: &Applied) -> Result<(), String> {
-        let outcome = match (&command.origin, &applied.answer) {
-            (Origin::Session { session, epoch, number, .. }, Answer::Reply(_)) => {
+        let outcome = match (&command.origin, &applied.outcome) {
+            (Origin::Session { session, epoch, number, .. }, CommandOutcome::Reply(_)) => {
                 self.took_effect(*session, *epoch, *number)
             }
-            (Origin::Call { .. }, Answer::Reply(WriteReply { result: Ok(result), .. })) => {
+            (Origin::Call { .. }, CommandOutcome::Reply(WriteReply { result: Ok(result), .. })) => {
                 if let WriteResult::SessionOpened(attached) | WriteResult::Attached(attached) = result {
                     let known = self.sessions.entry(attached.session).or_default();
                     known.0 = attached.epoch;
@@ -82,8 +82,8 @@ mod tests {
 
     fn apply(invariant: &mut ExactlyOnce, origin: Origin, result: WriteResult) -> Result<(), String> {
         let command = Command { origin, identities: Vec::new(), operation: Operation::DigestMark };
-        let answer = Answer::Reply(WriteReply { zxid: Zxid(1), result: Ok(result) });
-        let applied = Applied { zxid: Zxid(1), answer, changes: Vec::new(), ended_session: None };
+        let outcome = CommandOutcome::Reply(WriteReply { zxid: Zxid(1), result: Ok(result) });
+        let applied = Applied { zxid: Zxid(1), outcome, changes: Vec::new(), ended_session: None };
         invariant.applied(&command, &applied)
     }
 

@@ -24,7 +24,7 @@ use quorate::Client;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::{Arena, SESSION_TIMEOUT, Workload};
+use super::{SESSION_TIMEOUT, Workload, WorkloadContext};
 use crate::checkers::Checker;
 use crate::checkers::during_fault::MutualExclusion;
 use crate::cluster::Cluster;
@@ -172,7 +172,7 @@ impl ProbeSet {
         let client = Client::builder().endpoints(endpoints).connect().await?;
         client.ensure_path(CHANGES).await?;
         client.ensure_path(LOCKS).await?;
-        client.registry().register_lasting(SERVICE, sessions::instance("first", 0)).await?;
+        client.registry().register_persistent(SERVICE, sessions::instance("first", 0)).await?;
         client.close().await?;
         let context = Rc::new(Context {
             recorder,
@@ -257,9 +257,10 @@ impl Workload for Probes {
         true
     }
 
-    fn prepare(&self, arena: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn prepare(&self, context: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
-            let probes = ProbeSet::start(arena.recorder, arena.topology, Scope::All, SESSION_TIMEOUT).await?;
+            let probes =
+                ProbeSet::start(context.recorder, context.topology, Scope::All, SESSION_TIMEOUT).await?;
             self.running.replace(Some(probes));
             Ok(())
         }
@@ -276,12 +277,12 @@ impl Workload for Probes {
         .boxed_local()
     }
 
-    fn work(&self, _: Arena, _: Process, _: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
+    fn work(&self, _: WorkloadContext, _: Process, _: fastrand::Rng) -> LocalBoxFuture<'_, ()> {
         // There are no workers: the probes run as separate tasks from `prepare` to `finish`.
         async {}.boxed_local()
     }
 
-    fn finish(&self, _: Arena) -> LocalBoxFuture<'_, quorate::Result<()>> {
+    fn finish(&self, _: WorkloadContext) -> LocalBoxFuture<'_, quorate::Result<()>> {
         async move {
             if let Some(probes) = self.running.take() {
                 probes.stop().await;

@@ -130,7 +130,7 @@ async fn write(probe: &Probe, client: &Client, is_pinned: bool) {
         let mut in_flight = InFlight { probe, write, is_acknowledged: false };
         let instance = instance(&format!("writer-{}", probe.process), number);
         let data = format!("{MARKER}{number} ");
-        in_flight.is_acknowledged = client.registry().register_lasting(SERVICE, instance).await.is_ok()
+        in_flight.is_acknowledged = client.registry().register_persistent(SERVICE, instance).await.is_ok()
             && client.transaction().set(CHANGES, data).set(PADDED, PADDING).send().await.is_ok();
         probe.set_settled(in_flight.is_acknowledged);
         drop(in_flight);

@@ -20,7 +20,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{MemberId, SessionId, Timestamp};
 use quorate_core::reply::ReadReply;
 use quorate_core::request::ReadRequest;
-use quorate_core::state::{Answer, Applied, State};
+use quorate_core::state::{Applied, CommandOutcome, State};
 use serde::Serialize;
 
 use self::files::{LogPosition, Writer};
@@ -123,7 +123,12 @@ impl Audit {
     }
 
     /// Records that an administrative call was allowed or denied.
-    pub fn administration(&self, what: &'static str, identities: &[Identity], rejection: Option<ErrorKind>) {
+    pub fn record_admin_call(
+        &self,
+        what: &'static str,
+        identities: &[Identity],
+        rejection: Option<ErrorKind>,
+    ) {
         self.writer.write(&Entry {
             time_ms: self.environment.wall_clock().0,
             who: names(identities),
@@ -134,7 +139,7 @@ impl Audit {
     }
 
     /// Records the outcome of a membership change that affects `members`.
-    pub fn members_changed(
+    pub fn record_membership_change(
         &self,
         what: &'static str,
         identities: &[Identity],
@@ -154,10 +159,10 @@ impl Audit {
 
 impl ApplyObserver for Audit {
     fn command(&self, _member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied) {
-        let (zxid, rejection) = match (&applied.answer, &command.operation) {
-            (Answer::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
+        let (zxid, rejection) = match (&applied.outcome, &command.operation) {
+            (CommandOutcome::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
             // A temporary rejection, for example by a quota, has no zxid.
-            (Answer::Stale(error), Operation::Refused(_)) => (None, Some(error)),
+            (CommandOutcome::Stale(error), Operation::Rejected(_)) => (None, Some(error)),
             // In all other cases the command is a duplicate or has not taken effect yet.
             _ => return,
         };
@@ -235,7 +240,7 @@ fn entry<'a>(command: &'a Command, rejection: &Option<&Error>, time: Timestamp) 
         Operation::SetData { path, .. } => ("set", Some(path)),
         Operation::SetAcl { path, .. } => ("set_acl", Some(path)),
         Operation::Multi(_) => ("transaction", None),
-        Operation::Refused(_) => ("refused", None),
+        Operation::Rejected(_) => ("refused", None),
         Operation::OpenSession { .. } => ("open_session", None),
         Operation::Attach { .. } => ("resume_session", None),
         Operation::CloseSession { reason: CloseReason::Expired { .. }, .. } => ("expire_session", None),
@@ -255,7 +260,7 @@ fn entry<'a>(command: &'a Command, rejection: &Option<&Error>, time: Timestamp) 
         _ => Vec::new(),
     };
     let who = match command.origin {
-        Origin::House => vec!["cluster".to_owned()],
+        Origin::Internal => vec!["cluster".to_owned()],
         _ => names(&command.identities),
     };
     Some(Entry {
@@ -297,7 +302,7 @@ mod tests {
 
     use bytes::Bytes;
     use quorate_core::acl::AclEntry;
-    use quorate_core::command::Stamp;
+    use quorate_core::command::EntryHeader;
     use quorate_core::znode::CreateMode;
     use serde_json::Value;
 
@@ -328,7 +333,7 @@ mod tests {
         let mut state = State::new();
         for (index, commands) in (1..).zip(log) {
             for command in *commands {
-                let applied = state.apply(&Stamp { time: Timestamp(5), entropy: [0; 16] }, command);
+                let applied = state.apply(&EntryHeader { time: Timestamp(5), entropy: [0; 16] }, command);
                 audit.command(MemberId(1), index, &state, command, &applied);
             }
         }

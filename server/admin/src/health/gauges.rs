@@ -1,7 +1,7 @@
 //! Updates the gauges just before each scrape.
 
 use prometheus::IntGaugeVec;
-use quorate_core::rules;
+use quorate_core::cluster_version;
 use rustix::process::{Resource, getrlimit};
 
 use super::Monitor;
@@ -28,13 +28,15 @@ impl Monitor {
             .apply_lag
             .set(self.coordinator.replica().committed_index().saturating_sub(status.applied_index) as i64);
         gauges.zxid.set(status.zxid as i64);
-        gauges.rules_version.set(self.coordinator.local().with_state(|state| state.rules().0).into());
-        gauges.rules_version_known.set(rules::NEWEST.0.into());
+        gauges
+            .rules_version
+            .set(self.coordinator.local().with_state(|state| state.cluster_version().0).into());
+        gauges.rules_version_known.set(cluster_version::NEWEST_VERSION.0.into());
         let ahead = self.coordinator.replica().clocks_ahead().get(&status.member).copied().unwrap_or(0);
         gauges.clock_ahead.set(ahead as f64 / 1000.0);
         gauges.quotas.iter().for_each(IntGaugeVec::reset);
         for quota in self.coordinator.local().quotas() {
-            for (gauge, amount) in gauges.quotas.iter().zip([quota.used, quota.most]) {
+            for (gauge, amount) in gauges.quotas.iter().zip([quota.used, quota.limit]) {
                 if let Some(amount) = amount {
                     gauge.with_label_values(&[&*quota.path, quota.kind]).set(amount as i64);
                 }
@@ -71,7 +73,7 @@ impl Monitor {
         for (link, lag_ms) in &self.last_link_lags() {
             lags.with_label_values(&[link]).set(*lag_ms as f64 / 1000.0);
         }
-        for (link, link_status) in self.links.known_links().unwrap_or_default() {
+        for (link, link_status) in self.links.local_links().unwrap_or_default() {
             let is_connected = link_status.is_some_and(|link_status| link_status.state == State::Connected);
             connected.with_label_values(&[&link.name]).set(is_connected.into());
             let stale_services = self.links.import_counts(&link.name).stale_services;

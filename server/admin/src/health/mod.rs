@@ -88,7 +88,7 @@ struct Peer {
 }
 
 impl Monitor {
-    /// Creates the monitor. The caller spawns [`Monitor::run_monitor`].
+    /// Creates the monitor. The caller spawns [`Monitor::run`].
     pub fn new(admin: ClusterAdmin, links: Links, backups: Backups) -> Monitor {
         let coordinator = admin.coordinator.clone();
         let shared = Shared {
@@ -102,7 +102,7 @@ impl Monitor {
     }
 
     /// Returns the monitor's task, which runs for as long as the member does.
-    pub fn run_monitor(self, certificates: Option<Certificates>) -> impl Future<Output = ()> {
+    pub fn run(self, certificates: Option<Certificates>) -> impl Future<Output = ()> {
         if let Some(certificates) = certificates {
             self.shared.certificates.get_or_init(|| certificates);
         }
@@ -165,7 +165,7 @@ impl Monitor {
             v1::MemberHealth { id: member.id, ..health }
         };
         let links =
-            self.links.known_links().unwrap_or_default().into_iter().map(|(link, state)| v1::LinkHealth {
+            self.links.local_links().unwrap_or_default().into_iter().map(|(link, state)| v1::LinkHealth {
                 is_stale: self.links.import_counts(&link.name).stale_services > 0,
                 problem: state.unwrap_or_default().problem,
                 name: link.name,
@@ -190,8 +190,8 @@ impl Monitor {
             let members = self.other_members();
             let reports = join_all(members.iter().map(|member| self.collect_report(*member)));
             let link_lags = async {
-                match self.links.known_links() {
-                    Ok(links) if !links.is_empty() => self.coordinator.replica().ask_link_lags().await,
+                match self.links.local_links() {
+                    Ok(links) if !links.is_empty() => self.coordinator.replica().fetch_link_lags().await,
                     _ => BTreeMap::new(),
                 }
             };
@@ -206,7 +206,7 @@ impl Monitor {
             if std::mem::replace(&mut checkpoint, index) != index {
                 metrics.set_checkpoint_time(self.coordinator.replica().time());
             }
-            self.coordinator.replica().beat().next(POLL_INTERVAL).await;
+            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
         }
     }
 
@@ -224,7 +224,7 @@ impl Monitor {
     async fn count_open_files(&self) {
         loop {
             self.refresh_file_gauges();
-            self.coordinator.replica().beat().next(FILES_INTERVAL).await;
+            self.coordinator.replica().ticker().next(FILES_INTERVAL).await;
         }
     }
 
@@ -275,7 +275,7 @@ impl Monitor {
     }
 
     fn report_request(&self, probe: bool) -> ReportRequest {
-        ReportRequest { probe, membership_index: self.coordinator.replica().agreed_members().1 }
+        ReportRequest { probe, membership_index: self.coordinator.replica().committed_members().1 }
     }
 
     fn other_members(&self) -> Vec<MemberId> {

@@ -83,7 +83,7 @@ impl Monitor {
         loop {
             let background = async {
                 loop {
-                    self.coordinator.replica().beat().next(BACKGROUND_INTERVAL).await;
+                    self.coordinator.replica().ticker().next(BACKGROUND_INTERVAL).await;
                     self.probe_paths(false).await;
                 }
             };

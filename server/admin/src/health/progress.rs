@@ -84,7 +84,7 @@ impl Monitor {
             if self.sample_progress().writes >= RETEST_AFTER {
                 self.send_test_write();
             }
-            self.coordinator.replica().beat().next(SAMPLE_INTERVAL).await;
+            self.coordinator.replica().ticker().next(SAMPLE_INTERVAL).await;
         }
     }
 
@@ -100,7 +100,7 @@ impl Monitor {
 
     /// Returns whether this member's writes are expected to complete.
     pub(super) fn is_writable(&self) -> bool {
-        self.is_serving() && self.coordinator.replica().refusal().is_none()
+        self.is_serving() && self.coordinator.replica().write_rejection().is_none()
     }
 
     fn sample_with(&self, has_test_write: bool) -> Stalls {

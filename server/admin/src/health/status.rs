@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quorate_core::cluster_version;
 use quorate_core::id::MemberId;
-use quorate_core::rules;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1;
 use tokio::time::Instant;
@@ -72,10 +72,10 @@ impl Monitor {
             members: self.member_list(),
             committed_index: replica.committed_index(),
             problems,
-            certificate_end_ms: certificates.map(|own| own.in_force().ends * 1000),
-            administration_is_open: !self.coordinator.limits().needs_roles,
-            rules_version: self.coordinator.local().with_state(|state| state.rules().0),
-            rules_version_known: rules::NEWEST.0,
+            certificate_end_ms: certificates.map(|own| own.active().ends * 1000),
+            administration_is_open: !self.coordinator.limits().requires_roles,
+            rules_version: self.coordinator.local().with_state(|state| state.cluster_version().0),
+            rules_version_known: cluster_version::NEWEST_VERSION.0,
             counts: Some(v1::StateCounts {
                 znodes: sizes.state.znodes,
                 data_bytes: sizes.state.data_bytes,
@@ -101,7 +101,7 @@ impl Monitor {
 
     fn diagnostics(&self) -> v1::Diagnostics {
         let stalls = self.sample_progress();
-        let (members, membership_index) = self.coordinator.replica().agreed_members();
+        let (members, membership_index) = self.coordinator.replica().committed_members();
         let others = self.other_members();
         let observed = self.observed();
         let peers = others.into_iter().map(|MemberId(id)| {
@@ -134,7 +134,7 @@ impl Monitor {
     fn record_if_removed(&self, sender: u64, sender_membership_index: u64) {
         // A sender with a newer membership than ours may have just been added, so it does not count as
         // removed.
-        let is_removed = (1..=self.coordinator.replica().agreed_members().1)
+        let is_removed = (1..=self.coordinator.replica().committed_members().1)
             .contains(&sender_membership_index)
             && !self.other_members().contains(&MemberId(sender));
         let removed_running = &mut self.observed().removed_running;

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Links;
 use super::values::Value;
-use crate::directory::News;
+use crate::directory::RegistryChange;
 
 /// Minimum interval between two messages to an importer.
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,14 +66,14 @@ impl Links {
 
 /// The exporting side of one stream to a linked cluster. It computes the changes to send.
 #[derive(Debug)]
-pub struct Importer {
+pub struct ExportStream {
     links: Links,
     name: String,
     identities: Vec<Identity>,
     /// The services that the importer already has.
     sent: BTreeMap<ServiceName, SentService>,
     sent_values: BTreeMap<String, Zxid>,
-    notifications: broadcast::Receiver<News>,
+    notifications: broadcast::Receiver<RegistryChange>,
     last: Option<Instant>,
 }
 
@@ -102,7 +102,7 @@ pub struct Exported {
     pub removed_values: Vec<String>,
 }
 
-impl Importer {
+impl ExportStream {
     /// Starts a stream for the linked cluster `name`, which already has the given versions of services and
     /// values.
     pub fn new(
@@ -111,12 +111,12 @@ impl Importer {
         identities: Vec<Identity>,
         versions: BTreeMap<ServiceName, Zxid>,
         sent_values: BTreeMap<String, Zxid>,
-    ) -> Importer {
+    ) -> ExportStream {
         let sent =
             versions.into_iter().map(|(name, version)| (name, SentService { version, instances: None }));
         let sent = sent.collect();
-        let notifications = links.discovery.follow_all();
-        Importer { links, name, identities, sent, sent_values, notifications, last: None }
+        let notifications = links.discovery.subscribe_all();
+        ExportStream { links, name, identities, sent, sent_values, notifications, last: None }
     }
 
     /// Returns the next batch of changes. The batch is empty if nothing changes within the heartbeat

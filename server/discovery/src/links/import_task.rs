@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Links;
 use super::imports::Change;
-use super::record::{Link, Standing, State};
+use super::record::{Link, State, StoredStatus};
 use super::stream::{ImportStream, LinkConnector, RESPONSE_TIMEOUT, StreamError};
 use super::values::Mirroring;
 
@@ -34,7 +34,7 @@ pub struct ImportTask {
     links: Links,
     connector: Arc<dyn LinkConnector>,
     link: Link,
-    status: Standing,
+    status: StoredStatus,
     /// When the last message from the linked cluster arrived.
     last_contact: watch::Sender<Instant>,
 }
@@ -45,7 +45,7 @@ impl ImportTask {
         links: Links,
         connector: Arc<dyn LinkConnector>,
         link: Link,
-        status: Option<Standing>,
+        status: Option<StoredStatus>,
     ) -> ImportTask {
         let last_contact = watch::Sender::new(Instant::now());
         let status = status.unwrap_or_default();
@@ -86,7 +86,7 @@ impl ImportTask {
             // The failure of one remote member does not mean that its cluster is down, so record it only
             // after a timeout.
             if state == State::Refused || self.last_contact.borrow().elapsed() > RESPONSE_TIMEOUT {
-                self.store_status(Standing { state, problem, ..self.status.clone() }).await;
+                self.store_status(StoredStatus { state, problem, ..self.status.clone() }).await;
             }
             sleep(RETRY_BACKOFF).await;
         }
@@ -139,8 +139,14 @@ impl ImportTask {
             let clocks = (ahead > CLOCK_SKEW_MAX_MS).then(|| CLOCK_SKEW_PROBLEM.to_owned());
             let problem = problem.or(clocks).unwrap_or_default();
             let endpoint = endpoint.to_owned();
-            self.store_status(Standing { state: State::Connected, problem, cluster, endpoint, since_ms: 0 })
-                .await;
+            self.store_status(StoredStatus {
+                state: State::Connected,
+                problem,
+                cluster,
+                endpoint,
+                since_ms: 0,
+            })
+            .await;
         }
     }
 
@@ -161,7 +167,7 @@ impl ImportTask {
                 "the endpoint belongs to cluster {remote_id}, expected {known}; if this is intended, run: quorate link create {name} … --replace"
             )));
         }
-        let links = self.links.known_links().unwrap_or_default();
+        let links = self.links.local_links().unwrap_or_default();
         // If two links point to the same cluster, the one that connected first wins, and then the lower name.
         let is_earlier =
             |link: &Link| link.name < *name || self.status.cluster.is_empty() && link.name != *name;
@@ -235,8 +241,8 @@ impl ImportTask {
     }
 
     /// Logs and stores the link's status if it has changed.
-    async fn store_status(&mut self, status: Standing) {
-        let is_same = |one: &Standing, other: &Standing| {
+    async fn store_status(&mut self, status: StoredStatus) {
+        let is_same = |one: &StoredStatus, other: &StoredStatus| {
             (one.state, &one.problem, &one.cluster, &one.endpoint)
                 == (other.state, &other.problem, &other.cluster, &other.endpoint)
         };
@@ -250,7 +256,7 @@ impl ImportTask {
             true => self.status.since_ms,
             false => self.links.coordinator.replica().time().0,
         };
-        let status = Standing { since_ms, ..status };
+        let status = StoredStatus { since_ms, ..status };
         let link = &self.link.name;
         match status.state {
             State::Connected => {

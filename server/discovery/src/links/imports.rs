@@ -203,7 +203,7 @@ impl Links {
 
     /// Returns a node's data, or `None` if the node does not exist.
     fn data_of(&self, path: &str) -> Option<Option<Bytes>> {
-        match self.coordinator.peek(&ReadRequest::Get { path: path.into(), watch: None }) {
+        match self.coordinator.read_as_superuser(&ReadRequest::Get { path: path.into(), watch: None }) {
             Ok(ReadResult::Data { data, .. }) => Some(data),
             _ => None,
         }

@@ -37,7 +37,7 @@ use quorate_core::znode::CreateMode;
 use tokio::time::{Instant, sleep};
 
 use self::import_task::ImportTask;
-use self::record::{Link, Standing};
+use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
 use quorate_coordination::Coordinator;
@@ -56,14 +56,14 @@ pub struct Links {
 }
 
 impl Links {
-    /// Creates the handle. The caller spawns [`Links::run_links`].
+    /// Creates the handle. The caller spawns [`Links::run`].
     pub fn new(discovery: Discovery) -> Links {
         Links { coordinator: discovery.coordinator().clone(), discovery }
     }
 
     /// Returns the leader's lag behind each linked cluster in milliseconds, or nothing if the leader does not respond.
     pub async fn fetch_lags(&self) -> BTreeMap<String, u64> {
-        self.coordinator.replica().ask_link_lags().await
+        self.coordinator.replica().fetch_link_lags().await
     }
 
     /// Creates a link to another cluster. With `replace`, overwrites an existing link of the same name.
@@ -72,18 +72,19 @@ impl Links {
     /// `NodeExists` if the link exists and `replace` is false; the errors of [`Link::complete`].
     pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
         let link = link.complete()?;
-        let knows_links = || self.coordinator.local().with_state(|state| state.rules().knows_links());
+        let supports_links =
+            || self.coordinator.local().with_state(|state| state.cluster_version().supports_links());
         // A new cluster upgrades its cluster version automatically, shortly after it starts.
         let started = Instant::now();
-        while !knows_links() && started.elapsed() < FIRST_UPGRADE_TIMEOUT {
+        while !supports_links() && started.elapsed() < FIRST_UPGRADE_TIMEOUT {
             sleep(Duration::from_millis(100)).await;
         }
-        if !knows_links() {
+        if !supports_links() {
             let detail = "the current cluster version does not support links; run: quorate cluster upgrade";
             return Err(Error::new(ErrorKind::Unimplemented, detail));
         }
         let parents = ["/quorate", LINKS].map(|path| (path.to_owned(), CreateMode::Persistent));
-        self.coordinator.make_nodes(parents, &[Identity::superuser()]).await?;
+        self.coordinator.create_missing_nodes(parents, &[Identity::superuser()]).await?;
         let data = serde_json::to_vec(&link);
         let data = Some(data.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?.into());
         let known = self.links().await?;
@@ -129,13 +130,13 @@ impl Links {
     }
 
     /// Returns all links with their status, sorted by name. The read is linearizable.
-    pub async fn links(&self) -> Result<Vec<(Link, Option<Standing>)>, Error> {
+    pub async fn links(&self) -> Result<Vec<(Link, Option<StoredStatus>)>, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
-        self.known_links()
+        self.local_links()
     }
 
     /// Returns all links with their status from this member's local state, which may be stale.
-    pub fn known_links(&self) -> Result<Vec<(Link, Option<Standing>)>, Error> {
+    pub fn local_links(&self) -> Result<Vec<(Link, Option<StoredStatus>)>, Error> {
         let list = ReadRequest::List {
             path: LINKS.into(),
             after: None,
@@ -144,7 +145,7 @@ impl Links {
             with_data: true,
             watch: None,
         };
-        let children = match self.coordinator.peek(&list) {
+        let children = match self.coordinator.read_as_superuser(&list) {
             Ok(ReadResult::Children { children, .. }) => children,
             Ok(other) => return Err(Error::new(ErrorKind::Internal, format!("unexpected result {other:?}"))),
             Err(error) if error.kind == ErrorKind::NoNode => return Ok(Vec::new()),
@@ -156,11 +157,13 @@ impl Links {
             // Skip nodes that are not valid link records, such as manually written ones.
             let link = child.data.and_then(|data| serde_json::from_slice::<Link>(&data).ok());
             let Some(link) = link.map(|link| Link { name: child.name, changed, ..link }) else { continue };
-            let status =
-                match self.coordinator.peek(&ReadRequest::Get { path: link.status_path(), watch: None }) {
-                    Ok(ReadResult::Data { data: Some(data), .. }) => serde_json::from_slice(&data).ok(),
-                    _ => None,
-                };
+            let status = match self
+                .coordinator
+                .read_as_superuser(&ReadRequest::Get { path: link.status_path(), watch: None })
+            {
+                Ok(ReadResult::Data { data: Some(data), .. }) => serde_json::from_slice(&data).ok(),
+                _ => None,
+            };
             links.push((link, status));
         }
         Ok(links)
@@ -176,7 +179,7 @@ impl Links {
     }
 
     /// Imports from all linked clusters whenever this member is the leader.
-    pub async fn run_links(self, connector: impl LinkConnector) {
+    pub async fn run(self, connector: impl LinkConnector) {
         let connector: Arc<dyn LinkConnector> = Arc::new(connector);
         let fenced = |leader| Links::new(self.discovery.fenced(leader));
         self.coordinator.while_leader(|leader| fenced(leader).follow_links(connector.clone())).await;
@@ -186,7 +189,7 @@ impl Links {
     async fn follow_links(self, connector: Arc<dyn LinkConnector>) {
         let mut running: BTreeMap<String, (Link, TaskGuard)> = BTreeMap::new();
         loop {
-            if let Ok(links) = self.known_links() {
+            if let Ok(links) = self.local_links() {
                 running.retain(|_, (link, _)| links.iter().any(|(known, _)| known == link));
                 for (link, status) in &links {
                     if !running.contains_key(&link.name) {
@@ -200,7 +203,7 @@ impl Links {
                 self.coordinator.replica().link_lags().keep(&names);
                 self.remove_expired_imports(&names).await;
             }
-            self.coordinator.replica().beat().next(POLL_INTERVAL).await;
+            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
         }
     }
 }

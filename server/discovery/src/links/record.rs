@@ -2,13 +2,13 @@
 //!
 //! ```text
 //!   /quorate/links/<name>            a [`Link`]
-//!                       /standing    its [`Standing`]; the leader writes it when it changes
+//!                       /standing    its [`StoredStatus`]; the leader writes it when it changes
 //! ```
 
 use http::Uri;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::pem::{CERTIFICATE, why_not};
+use quorate_core::pem::{CERTIFICATE, diagnose};
 use quorate_core::registry::layout::LINKS;
 use quorate_core::registry::names::check_label;
 use rustls::RootCertStore;
@@ -107,7 +107,7 @@ impl Link {
         }
         match roots.is_empty() {
             true => {
-                let why = why_not("FILE", self.authorities.as_bytes(), CERTIFICATE);
+                let why = diagnose("FILE", self.authorities.as_bytes(), CERTIFICATE);
                 Err(bad(format!("link.authorities {why}")))
             }
             false => Ok(Some(roots)),
@@ -143,7 +143,7 @@ pub enum State {
 /// The status of a link, as last recorded by the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Standing {
+pub struct StoredStatus {
     /// The connection state.
     pub state: State,
     /// When the link entered `state`, in milliseconds of this cluster's time.

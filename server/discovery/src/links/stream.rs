@@ -78,14 +78,14 @@ impl LinkConnector for LinkDialer {
                 .parse()
                 .map_err(|error| StreamError::Rejected(format!("invalid endpoint: {error}")))?;
             let trusted_cas = link.trusted_cas().map_err(|error| StreamError::Rejected(error.detail))?;
-            let way = self.way(&uri, trusted_cas, &link.server_name).map_err(StreamError::Rejected)?;
+            let target = self.target(&uri, trusted_cas, &link.server_name).map_err(StreamError::Rejected)?;
             // The dialer performs the TLS handshake itself, so tonic is given a plain-text URL.
             let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
             let endpoint = Endpoint::from_shared(format!("http://{authority}"));
             let endpoint = endpoint.map_err(|error| StreamError::Rejected(error.to_string()))?;
             let connector = service_fn(move |_: Uri| {
-                let way = way.clone();
-                async move { way.connect().await.map(TokioIo::new) }
+                let target = target.clone();
+                async move { target.connect().await.map(TokioIo::new) }
             });
             let channel = endpoint.connect_with_connector(connector).await;
             let channel = channel.map_err(|error| StreamError::Unreachable(cause(&error)))?;

@@ -55,7 +55,9 @@ impl Links {
             return self.revoke_export(path, identities).await;
         }
         let above = ["/quorate".to_owned(), EXPORTS.to_owned(), format!("{EXPORTS}/{to}"), path];
-        self.coordinator.make_nodes(above.map(|path| (path, CreateMode::Persistent)), identities).await
+        self.coordinator
+            .create_missing_nodes(above.map(|path| (path, CreateMode::Persistent)), identities)
+            .await
     }
 
     /// Returns the exported configuration prefixes, keyed by the name of the importing cluster.
@@ -140,7 +142,7 @@ impl Links {
             }
             if stored.is_none() && self.version(ROOT).is_none() {
                 let parents = configuration::PARENTS.map(|path| (path.to_owned(), CreateMode::Persistent));
-                self.coordinator.make_nodes(parents, &[Identity::superuser()]).await?;
+                self.coordinator.create_missing_nodes(parents, &[Identity::superuser()]).await?;
             }
             let children = self.children(&path, false);
             let children = children.iter().map(|child| child.name.as_str());
@@ -201,7 +203,7 @@ impl Links {
     }
 
     fn children(&self, path: &str, with_data: bool) -> Vec<Child> {
-        match self.coordinator.peek(&list(path, with_data)) {
+        match self.coordinator.read_as_superuser(&list(path, with_data)) {
             Ok(ReadResult::Children { children, .. }) => children,
             _ => Vec::new(),
         }
@@ -209,7 +211,7 @@ impl Links {
 
     /// Returns a node's version, or `None` if the node does not exist.
     fn version(&self, path: &str) -> Option<i32> {
-        match self.coordinator.peek(&ReadRequest::Exists { path: path.into(), watch: None }) {
+        match self.coordinator.read_as_superuser(&ReadRequest::Exists { path: path.into(), watch: None }) {
             Ok(ReadResult::Exists(stat)) => Some(stat.version),
             _ => None,
         }

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::request::{JsonResult, NoQuery, Principal};
 use crate::Backend;
-use quorate_discovery::links::record::Standing;
+use quorate_discovery::links::record::StoredStatus;
 
 /// The response of `GET /api/cluster`.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -79,7 +79,7 @@ pub struct LinkJson {
     pub name: String,
     /// The link's connection status.
     #[serde(flatten)]
-    pub standing: Standing,
+    pub standing: StoredStatus,
     /// The numbers of imported services, imported instances and stale services.
     pub counts: [usize; 3],
     /// The age of the latest update from the linked cluster.
@@ -145,8 +145,8 @@ pub struct UpgradeJson {
 
 /// Transfers leadership to a member, and returns the new leader's id.
 pub async fn transfer(principal: Principal, TransferQuery { to }: TransferQuery) -> JsonResult<u64> {
-    let inside = principal.require_role("transfer_leader", Role::Admin).await?;
-    let (leader, _) = inside.backend.admin.transfer(Some(to)).await?;
+    let components = principal.require_role("transfer_leader", Role::Admin).await?;
+    let (leader, _) = components.backend.admin.transfer(Some(to)).await?;
     Ok(Json(leader))
 }
 
@@ -161,16 +161,16 @@ pub async fn upgrade(principal: Principal, _: NoQuery) -> JsonResult<UpgradeJson
 }
 
 async fn upgrade_cluster_version(principal: &Principal, is_dry_run: bool) -> JsonResult<UpgradeJson> {
-    let inside = principal.require_role("upgrade", Role::Admin).await?;
-    let upgrade = inside.backend.admin.upgrade(is_dry_run).await?;
+    let components = principal.require_role("upgrade", Role::Admin).await?;
+    let upgrade = components.backend.admin.upgrade(is_dry_run).await?;
     let problems = upgrade.members.into_iter().filter_map(|(_, problem)| problem).collect();
     Ok(Json(UpgradeJson { now: upgrade.now.0, newest: upgrade.newest.0, problems }))
 }
 
 /// Returns the cluster's status. Requires the reader role.
 pub async fn cluster(principal: Principal, _: NoQuery) -> JsonResult<ClusterJson> {
-    let inside = principal.require_role("status", Role::Reader).await?;
-    let (health, evaluation) = inside.backend.monitor.last_health();
+    let components = principal.require_role("status", Role::Reader).await?;
+    let (health, evaluation) = components.backend.monitor.last_health();
     let status = health.status.clone().unwrap_or_default();
     let (counts, resources) = (status.counts.unwrap_or_default(), status.resources.unwrap_or_default());
     let terms = health.members.iter().filter_map(|member| Some(member.status.as_ref()?.term));
@@ -194,14 +194,14 @@ pub async fn cluster(principal: Principal, _: NoQuery) -> JsonResult<ClusterJson
         members: members(&health),
         id: status.cluster_id,
         backups: status.backups.into_iter().map(backup).collect(),
-        links: links(&inside.backend),
+        links: links(&components.backend),
         findings: evaluation.findings,
     }))
 }
 
 fn links(backend: &Backend) -> Vec<LinkJson> {
     let (links, lags) =
-        (backend.links.known_links().unwrap_or_default().into_iter(), backend.monitor.last_link_lags());
+        (backend.links.local_links().unwrap_or_default().into_iter(), backend.monitor.last_link_lags());
     let links = links.map(|(link, standing)| {
         let counts = backend.links.import_counts(&link.name);
         let counts = [counts.services, counts.instances, counts.stale_services];

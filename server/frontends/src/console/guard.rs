@@ -1,6 +1,6 @@
 //! Middleware that applies the console's security checks to every request.
 //!
-//! - The `Host` header must be an allowed name ([`Hosts`]), which prevents DNS rebinding.
+//! - The `Host` header must be an allowed name ([`AllowedHosts`]), which prevents DNS rebinding.
 //! - Writes are rejected unless `console_writes` is set. This is the only place that enforces the setting.
 //! - Writes must come from the console's own page, which prevents cross-site request forgery. Browsers send
 //!   the required `Sec-Fetch-Site` header only over HTTPS or to a loopback address.
@@ -12,7 +12,7 @@ use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
 use super::logins;
-use crate::hosts::Hosts;
+use crate::hosts::AllowedHosts;
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; \
                       form-action 'none'; frame-ancestors 'none'; base-uri 'none'";
@@ -30,7 +30,7 @@ const HEADERS: [(HeaderName, &str); 5] = [
 #[derive(Clone, Debug)]
 pub struct Guard {
     /// The allowed values of the `Host` header.
-    pub hosts: Hosts,
+    pub hosts: AllowedHosts,
     /// Whether `console_writes` is set. ACLs and roles still apply to each write.
     pub may_write: bool,
 }
@@ -49,7 +49,7 @@ pub async fn guard(State(guard): State<Guard>, request: Request, next: Next) -> 
 
 impl Guard {
     fn rejection(&self, request: &Request) -> Option<(StatusCode, String)> {
-        if let Some(host) = self.hosts.refused(request) {
+        if let Some(host) = self.hosts.disallowed_host(request) {
             let message = format!("host name {host:?} is not allowed: add it to console_hosts\n");
             return Some((StatusCode::MISDIRECTED_REQUEST, message));
         }

@@ -86,7 +86,7 @@ pub async fn history(principal: Principal, query: HistoryQuery) -> JsonResult<Hi
     let before = loop {
         let part = principal.coordinator().with_state(|state| {
             let may_read = |change: &Change| {
-                state.roles_show(&change.path, &principal.identities)
+                state.roles_permit_read(&change.path, &principal.identities)
                     && acl::permits(&change.acl, Permissions::READ, &principal.identities)
             };
             let (first, changes) = state.changes_before(position, is_selected)?;

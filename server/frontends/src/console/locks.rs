@@ -74,15 +74,15 @@ impl From<Lock> for LockJson {
 }
 
 impl From<Contender> for ContenderJson {
-    fn from(Contender { name, known }: Contender) -> ContenderJson {
-        let data = known.as_ref().and_then(|known| known.data.as_ref());
+    fn from(Contender { name, details }: Contender) -> ContenderJson {
+        let data = details.as_ref().and_then(|details| details.data.as_ref());
         ContenderJson {
             name,
             data: data
                 .map(|data| String::from_utf8_lossy(&data[..data.len().min(DATA_BYTES_MAX)]).into_owned()),
-            token: known.as_ref().map(|known| known.token.0),
-            since_ms: known.as_ref().map(|known| known.since.0),
-            session: known.and_then(|known| owner(known.session)),
+            token: details.as_ref().map(|details| details.token.0),
+            since_ms: details.as_ref().map(|details| details.since.0),
+            session: details.and_then(|details| owner(details.session)),
         }
     }
 }

@@ -15,7 +15,7 @@ use quorate_core::error::{Error, ErrorKind};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::Door;
+use super::ConsoleFrontend;
 use super::request::{ApiError, JsonResult, Principal};
 use quorate_runtime::environment::Environment;
 
@@ -103,7 +103,7 @@ pub struct MeJson {
 }
 
 /// Returns the caller's identities and whether it may write and log in.
-pub async fn me(principal: Principal, frontend: Door) -> JsonResult<MeJson> {
+pub async fn me(principal: Principal, frontend: ConsoleFrontend) -> JsonResult<MeJson> {
     Ok(Json(MeJson {
         names: principal.names(),
         may_write: frontend.may_write,
@@ -118,7 +118,7 @@ type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 /// password yields a different identity, which has no permissions.
 pub async fn log_in(
     principal: Principal,
-    frontend: Door,
+    frontend: ConsoleFrontend,
     credential: Bytes,
 ) -> Result<CookieResponse, ApiError> {
     if !principal.is_secure {
@@ -130,7 +130,7 @@ pub async fn log_in(
 }
 
 /// Ends the request's login and clears its cookie.
-pub fn log_out(frontend: &Door, headers: &HeaderMap) -> CookieResponse {
+pub fn log_out(frontend: &ConsoleFrontend, headers: &HeaderMap) -> CookieResponse {
     frontend.logins.remove(headers);
     set_cookie(&format!("{COOKIE}=; Max-Age=0"))
 }

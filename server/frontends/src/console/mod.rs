@@ -48,9 +48,9 @@ use self::request::{ApiRequest, NoQuery};
 use self::samples::Samples;
 use crate::Backend;
 use crate::administration::Administration;
-use crate::hosts::Hosts;
+use crate::hosts::AllowedHosts;
 use quorate_coordination::auth::Authenticator;
-use quorate_transport::listener::Arrivals;
+use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::Caller;
 
@@ -59,9 +59,9 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 
 /// The state shared by all console requests.
 #[derive(Clone, Debug)]
-pub struct Door {
+pub struct ConsoleFrontend {
     /// The member's components. Unset until the member has joined its cluster.
-    pub inside: Arc<OnceLock<Inside>>,
+    pub components: Arc<OnceLock<ConsoleComponents>>,
     /// Reports what the member is waiting for before it has joined its cluster.
     pub switch: PeerSwitch,
     /// The active password logins.
@@ -74,7 +74,7 @@ pub struct Door {
 
 /// The components that become available once the member has joined its cluster.
 #[derive(Clone, Debug)]
-pub struct Inside {
+pub struct ConsoleComponents {
     /// Serves reads, writes and administrative requests.
     pub backend: Backend,
     /// Derives a caller's identities from its connection and credentials.
@@ -91,8 +91,8 @@ pub struct ConnectionInfo {
     is_secure: bool,
 }
 
-impl Connected<IncomingStream<'_, Arrivals>> for ConnectionInfo {
-    fn connect_info(stream: IncomingStream<'_, Arrivals>) -> ConnectionInfo {
+impl Connected<IncomingStream<'_, Listener>> for ConnectionInfo {
+    fn connect_info(stream: IncomingStream<'_, Listener>) -> ConnectionInfo {
         let caller = stream.io().caller().clone();
         let is_local = caller.address.is_some_and(|address| address.ip().to_canonical().is_loopback());
         ConnectionInfo { is_secure: is_local || stream.io().is_encrypted(), caller }
@@ -100,9 +100,9 @@ impl Connected<IncomingStream<'_, Arrivals>> for ConnectionInfo {
 }
 
 /// Serves the console until the future is dropped.
-pub async fn serve(listener: Arrivals, hosts: Hosts, frontend: Door) {
+pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: ConsoleFrontend) {
     let guard = Guard { hosts, may_write: frontend.may_write };
-    let sampling = frontend.samples.clone().run(frontend.inside.clone());
+    let sampling = frontend.samples.clone().run(frontend.components.clone());
     let router = Router::new()
         .fallback(route)
         .with_state(frontend)
@@ -119,7 +119,7 @@ pub async fn serve(listener: Arrivals, hosts: Hosts, frontend: Door) {
     }
 }
 
-async fn route(State(frontend): State<Door>, request: Request) -> Response {
+async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
         let message =

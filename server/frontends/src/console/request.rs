@@ -20,15 +20,15 @@ use quorate_proto::convert::errors::{code, name_of};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{ConnectionInfo, Door, Inside};
+use super::{ConnectionInfo, ConsoleComponents, ConsoleFrontend};
 use quorate_coordination::Coordinator;
-use quorate_coordination::auth::gather;
+use quorate_coordination::auth::merge_identities;
 use quorate_discovery::Discovery;
 
 /// The authenticated caller of a request. Its identities determine operation it may read and write.
 #[derive(Debug)]
 pub struct Principal {
-    inside: Inside,
+    components: ConsoleComponents,
     /// The identities derived from the caller's address, client certificate and login.
     pub identities: Vec<Identity>,
     /// Whether the connection is encrypted or comes from a loopback address.
@@ -38,21 +38,26 @@ pub struct Principal {
 impl Principal {
     /// Returns the coordinator, which serves reads and writes.
     pub fn coordinator(&self) -> &Coordinator {
-        &self.inside.backend.coordinator
+        &self.components.backend.coordinator
     }
 
     /// Returns the service registry.
     pub fn discovery(&self) -> &Discovery {
-        &self.inside.backend.discovery
+        &self.components.backend.discovery
     }
 
     /// Checks that the caller has `role` for the named operation, and returns the member's components.
     ///
     /// # Errors
     /// `NoAuth`, naming the required role and the caller's identities as `quorate role grant` expects them.
-    pub async fn require_role(&self, operation: &'static str, role: Role) -> Result<&Inside, Error> {
-        let Inside { backend, administration, .. } = &self.inside;
-        let admitted = administration.admit(&backend.coordinator, operation, &self.identities, role).await;
+    pub async fn require_role(
+        &self,
+        operation: &'static str,
+        role: Role,
+    ) -> Result<&ConsoleComponents, Error> {
+        let ConsoleComponents { backend, administration, .. } = &self.components;
+        let admitted =
+            administration.authorise(&backend.coordinator, operation, &self.identities, role).await;
         admitted.map_err(|error| match error.kind {
             ErrorKind::NoAuth => {
                 let names = self.names().join(", ");
@@ -60,7 +65,7 @@ impl Principal {
             }
             _ => error,
         })?;
-        Ok(&self.inside)
+        Ok(&self.components)
     }
 
     /// Reads this member's local state, so that pages also load without a quorum.
@@ -68,7 +73,7 @@ impl Principal {
     /// # Errors
     /// The error that the state machine returns for the request, such as `NoNode` or `NoAuth`.
     pub async fn read(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
-        self.coordinator().look(&self.identities, request).await
+        self.coordinator().read_local(&self.identities, request).await
     }
 
     /// Reads a node's data and `Stat`.
@@ -122,7 +127,7 @@ impl Principal {
     /// # Errors
     /// `AuthFailed` if the credential is invalid.
     pub fn authenticate(&self, credential: &[u8]) -> Result<Vec<Identity>, Error> {
-        self.inside.authenticator.prove("digest", credential)
+        self.components.authenticator.authenticate("digest", credential)
     }
 }
 
@@ -134,7 +139,7 @@ pub struct NoQuery {}
 #[derive(Debug)]
 pub struct ApiRequest {
     /// The frontend that serves the request.
-    pub frontend: Door,
+    pub frontend: ConsoleFrontend,
     /// The request's method, URI and headers.
     pub head: Parts,
     /// The request body.
@@ -177,7 +182,7 @@ impl ApiRequest {
     }
 
     fn principal(&self) -> Result<Principal, Error> {
-        let Some(inside) = self.frontend.inside.get().cloned() else {
+        let Some(components) = self.frontend.components.get().cloned() else {
             let message =
                 format!("this member is not part of its cluster yet: {}", self.frontend.switch.waits_for());
             return Err(Error::new(ErrorKind::Unavailable, message));
@@ -185,9 +190,9 @@ impl ApiRequest {
         let connection = self.head.extensions.get::<ConnectInfo<ConnectionInfo>>();
         let ConnectionInfo { caller, is_secure } =
             connection.map(|ConnectInfo(connection)| connection.clone()).unwrap_or_default();
-        let mut identities = inside.authenticator.welcome(&caller);
-        gather(&mut identities, &self.frontend.logins.of(&self.head.headers))?;
-        Ok(Principal { inside, identities, is_secure })
+        let mut identities = components.authenticator.connection_identities(&caller);
+        merge_identities(&mut identities, &self.frontend.logins.of(&self.head.headers))?;
+        Ok(Principal { components, identities, is_secure })
     }
 }
 

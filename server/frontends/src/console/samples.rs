@@ -11,7 +11,7 @@ use quorate_core::roles::Role;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::Inside;
+use super::ConsoleComponents;
 use super::request::{JsonResult, Principal};
 
 /// The interval between samples.
@@ -49,8 +49,8 @@ struct Totals {
 }
 
 impl Totals {
-    fn now(inside: &Inside) -> Totals {
-        let coordinator = &inside.backend.coordinator;
+    fn now(components: &ConsoleComponents) -> Totals {
+        let coordinator = &components.backend.coordinator;
         let metrics = coordinator.metrics();
         let all = metrics.requests.collect();
         let counters = all.iter().flat_map(|family| family.get_metric());
@@ -82,14 +82,14 @@ impl Totals {
 
 impl Samples {
     /// Records one sample per interval until the future is dropped.
-    pub async fn run(self, inside: Arc<OnceLock<Inside>>) {
+    pub async fn run(self, components: Arc<OnceLock<ConsoleComponents>>) {
         let mut before = None;
         loop {
-            if let Some(inside) = inside.get() {
-                let now = Totals::now(inside);
+            if let Some(components) = components.get() {
+                let now = Totals::now(components);
                 if let Some(before) = before.replace(now) {
                     let mut samples = self.lock();
-                    samples.push_back(now.since(&before, inside.backend.coordinator.cluster_time().0));
+                    samples.push_back(now.since(&before, components.backend.coordinator.cluster_time().0));
                     let surplus = samples.len().saturating_sub(SAMPLES_MAX);
                     samples.drain(..surplus);
                 }

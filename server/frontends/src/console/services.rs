@@ -190,7 +190,7 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
     let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
     let mut found = Vec::new();
-    let mut services = discovery.services_open_to(&principal.identities);
+    let mut services = discovery.readable_services(&principal.identities);
     services.sort_by(|one, other| one.name().cmp(other.name()));
     let after = query.after.split_once('/').unwrap_or_default();
     let is_after = |name: &ServiceName| (name.namespace(), name.service()) > after;

@@ -11,7 +11,7 @@ use quorate_core::state::{Caller, State};
 use serde::{Deserialize, Serialize};
 
 use super::request::{JsonResult, Principal, WriteJson, unexpected};
-use quorate_admin::operators::SessionFacts;
+use quorate_admin::operators::SessionDetails;
 
 /// The maximum number of sessions in one response.
 const PAGE_SIZE: usize = 500;
@@ -70,12 +70,12 @@ const SCANNED_NODES_MAX: u32 = 10_000;
 
 /// Lists a session's ephemeral nodes.
 pub async fn session(principal: Principal, query: SessionQuery) -> JsonResult<NodesJson> {
-    let inside = principal.require_role("list_sessions", Role::Operator).await?;
+    let components = principal.require_role("list_sessions", Role::Operator).await?;
     let session = parse("id", &query.id)?;
     let superuser = [Identity::superuser()];
     let caller = Caller { identities: &superuser, session: Some(session) };
     let request = ReadRequest::Ephemerals { prefix: "/".into() };
-    match inside.backend.coordinator.with_state(|state| state.read(&request, &caller))? {
+    match components.backend.coordinator.with_state(|state| state.read(&request, &caller))? {
         ReadResult::Ephemerals(mut nodes) => {
             let more = nodes.len() > NODES_MAX;
             nodes.truncate(NODES_MAX);
@@ -87,28 +87,30 @@ pub async fn session(principal: Principal, query: SessionQuery) -> JsonResult<No
 
 /// Closes a session, which deletes its ephemeral nodes.
 pub async fn close(principal: Principal, query: SessionQuery) -> JsonResult<WriteJson> {
-    let inside = principal.require_role("close_session", Role::Admin).await?;
-    let ended = inside.backend.admin.end_session(parse("id", &query.id)?).await?;
+    let components = principal.require_role("close_session", Role::Admin).await?;
+    let ended = components.backend.admin.force_close_session(parse("id", &query.id)?).await?;
     Ok(Json(WriteJson { zxid: ended.0 }))
 }
 
 /// Returns one page of sessions.
 pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult<SessionsJson> {
-    let inside = principal.require_role("list_sessions", Role::Operator).await?;
+    let components = principal.require_role("list_sessions", Role::Operator).await?;
     let after = query.after.as_deref().map(|after| parse("after", after)).transpose()?;
     // The role check has passed, so the caller may see every session.
     let superuser = [Identity::superuser()];
-    let sessions = match inside.backend.coordinator.look(&superuser, &ReadRequest::Sessions).await? {
+    let sessions = match components.backend.coordinator.read_local(&superuser, &ReadRequest::Sessions).await?
+    {
         ReadResult::Sessions(sessions) => sessions,
         other => return Err(unexpected(&other).into()),
     };
     let count = sessions.len();
     let mut rest = sessions.into_iter().filter(|session| Some(session.session) > after);
     let page: Vec<SessionInfo> = rest.by_ref().take(PAGE_SIZE).collect();
-    let locks = inside.backend.coordinator.with_state(|state| locks_of(state, &page));
-    let mut facts = inside.backend.admin.session_facts(page.iter().map(|info| info.session).collect()).await;
+    let locks = components.backend.coordinator.with_state(|state| locks_of(state, &page));
+    let mut facts =
+        components.backend.admin.session_details(page.iter().map(|info| info.session).collect()).await;
     let sessions = page.into_iter().zip(locks).map(|(session, locks)| {
-        let SessionFacts { identities, silent_ms } = facts.remove(&session.session).unwrap_or_default();
+        let SessionDetails { identities, silent_ms } = facts.remove(&session.session).unwrap_or_default();
         SessionJson {
             id: session.session.to_string(),
             member: session.member.0,
@@ -128,7 +130,7 @@ fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
     let mut left = SCANNED_NODES_MAX;
     let locks = |info: &SessionInfo| {
         left = left.checked_sub(info.ephemerals)?;
-        Some(state.places_in_queues(info.session))
+        Some(state.contender_count(info.session))
     };
     sessions.iter().map(locks).collect()
 }

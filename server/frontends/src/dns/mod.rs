@@ -1,13 +1,13 @@
 //! The DNS frontend: service discovery for any DNS client, over UDP and TCP.
 //!
 //! - [`names`] parses query names;
-//! - [`answers`] builds responses and truncates them to fit.
+//! - [`responder`] builds responses and truncates them to fit.
 //!
 //! The server is authoritative for its own domain and for reverse lookups of instance addresses. All other
 //! queries get REFUSED. It only reads the service registry.
 
-pub mod answers;
 pub mod names;
+pub mod responder;
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
-use self::answers::{Answers, TCP_BYTES_MAX};
+use self::responder::{Responder, TCP_BYTES_MAX};
 use quorate_runtime::tasks::TaskGuard;
 
 /// Maximum number of concurrent TCP connections. Further ones wait in the accept queue.
@@ -49,7 +49,7 @@ pub async fn listen(address: &str) -> io::Result<Sockets> {
 }
 
 /// Serves DNS queries until the future is dropped.
-pub async fn serve(Sockets { udp, tcp }: Sockets, responder: Answers) {
+pub async fn serve(Sockets { udp, tcp }: Sockets, responder: Responder) {
     let responder = Arc::new(responder);
     let _connections = TaskGuard::spawn("dns over tcp", accept(tcp, responder.clone()));
     let mut query = vec![0; QUERY_BYTES_MAX];
@@ -70,7 +70,7 @@ pub async fn serve(Sockets { udp, tcp }: Sockets, responder: Answers) {
     }
 }
 
-async fn accept(tcp: TcpListener, responder: Arc<Answers>) {
+async fn accept(tcp: TcpListener, responder: Arc<Responder>) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let mut connections = tokio::task::JoinSet::new();
     loop {
@@ -95,7 +95,7 @@ async fn accept(tcp: TcpListener, responder: Arc<Answers>) {
 }
 
 /// Serves queries on one TCP connection until the client closes it or it is idle for too long.
-async fn serve_connection(mut stream: TcpStream, from: SocketAddr, responder: &Answers) -> io::Result<()> {
+async fn serve_connection(mut stream: TcpStream, from: SocketAddr, responder: &Responder) -> io::Result<()> {
     loop {
         let query = timeout(IDLE_TIMEOUT, async {
             let length = stream.read_u16().await?;

@@ -34,7 +34,7 @@ impl ServiceContext {
 
     /// Verifies a credential and returns the identities that it establishes.
     pub fn authenticate(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
-        self.authenticator.prove(scheme, credential)
+        self.authenticator.authenticate(scheme, credential)
     }
 
     /// Returns all identities of a caller: those from its address, its client certificate and `credentials`.
@@ -46,10 +46,13 @@ impl ServiceContext {
         caller: &Caller,
         credentials: &[v1::Credential],
     ) -> Result<Vec<Identity>, Error> {
-        let mut identities = self.authenticator.welcome(caller);
+        let mut identities = self.authenticator.connection_identities(caller);
         auth::check_count("credentials", credentials.len())?;
         for credential in credentials {
-            auth::gather(&mut identities, &self.authenticate(&credential.scheme, &credential.credential)?)?;
+            auth::merge_identities(
+                &mut identities,
+                &self.authenticate(&credential.scheme, &credential.credential)?,
+            )?;
         }
         Ok(identities)
     }

@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::caller::{ServiceContext, to_status};
 use crate::Backend;
 use crate::administration::Administration;
-use quorate_admin::backup::{LogPart, Reach};
+use quorate_admin::backup::{BackupProgress, LogPart};
 use quorate_admin::digests::{self, MemberDigest};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
@@ -43,7 +43,7 @@ impl ClusterService {
     ) -> Result<M, Status> {
         let (request, identities) = self.context.open(request, |_| &[])?;
         let coordinator = &self.context.coordinator;
-        self.administration.admit(coordinator, operation, &identities, role).await.map_err(to_status)?;
+        self.administration.authorise(coordinator, operation, &identities, role).await.map_err(to_status)?;
         Ok(request)
     }
 
@@ -219,7 +219,7 @@ impl v1::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<v1::ReportBackupResponse>, Status> {
         let message = self.authorise("report_backup", request, Role::Operator).await?;
         let v1::Backup { name, time_ms, zxid, place } = message.backup.unwrap_or_default();
-        let reach = Reach { time_ms, zxid, place };
+        let reach = BackupProgress { time_ms, zxid, place };
         self.backend.backups.report_backup(&name, &reach).await.map_err(to_status)?;
         Ok(Response::new(v1::ReportBackupResponse {}))
     }
@@ -231,7 +231,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         let recompute = self.authorise("digest", request, Role::Reader).await?.verify;
         // Members compare digests at a marker entry in the Raft log, so this member must be ready.
         self.context.coordinator.wait_ready().await.map_err(to_status)?;
-        let timeout = if recompute { digests::THOROUGH } else { digests::QUICK };
+        let timeout = if recompute { digests::RECOMPUTE_TIMEOUT } else { digests::INTERACTIVE_TIMEOUT };
         let compared = self.backend.admin.compare_digests(recompute, timeout).await.map_err(to_status)?;
         let agree = compared.agree();
         let digests = compared.members.into_iter().map(|(member, digest)| match digest {
@@ -274,7 +274,7 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::CloseSessionRequest>,
     ) -> Result<Response<v1::CloseSessionResponse>, Status> {
         let session = SessionId(self.authorise("close_session", request, Role::Admin).await?.session_id);
-        let ended = self.backend.admin.end_session(session).await.map_err(to_status)?;
+        let ended = self.backend.admin.force_close_session(session).await.map_err(to_status)?;
         Ok(Response::new(v1::CloseSessionResponse { zxid: ended.0 }))
     }
 
@@ -295,7 +295,7 @@ impl v1::cluster_server::Cluster for ClusterService {
             path: quota.path,
             kind: quota.kind.into(),
             used: quota.used,
-            most: quota.most,
+            most: quota.limit,
         });
         Ok(Response::new(v1::ListQuotasResponse { quotas: quotas.collect() }))
     }
@@ -327,7 +327,7 @@ fn log_part(part: &LogPart) -> v1::LogPart {
         zxid: mark.zxid.0,
         time_ms: mark.time.0,
         digest: digest_bytes(mark.digest),
-        rules_version: mark.rules.0,
+        rules_version: mark.cluster_version.0,
     });
     v1::LogPart { entries: entries.collect(), through_index: part.through, mark }
 }

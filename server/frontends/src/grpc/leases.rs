@@ -27,7 +27,7 @@ use quorate_coordination::Coordinator;
 use quorate_coordination::connection::{Connect, Connection};
 use quorate_coordination::inbox::Incoming;
 use quorate_coordination::outbox::Outgoing;
-use quorate_discovery::registrar::Abandon;
+use quorate_discovery::registrar::SessionGuard;
 
 /// Timeout for closing a contender's session after it gives up waiting. If this elapses, the session is left
 /// to expire.
@@ -71,13 +71,13 @@ pub async fn acquire(coordinator: &Coordinator, params: AcquireParams) -> Result
         identities: params.identities,
     };
     let connection = coordinator.connect(connect).await?;
-    let mut abandon = Abandon::new(coordinator, &connection, params.request.as_ref());
+    let mut abandon = SessionGuard::new(coordinator, &connection, params.request.as_ref());
     let mut queue = Contender::new(coordinator, connection);
     let granted = queue.enqueue_and_wait(&params.path, params.data, deadline).await;
     if !matches!(granted, Ok(None)) {
-        abandon.settle(&granted);
+        abandon.disarm_on_success(&granted);
     } else if queue.leave().await {
-        abandon.keep();
+        abandon.disarm();
     }
     let Some((contender, token)) = granted? else {
         return Err(Error::new(
@@ -177,7 +177,7 @@ async fn create_parents(coordinator: &Coordinator, path: &str, identities: &[Ide
     }
     let ends = path.char_indices().skip(1).filter(|(_, letter)| *letter == '/').map(|(index, _)| index);
     let nodes = ends.chain([path.len()]).map(|end| (path[..end].to_string(), CreateMode::Persistent));
-    coordinator.make_nodes(nodes, identities).await
+    coordinator.create_missing_nodes(nodes, identities).await
 }
 
 /// A contender in a lock's queue, with its own session connection.

@@ -17,8 +17,8 @@ use super::caller::{ServiceContext, to_status};
 use crate::Backend;
 use crate::administration::Administration;
 use quorate_coordination::Coordinator;
-use quorate_discovery::links::exports::{Exported, Importer};
-use quorate_discovery::links::record::{Link, Standing, State};
+use quorate_discovery::links::exports::{ExportStream, Exported};
+use quorate_discovery::links::record::{Link, State, StoredStatus};
 
 /// A message is sent once it exceeds this many bytes, well below gRPC's default receive limit of 4 MiB.
 const MESSAGE_BYTES: usize = 1 << 20;
@@ -45,11 +45,16 @@ impl LinksService {
     ) -> Result<M, Status> {
         let (message, identities) = self.context.open(request, credentials)?;
         let coordinator = &self.context.coordinator;
-        self.administration.admit(coordinator, operation, &identities, role).await.map_err(to_status)?;
+        self.administration.authorise(coordinator, operation, &identities, role).await.map_err(to_status)?;
         Ok(message)
     }
 
-    fn status(&self, link: Link, standing: Option<Standing>, lags: &BTreeMap<String, u64>) -> v1::LinkStatus {
+    fn status(
+        &self,
+        link: Link,
+        standing: Option<StoredStatus>,
+        lags: &BTreeMap<String, u64>,
+    ) -> v1::LinkStatus {
         let imports = self.backend.links.import_counts(&link.name);
         let standing = standing.unwrap_or_default();
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
@@ -178,7 +183,7 @@ impl v1::links_server::Links for LinksService {
                 .extend(message.known_values.into_iter().map(|value| (value.name, Zxid(value.version))));
         }
         let importer =
-            Importer::new(self.backend.links.clone(), message.name, identities, known, known_values);
+            ExportStream::new(self.backend.links.clone(), message.name, identities, known, known_values);
         let parts = futures_util::stream::unfold(Some((importer, true)), move |state| {
             let coordinator = coordinator.clone();
             async move {

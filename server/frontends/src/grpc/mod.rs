@@ -9,7 +9,7 @@
 //! - [`cluster`]: membership, digests, snapshots and sessions;
 //! - `stale_streams`: ends streams while this member is stale;
 //! - [`request_metrics`]: counts all calls;
-//! - [`waiting`]: rejects calls until the member has joined its cluster;
+//! - [`startup`]: rejects calls until the member has joined its cluster;
 //! - [`reject`]: rejects plaintext clients when TLS is required.
 //!
 //! The services only translate requests. The [`Backend`] executes them.
@@ -31,7 +31,7 @@ pub mod ring;
 mod service_watch;
 pub mod session;
 mod stale_streams;
-pub mod waiting;
+pub mod startup;
 pub mod znodes;
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -237,8 +237,8 @@ macro_rules! limited {
         use $server as Service;
         Service::new($inner)
             .max_decoding_message_size($crate::grpc::MESSAGE_BYTES_MAX)
-            .answer_compressed(tonic::codec::CompressionEncoding::Gzip)
-            .answer_compressed(tonic::codec::CompressionEncoding::Zstd)
+            .mirror_compression(tonic::codec::CompressionEncoding::Gzip)
+            .mirror_compression(tonic::codec::CompressionEncoding::Zstd)
     }};
 }
 use limited;

@@ -29,7 +29,7 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use quorate_coordination::check_targets::CheckTargets;
-use quorate_discovery::checks::{Finding, Prober};
+use quorate_discovery::checks::{ProbeResult, Prober};
 
 /// Maximum number of bytes read from an HTTP response. Only the status line is needed.
 const HEAD_BYTES: usize = 1024;
@@ -88,26 +88,26 @@ impl Prober for NetworkProber {
         address: &'a str,
         kind: &'a CheckKind,
         limit: Duration,
-    ) -> Pin<Box<dyn Future<Output = Finding> + Send + 'a>> {
+    ) -> Pin<Box<dyn Future<Output = ProbeResult> + Send + 'a>> {
         Box::pin(async move {
             // Wait at most half the timeout for a lookup permit, which leaves the rest for the instance to
             // respond.
-            let Some(found) = self.resolve(address, limit / 2).await else { return Finding::Unasked };
+            let Some(found) = self.resolve(address, limit / 2).await else { return ProbeResult::Skipped };
             let addrs = match self.filter_allowed(found) {
                 Ok(addrs) => addrs,
-                Err(why) => return Finding::Bad(why),
+                Err(why) => return ProbeResult::Failed(why),
             };
             let finding = match kind {
-                CheckKind::Tcp => TcpStream::connect(&addrs[..]).await.map(|_| Finding::Good),
+                CheckKind::Tcp => TcpStream::connect(&addrs[..]).await.map(|_| ProbeResult::Healthy),
                 CheckKind::Http { path } => http(&addrs, address, path).await,
                 CheckKind::Grpc { service } => return grpc(&addrs, address, service).await,
             };
-            finding.unwrap_or_else(|error| Finding::Bad(error.to_string()))
+            finding.unwrap_or_else(|error| ProbeResult::Failed(error.to_string()))
         })
     }
 }
 
-async fn http(addrs: &[SocketAddr], address: &str, path: &str) -> io::Result<Finding> {
+async fn http(addrs: &[SocketAddr], address: &str, path: &str) -> io::Result<ProbeResult> {
     let mut stream = TcpStream::connect(addrs).await?;
     let request =
         format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: quorate\r\nConnection: close\r\n\r\n");
@@ -123,29 +123,29 @@ async fn http(addrs: &[SocketAddr], address: &str, path: &str) -> io::Result<Fin
 }
 
 /// Maps an HTTP status line to a check result.
-fn parse_status_line(head: &str) -> Finding {
+fn parse_status_line(head: &str) -> ProbeResult {
     let line = head.lines().next().unwrap_or_default();
     let mut words = line.split(' ');
     let is_http = words.next().is_some_and(|word| word.starts_with("HTTP/1."));
     match words.next().and_then(|code| code.parse::<u16>().ok()).filter(|_| is_http) {
-        Some(200..=299) => Finding::Good,
-        Some(429) => Finding::Doubtful("HTTP 429".into()),
-        Some(code) => Finding::Bad(format!("HTTP {code}")),
-        None => Finding::Bad("not an HTTP response".into()),
+        Some(200..=299) => ProbeResult::Healthy,
+        Some(429) => ProbeResult::Degraded("HTTP 429".into()),
+        Some(code) => ProbeResult::Failed(format!("HTTP {code}")),
+        None => ProbeResult::Failed("not an HTTP response".into()),
     }
 }
 
-async fn grpc(addrs: &[SocketAddr], address: &str, service: &str) -> Finding {
+async fn grpc(addrs: &[SocketAddr], address: &str, service: &str) -> ProbeResult {
     let channel = match connect(addrs, address).await {
         Ok(channel) => channel,
-        Err(why) => return Finding::Bad(why),
+        Err(why) => return ProbeResult::Failed(why),
     };
     match HealthClient::new(channel).check(HealthCheckRequest { service: service.into() }).await {
         Ok(response) => match response.into_inner().status() {
-            ServingStatus::Serving => Finding::Good,
-            status => Finding::Bad(status.as_str_name().into()),
+            ServingStatus::Serving => ProbeResult::Healthy,
+            status => ProbeResult::Failed(status.as_str_name().into()),
         },
-        Err(status) => Finding::Bad(format!("{:?}: {}", status.code(), status.message())),
+        Err(status) => ProbeResult::Failed(format!("{:?}: {}", status.code(), status.message())),
     }
 }
 
@@ -182,18 +182,23 @@ mod tests {
             CheckKind::Http { path: "/".into() },
             CheckKind::Grpc { service: String::new() },
         ];
-        let usual = NetworkProber::new(CheckTargets::Usual { with_loopback: false });
+        let usual = NetworkProber::new(CheckTargets::Standard { with_loopback: false });
         for host in ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"] {
             for kind in &kinds {
                 let finding = usual.probe(&format!("{host}:{port}"), kind, LIMIT).await;
-                let Finding::Bad(why) = finding else { panic!("the probe of {host} was not rejected") };
+                let ProbeResult::Failed(why) = finding else {
+                    panic!("the probe of {host} was not rejected")
+                };
                 assert!(why.ends_with("is not among this cluster's check_targets"), "{why}");
             }
         }
         let accepted = futures_util::FutureExt::now_or_never(listener.accept());
         assert!(accepted.is_none(), "a probe connected to a forbidden address");
         let allowed = NetworkProber::new(CheckTargets::parse("127.0.0.0/8").expect("valid"));
-        assert_eq!(allowed.probe(&format!("127.0.0.1:{port}"), &CheckKind::Tcp, LIMIT).await, Finding::Good);
+        assert_eq!(
+            allowed.probe(&format!("127.0.0.1:{port}"), &CheckKind::Tcp, LIMIT).await,
+            ProbeResult::Healthy
+        );
     }
 
     #[tokio::test]
@@ -225,35 +230,38 @@ mod tests {
         let checks =
             (0..3 * LOOKUPS_MAX).map(|_| timeout(brief, prober.probe(&named, &CheckKind::Tcp, brief)));
         let findings = futures_util::future::join_all(checks).await;
-        let unasked = findings.iter().filter(|finding| matches!(finding, Ok(Finding::Unasked))).count();
+        let unasked = findings.iter().filter(|finding| matches!(finding, Ok(ProbeResult::Skipped))).count();
         assert_eq!(
             unasked,
             2 * LOOKUPS_MAX,
             "only checks without a lookup permit should be skipped: {findings:?}"
         );
         // The checks have timed out, but their lookups still hold all permits.
-        assert_eq!(prober.probe(&named, &CheckKind::Tcp, brief).await, Finding::Unasked);
+        assert_eq!(prober.probe(&named, &CheckKind::Tcp, brief).await, ProbeResult::Skipped);
         while STARTED.load(Ordering::SeqCst) < LOOKUPS_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(STARTED.load(Ordering::SeqCst), LOOKUPS_MAX);
-        assert_eq!(prober.probe(&format!("127.0.0.1:{port}"), &CheckKind::Tcp, LIMIT).await, Finding::Good);
+        assert_eq!(
+            prober.probe(&format!("127.0.0.1:{port}"), &CheckKind::Tcp, LIMIT).await,
+            ProbeResult::Healthy
+        );
         drop(outage);
-        assert_ne!(prober.probe(&named, &CheckKind::Tcp, LIMIT).await, Finding::Unasked);
+        assert_ne!(prober.probe(&named, &CheckKind::Tcp, LIMIT).await, ProbeResult::Skipped);
     }
 
     #[test]
     fn status_lines_map_to_check_results() {
-        assert_eq!(parse_status_line("HTTP/1.1 200 OK\r\n"), Finding::Good);
-        assert_eq!(parse_status_line("HTTP/1.0 204\r\n"), Finding::Good);
+        assert_eq!(parse_status_line("HTTP/1.1 200 OK\r\n"), ProbeResult::Healthy);
+        assert_eq!(parse_status_line("HTTP/1.0 204\r\n"), ProbeResult::Healthy);
         assert_eq!(
             parse_status_line("HTTP/1.1 429 Too Many Requests\r\n"),
-            Finding::Doubtful("HTTP 429".into())
+            ProbeResult::Degraded("HTTP 429".into())
         );
         for bad in
             ["HTTP/1.1 500 x\r\n", "HTTP/1.1 301 x", "", "SSH-2.0-x 200", "HTTP/1.1 2000 x", "HTTP/1.1"]
         {
-            assert!(matches!(parse_status_line(bad), Finding::Bad(_)), "{bad}");
+            assert!(matches!(parse_status_line(bad), ProbeResult::Failed(_)), "{bad}");
         }
     }
 }

@@ -52,7 +52,7 @@ impl RegistryService {
                 let (session, password) = leases::key(Some(lease)).map_err(to_status)?;
                 Lifetime::Shared { session, password }
             }
-            (None, 0) => Lifetime::Lasting,
+            (None, 0) => Lifetime::Persistent,
             (None, ttl_ms) => Lifetime::Leased { ttl_ms },
         };
         let request = message.request_id.map(TryInto::try_into).transpose().map_err(to_status)?;
@@ -142,7 +142,7 @@ impl v1::registry_server::Registry for RegistryService {
         let discovery = &self.context.discovery;
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
         let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
-        let services = discovery.services_open_to(&identities);
+        let services = discovery.readable_services(&identities);
         let selected = services.iter().filter(|service| {
             let namespace = service.name().namespace();
             message.namespace.is_empty() || message.namespace == namespace

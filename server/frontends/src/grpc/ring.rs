@@ -71,7 +71,7 @@ impl RingService {
         identities: &[Identity],
     ) -> Result<(), Error> {
         let discovery = &self.context.discovery;
-        discovery.check_open(name, identities)?;
+        discovery.check_readable(name, identities)?;
         let mut shown: Vec<&Arc<Entry>> = shown.into_iter().collect();
         loop {
             let now = discovery.service(name);
@@ -126,7 +126,7 @@ impl v1::ring_server::Ring for RingService {
     ) -> Result<Response<Self::WatchRingStream>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
-        let following = self.context.discovery.follow_service(&name);
+        let following = self.context.discovery.subscribe(&name);
         self.service_in_full(&name, 0, &identities).await.map_err(to_status)?;
         let discovery = self.context.discovery.clone();
         let state = (following, None::<SentRing>);

@@ -37,7 +37,7 @@ impl ServiceWatch {
         identities: Vec<Identity>,
         since: Option<Zxid>,
     ) -> ServiceWatch {
-        let updates = discovery.follow_service(&name);
+        let updates = discovery.subscribe(&name);
         let mut service_watch = ServiceWatch {
             discovery,
             name,

@@ -24,7 +24,7 @@ use super::large_requests::Requests;
 use super::large_responses::streaming;
 use crate::administration::Administration;
 use crate::requests::ResponseCounters;
-use quorate_coordination::auth::gather;
+use quorate_coordination::auth::merge_identities;
 use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
 use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{Outbox, OutboxReader, Outgoing};
@@ -184,7 +184,7 @@ impl Reader {
             if let Incoming::Read { xid, request: ReadRequest::Sessions, .. } = incoming
                 && let Err(error) = Box::pin(self.authorise_operator()).await
             {
-                incoming = Incoming::Refused { xid, error };
+                incoming = Incoming::Rejected { xid, error };
             }
             self.inbox.send(incoming).await.map_err(|_| Ended)?;
         }
@@ -194,7 +194,7 @@ impl Reader {
     /// Checks for the operator role, which listing sessions requires here just as in `Cluster.ListSessions`.
     async fn authorise_operator(&self) -> Result<(), Error> {
         self.administration
-            .admit(&self.context.coordinator, "list_sessions", &self.identities, Role::Operator)
+            .authorise(&self.context.coordinator, "list_sessions", &self.identities, Role::Operator)
             .await
     }
 
@@ -219,9 +219,9 @@ impl Reader {
             }
             Ok(SessionRequest::Auth { xid, scheme, credential }) => {
                 match self.context.authenticate(&scheme, &credential) {
-                    Ok(identities) => Some(match gather(&mut self.identities, &identities) {
+                    Ok(identities) => Some(match merge_identities(&mut self.identities, &identities) {
                         Ok(()) => Incoming::Identified { xid, identities },
-                        Err(error) => Incoming::Refused { xid, error },
+                        Err(error) => Incoming::Rejected { xid, error },
                     }),
                     Err(error) => {
                         self.closer.push(Outgoing::Read {
@@ -240,9 +240,9 @@ impl Reader {
             Err(error) if number > 0 => Some(Incoming::Write {
                 number: WriteNumber(number),
                 acknowledged,
-                operation: Operation::Refused(error),
+                operation: Operation::Rejected(error),
             }),
-            Err(error) => Some(Incoming::Refused { xid, error }),
+            Err(error) => Some(Incoming::Rejected { xid, error }),
         }
     }
 }

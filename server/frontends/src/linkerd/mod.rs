@@ -25,7 +25,7 @@ use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPolicies;
 use linkerd2_proxy_api::outbound::{OutboundPolicy, TrafficSpec, traffic_spec};
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::registry::nearness::{Locale, serving};
+use quorate_core::registry::locality::{Locale, serving};
 use quorate_core::registry::{Instance, Policy, Service, ServiceName};
 use quorate_core::request::Consistency;
 use tokio::sync::watch;
@@ -62,7 +62,7 @@ impl LinkerdService {
 
     /// Subscribes to changes of a service. An unknown service is treated as having no instances yet.
     fn follow(&self, name: ServiceName, identities: Vec<Identity>) -> Subscription {
-        let services = self.context.discovery.follow_service(&name);
+        let services = self.context.discovery.subscribe(&name);
         Subscription { frontend: self.clone(), name, identities, services }
     }
 

@@ -61,7 +61,7 @@ impl ScalerService {
         let target = parse_target(metadata, LOAD)?;
         let discovery = &self.context.discovery;
         discovery.wait_directory(Consistency::Linearizable).await?;
-        discovery.check_open(&service, identities)?;
+        discovery.check_readable(&service, identities)?;
         let waiting = discovery.demand(&service).await? as f64;
         let known = discovery.service(&service);
         let entries = discovery.visible(&service, known.entries(), identities);

@@ -9,25 +9,25 @@ pub const ALL_ROUTES: &str = "quorate";
 
 /// The parsed name of a cluster or of its endpoint assignment.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part {
+pub struct ClusterName {
     /// The service.
     pub service: ServiceName,
     /// The release (instance version) in a traffic split. `None` selects all instances.
     pub release: Option<String>,
 }
 
-impl Part {
+impl ClusterName {
     /// Parses a resource name. Returns `None` if it does not contain a valid service name.
-    pub fn parse(name: &str) -> Option<Part> {
+    pub fn parse(name: &str) -> Option<ClusterName> {
         let (service, release) = match name.split_once('@') {
             Some((service, release)) => (service, Some(release.to_owned())),
             None => (name, None),
         };
-        Some(Part { service: service.parse().ok()?, release })
+        Some(ClusterName { service: service.parse().ok()?, release })
     }
 }
 
-impl fmt::Display for Part {
+impl fmt::Display for ClusterName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.release {
             Some(release) => write!(f, "{}@{release}", self.service),
@@ -53,11 +53,11 @@ mod tests {
     #[test]
     fn names_parse_as_services_and_releases() {
         for name in ["billing", "shop/billing", "shop/billing@2.0/x@y", "billing@"] {
-            assert_eq!(Part::parse(name).expect("valid name").to_string(), name);
+            assert_eq!(ClusterName::parse(name).expect("valid name").to_string(), name);
         }
-        assert_eq!(Part::parse("default/billing").expect("valid name").to_string(), "billing");
+        assert_eq!(ClusterName::parse("default/billing").expect("valid name").to_string(), "billing");
         for name in ["", "Billing", "a/b/c", "@2"] {
-            assert_eq!(Part::parse(name), None, "{name}");
+            assert_eq!(ClusterName::parse(name), None, "{name}");
         }
         assert_eq!(target("shop/billing:8080").map(|name| name.to_string()), Some("shop/billing".into()));
         assert_eq!(target("billing:http"), None);

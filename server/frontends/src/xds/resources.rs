@@ -11,11 +11,11 @@ use std::sync::Arc;
 
 use prost::Message;
 use prost_types::Any;
-use quorate_core::registry::nearness::{Locale, serving};
+use quorate_core::registry::locality::{Locale, serving};
 use quorate_core::registry::{Balancing, Entry, Policy, Service, ServiceName};
 use quorate_proto::xds;
 
-use super::names::{ALL_ROUTES, Part};
+use super::names::{ALL_ROUTES, ClusterName};
 
 /// The request header that carries the hash key, for policies that balance by key.
 pub const KEY_HEADER: &str = "quorate-key";
@@ -109,12 +109,12 @@ impl ServiceView<'_> {
     }
 
     /// Returns the names of the service's clusters: one for the whole service and one per release.
-    pub fn clusters(&self) -> Vec<Part> {
+    pub fn clusters(&self) -> Vec<ClusterName> {
         let service = self.service.name();
         let releases = self.releases().into_iter().map(|(release, _)| Some(release.to_owned()));
         std::iter::once(None)
             .chain(releases)
-            .map(|release| Part { service: service.clone(), release })
+            .map(|release| ClusterName { service: service.clone(), release })
             .collect()
     }
 }
@@ -224,7 +224,7 @@ fn host(seen: &ServiceView<'_>, domains: Vec<String>) -> xds::VirtualHost {
 }
 
 /// Builds the cluster resource for a service, or for one of its releases.
-pub fn cluster(seen: &ServiceView<'_>, part: &Part, client_info: &ClientInfo) -> xds::Cluster {
+pub fn cluster(seen: &ServiceView<'_>, part: &ClusterName, client_info: &ClientInfo) -> xds::Cluster {
     let (policy, name) = (&seen.policy, part.to_string());
     let protocol = xds::HttpProtocolOptions {
         use_downstream_protocol_config: Some(xds::DownstreamProtocol {
@@ -357,7 +357,7 @@ fn balancers(seen: &ServiceView<'_>, client_info: &ClientInfo) -> Option<xds::Lo
 /// omitted because they lack an IP address or the policy's port.
 pub fn assignment(
     seen: &ServiceView<'_>,
-    part: &Part,
+    part: &ClusterName,
     client_info: &ClientInfo,
 ) -> (xds::ClusterLoadAssignment, usize) {
     let policy = &seen.policy;

@@ -10,7 +10,7 @@ use std::fmt::Debug;
 use prost::Message;
 use prost_types::Any;
 use quorate_core::acl::Identity;
-use quorate_core::registry::nearness::Locale;
+use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Policy, Service, ServiceName};
 use quorate_proto::xds;
 use tokio::sync::broadcast;
@@ -18,11 +18,11 @@ use tonic::{Code, Status, Streaming};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::clients::ClientHandle;
-use super::names::{ALL_ROUTES, Part, target};
+use super::names::{ALL_ROUTES, ClusterName, target};
 use super::resources::{self, ClientInfo, Kind, ServiceView};
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use quorate_discovery::Discovery;
-use quorate_discovery::directory::News;
+use quorate_discovery::directory::RegistryChange;
 
 /// Key in the node metadata whose value lists, comma-separated, the namespaces that an Envoy receives.
 const NAMESPACES: &str = "namespaces";
@@ -182,7 +182,7 @@ pub struct XdsStream<V: Variant> {
     identities: Vec<Identity>,
     client: ClientHandle,
     requests: Streaming<V::Request>,
-    notifications: broadcast::Receiver<News>,
+    notifications: broadcast::Receiver<RegistryChange>,
     namespaces: BTreeSet<String>,
     client_info: ClientInfo,
     subscriptions: [Subscriptions; Kind::ALL.len()],
@@ -206,7 +206,7 @@ impl<V: Variant> XdsStream<V> {
         requests: Streaming<V::Request>,
     ) -> XdsStream<V> {
         XdsStream {
-            notifications: discovery.follow_all(),
+            notifications: discovery.subscribe_all(),
             discovery,
             identities,
             client,
@@ -256,10 +256,10 @@ impl<V: Variant> XdsStream<V> {
         }
     }
 
-    fn mark_dirty(&mut self, change: News) {
+    fn mark_dirty(&mut self, change: RegistryChange) {
         match change {
-            News::All => self.dirty.iter_mut().for_each(|dirty| dirty.is_all = true),
-            News::Service { name, has_new_shape } => {
+            RegistryChange::All => self.dirty.iter_mut().for_each(|dirty| dirty.is_all = true),
+            RegistryChange::Service { name, has_new_shape } => {
                 for dirty in &mut self.dirty {
                     dirty.services.insert(name.clone());
                     if has_new_shape {
@@ -375,7 +375,7 @@ impl<V: Variant> XdsStream<V> {
             let endpoints = &mut self.subscriptions[Kind::Assignment as usize];
             for name in changed.iter().filter(|name| endpoints.names.contains(*name)) {
                 endpoints.sent.remove(name);
-                if let Some(part) = Part::parse(name) {
+                if let Some(part) = ClusterName::parse(name) {
                     self.dirty[Kind::Assignment as usize].services.insert(part.service);
                 }
             }
@@ -453,7 +453,7 @@ impl<V: Variant> XdsStream<V> {
     fn clusters(&self, service: &Service) -> Vec<String> {
         let name = service.name();
         if !self.namespaces.contains(name.namespace())
-            || self.discovery.check_open(name, &self.identities).is_err()
+            || self.discovery.check_readable(name, &self.identities).is_err()
         {
             return Vec::new();
         }
@@ -482,7 +482,7 @@ impl<V: Variant> XdsStream<V> {
         let value = match kind {
             Kind::Listener => resources::listener(name, &target(name)?).encode_to_vec(),
             Kind::Route if name == ALL_ROUTES => {
-                let services = self.discovery.services_open_to(&self.identities);
+                let services = self.discovery.readable_services(&self.identities);
                 let theirs =
                     services.iter().filter(|service| self.namespaces.contains(service.name().namespace()));
                 resources::routes(theirs.map(|service| self.view(service))).encode_to_vec()
@@ -492,7 +492,7 @@ impl<V: Variant> XdsStream<V> {
                 resources::route(&self.view(&service)).encode_to_vec()
             }
             Kind::Cluster => {
-                let part = Part::parse(name)?;
+                let part = ClusterName::parse(name)?;
                 let service = self.discovery.service(&part.service);
                 let seen = self.view(&service);
                 let is_over = part.release.is_some() && !seen.clusters().contains(&part);
@@ -502,7 +502,7 @@ impl<V: Variant> XdsStream<V> {
                 resources::cluster(&seen, &part, &self.client_info).encode_to_vec()
             }
             Kind::Assignment => {
-                let part = Part::parse(name)?;
+                let part = ClusterName::parse(name)?;
                 let service = self.discovery.service(&part.service);
                 let (assignment, left_out) =
                     resources::assignment(&self.view(&service), &part, &self.client_info);

@@ -24,11 +24,11 @@ use quorate_proto::zookeeper::records::{
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Door;
+use super::ZooKeeperFrontend;
 use super::barrier::ResponseBarrier;
 use super::pending::{PendingRequest, PendingRequests};
 use super::replies::{put_read, put_write};
-use super::requests::{self, Asked, ReconfigRequest, ResponseType};
+use super::requests::{self, DecodedRequest, ReconfigRequest, ResponseType};
 use super::traffic::Traffic;
 use super::{four_letter, read_only, reconfig};
 use crate::requests::ResponseCounters;
@@ -58,8 +58,13 @@ pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Serves one connection until it closes. `identities` are those from the client's address and TLS
 /// certificate.
-pub async fn serve<R, W>(frontend: Door, reader: R, writer: W, address: SocketAddr, identities: Vec<Identity>)
-where
+pub async fn serve<R, W>(
+    frontend: ZooKeeperFrontend,
+    reader: R,
+    writer: W,
+    address: SocketAddr,
+    identities: Vec<Identity>,
+) where
     R: AsyncRead + Unpin + Send + Sync + 'static,
     W: AsyncWrite + Unpin + Send,
 {
@@ -81,7 +86,7 @@ where
 
 /// Completes the handshake by opening or resuming a session, then serves the session.
 async fn open<R, W>(
-    frontend: Door,
+    frontend: ZooKeeperFrontend,
     frames: Frames<R>,
     mut writer: W,
     (address, connect_request): (SocketAddr, ConnectRequest),
@@ -141,14 +146,14 @@ async fn open<R, W>(
 
 /// Returns whether the client has seen a zxid beyond the cluster's latest. This happens when it was connected
 /// to the cluster that this one was migrated or restored from.
-async fn is_ahead_of_cluster(frontend: &Door, seen: Zxid) -> bool {
+async fn is_ahead_of_cluster(frontend: &ZooKeeperFrontend, seen: Zxid) -> bool {
     let is_ahead = || frontend.coordinator.last_zxid() < seen;
     is_ahead() && frontend.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
 }
 
 /// Opens or resumes the session. The client waits during an election. A stale member rejects it, so that it tries
 /// another member.
-async fn attach(frontend: &Door, connect: &Connect) -> Result<Connection, Error> {
+async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Connection, Error> {
     loop {
         match frontend.coordinator.connect(connect.clone()).await {
             // The connection to the leader was lost. Attaching again is harmless.
@@ -164,7 +169,7 @@ async fn attach(frontend: &Door, connect: &Connect) -> Result<Connection, Error>
 }
 
 async fn serve_session<R, W>(
-    frontend: Door,
+    frontend: ZooKeeperFrontend,
     frames: Frames<R>,
     writer: W,
     (connection, barrier): (Connection, ResponseBarrier),
@@ -256,7 +261,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 }
 
 struct RequestReader<R> {
-    frontend: Door,
+    frontend: ZooKeeperFrontend,
     /// Counters of all ZooKeeper clients, and of this connection.
     counters: [Arc<Traffic>; 2],
     frames: Frames<R>,
@@ -279,7 +284,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                 return "received a frame without a request header";
             };
             let (decoded, response_type) = requests::read(code, &mut jute, self.attachment.session);
-            let is_close = matches!(&decoded, Asked::Write(Operation::CloseSession { .. }));
+            let is_close = matches!(&decoded, DecodedRequest::Write(Operation::CloseSession { .. }));
             if !self.take(xid, decoded, response_type).await {
                 return "the session has ended";
             }
@@ -301,9 +306,9 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
     }
 
     /// Forwards one request to the session's inbox. Returns false if the inbox is closed.
-    async fn take(&mut self, xid: i32, decoded: Asked, response_type: ResponseType) -> bool {
+    async fn take(&mut self, xid: i32, decoded: DecodedRequest, response_type: ResponseType) -> bool {
         match decoded {
-            Asked::Write(operation) => {
+            DecodedRequest::Write(operation) => {
                 self.submitted = self.submitted.next();
                 let is_last = matches!(operation, Operation::CloseSession { .. });
                 self.push_pending(PendingRequest {
@@ -316,7 +321,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                 let acknowledged = WriteNumber(self.submitted.0 - 1);
                 self.send(Incoming::Write { number: self.submitted, acknowledged, operation }).await
             }
-            Asked::Read(request) => {
+            DecodedRequest::Read(request) => {
                 self.push_pending(PendingRequest {
                     xid,
                     response_type,
@@ -326,7 +331,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                 });
                 self.send(Incoming::Read { xid: 0, request, consistency: Consistency::Session }).await
             }
-            Asked::Rearm { since, watches } => {
+            DecodedRequest::Rearm { since, watches } => {
                 self.push_pending(PendingRequest {
                     xid,
                     response_type,
@@ -336,7 +341,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                 });
                 self.send(Incoming::Rearm { xid: 0, since, watches }).await
             }
-            Asked::Reconfig(change) => {
+            DecodedRequest::Reconfig(change) => {
                 let changed = self.reconfigure(&change).await;
                 let since = Instant::now();
                 self.push_pending(PendingRequest { xid, response_type, is_last: false, zxid: None, since });
@@ -345,12 +350,12 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                         let request = reconfig::configuration();
                         self.send(Incoming::Read { xid: 0, request, consistency: Consistency::Session }).await
                     }
-                    Err(error) => self.send(Incoming::Refused { xid: 0, error }).await,
+                    Err(error) => self.send(Incoming::Rejected { xid: 0, error }).await,
                 }
             }
-            Asked::Ping => self.send(Incoming::Heartbeat { sequence: 0 }).await,
-            Asked::Auth { scheme, credential } => self.authenticate(xid, &scheme, &credential).await,
-            Asked::Rejected(error, is_last) => {
+            DecodedRequest::Ping => self.send(Incoming::Heartbeat { sequence: 0 }).await,
+            DecodedRequest::Auth { scheme, credential } => self.authenticate(xid, &scheme, &credential).await,
+            DecodedRequest::Rejected(error, is_last) => {
                 let zxid = is_last.then_some(-1);
                 self.push_pending(PendingRequest {
                     xid,
@@ -359,7 +364,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                     zxid,
                     since: Instant::now(),
                 });
-                self.send(Incoming::Refused { xid: 0, error }).await
+                self.send(Incoming::Rejected { xid: 0, error }).await
             }
         }
     }
@@ -393,7 +398,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
         });
         match authenticated {
             Ok(identities) => self.send(Incoming::Identified { xid: 0, identities }).await,
-            Err(error) => self.send(Incoming::Refused { xid: 0, error }).await,
+            Err(error) => self.send(Incoming::Rejected { xid: 0, error }).await,
         }
     }
 

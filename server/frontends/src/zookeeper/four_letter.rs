@@ -15,7 +15,7 @@ use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
 
-use super::{ConnectionInfo, Door};
+use super::{ConnectionInfo, ZooKeeperFrontend};
 use quorate_coordination::serving::Serving;
 
 /// The ZooKeeper version whose protocol is implemented, followed by Quorate's version. The date uses
@@ -31,14 +31,14 @@ const OPERATOR_COMMANDS: [&str; 6] = ["cons", "dump", "wchc", "wchp", "crst", "s
 
 /// Responds to a four-letter command and closes the connection. Unknown commands get no response.
 pub async fn respond(
-    frontend: &Door,
+    frontend: &ZooKeeperFrontend,
     word: [u8; 4],
     identities: &[Identity],
     mut writer: impl AsyncWrite + Unpin,
 ) {
     let admitted = match OPERATOR_COMMANDS.into_iter().find(|known| known.as_bytes() == word) {
         Some(what) => {
-            frontend.administration.admit(&frontend.coordinator, what, identities, Role::Operator).await
+            frontend.administration.authorise(&frontend.coordinator, what, identities, Role::Operator).await
         }
         None => Ok(()),
     };
@@ -58,7 +58,7 @@ pub async fn respond(
     let _ = timeout(WRITE_TIMEOUT, responding).await;
 }
 
-fn text(frontend: &Door, word: &[u8; 4]) -> Option<String> {
+fn text(frontend: &ZooKeeperFrontend, word: &[u8; 4]) -> Option<String> {
     Some(match word {
         b"ruok" => "imok".into(),
         b"envi" => environment(),
@@ -88,7 +88,7 @@ fn text(frontend: &Door, word: &[u8; 4]) -> Option<String> {
 
 /// Returns `leader`, `follower`, `observer` or `standalone`, or `None` if this member is stale or knows no
 /// leader.
-fn mode(frontend: &Door) -> Option<&'static str> {
+fn mode(frontend: &ZooKeeperFrontend) -> Option<&'static str> {
     let coordinator = &frontend.coordinator;
     if coordinator.serving() != Serving::Current {
         return None;
@@ -112,7 +112,7 @@ fn environment() -> String {
     )
 }
 
-fn configuration(frontend: &Door) -> String {
+fn configuration(frontend: &ZooKeeperFrontend) -> String {
     let limits = frontend.coordinator.limits();
     format!(
         "serverId={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\n",
@@ -125,7 +125,7 @@ fn configuration(frontend: &Door) -> String {
 
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
-fn server(frontend: &Door, clients: Option<Vec<ConnectionInfo>>) -> String {
+fn server(frontend: &ZooKeeperFrontend, clients: Option<Vec<ConnectionInfo>>) -> String {
     let Some(mode) = mode(frontend) else { return NOT_SERVING.into() };
     let mut text = format!("Zookeeper version: {VERSION}\n");
     if let Some(clients) = clients {
@@ -161,7 +161,7 @@ fn server(frontend: &Door, clients: Option<Vec<ConnectionInfo>>) -> String {
     text
 }
 
-fn monitor(frontend: &Door) -> String {
+fn monitor(frontend: &ZooKeeperFrontend) -> String {
     let Some(mode) = mode(frontend) else { return NOT_SERVING.into() };
     let sizes = frontend.coordinator.sizes();
     let mut text = String::new();
@@ -201,7 +201,7 @@ fn monitor(frontend: &Door) -> String {
     text
 }
 
-fn list_connections(frontend: &Door) -> String {
+fn list_connections(frontend: &ZooKeeperFrontend) -> String {
     let mut text = String::new();
     for client in frontend.connections.all() {
         let counts = client.traffic.counts();
@@ -223,7 +223,7 @@ fn list_connections(frontend: &Door) -> String {
     text
 }
 
-fn dump(frontend: &Door) -> String {
+fn dump(frontend: &ZooKeeperFrontend) -> String {
     let superuser = [Identity::superuser()];
     let (sessions, ephemerals) = frontend.coordinator.with_state(|state| {
         let sessions: Vec<SessionId> = state.sessions().map(|view| view.session).collect();
@@ -253,7 +253,7 @@ fn dump(frontend: &Door) -> String {
     text
 }
 
-fn watch_summary(frontend: &Door) -> String {
+fn watch_summary(frontend: &ZooKeeperFrontend) -> String {
     let by_session = frontend.coordinator.watches_by_session();
     let paths: std::collections::BTreeSet<&Arc<str>> =
         by_session.iter().flat_map(|(_, paths)| paths).collect();
@@ -265,7 +265,7 @@ fn watch_summary(frontend: &Door) -> String {
     )
 }
 
-fn watches(frontend: &Door, by_session: bool) -> String {
+fn watches(frontend: &ZooKeeperFrontend, by_session: bool) -> String {
     let mut groups: std::collections::BTreeMap<String, Vec<String>> = Default::default();
     for (session, paths) in frontend.coordinator.watches_by_session() {
         for path in paths {

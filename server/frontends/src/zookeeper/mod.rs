@@ -19,8 +19,8 @@ pub mod read_only;
 pub mod reconfig;
 pub mod replies;
 pub mod requests;
+pub mod startup;
 pub mod traffic;
-pub mod waiting;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -40,14 +40,14 @@ use crate::requests::ResponseCounters;
 use crate::zookeeper::traffic::Traffic;
 use quorate_admin::ClusterAdmin;
 use quorate_coordination::Coordinator;
-use quorate_coordination::auth::{Authenticator, gather};
-use quorate_transport::connection_limit::Admission;
-use quorate_transport::security::acceptor::Gate;
+use quorate_coordination::auth::{Authenticator, merge_identities};
+use quorate_transport::connection_limit::ConnectionLimit;
+use quorate_transport::security::acceptor::Acceptor;
 use quorate_transport::security::socket::Caller;
 
 /// The state shared by all ZooKeeper connections. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Door {
+pub struct ZooKeeperFrontend {
     coordinator: Coordinator,
     admin: ClusterAdmin,
     authenticator: Authenticator,
@@ -61,7 +61,7 @@ pub struct Door {
     is_encrypted: bool,
 }
 
-impl Door {
+impl ZooKeeperFrontend {
     /// Creates the frontend. All ZooKeeper listeners of a member share one.
     pub fn new(
         backend: &Backend,
@@ -69,10 +69,10 @@ impl Door {
         administration: Administration,
         per_address_max: usize,
         may_reconfigure: bool,
-    ) -> Door {
+    ) -> ZooKeeperFrontend {
         let (coordinator, admin) = (backend.coordinator.clone(), backend.admin.clone());
         let responses = ResponseCounters::new(coordinator.metrics(), "zookeeper");
-        Door {
+        ZooKeeperFrontend {
             coordinator,
             admin,
             authenticator,
@@ -97,16 +97,17 @@ impl Door {
             // The `ip` identity comes from the connection, so the credential is ignored.
             return Ok(known.iter().filter(|identity| identity.scheme == "ip").cloned().collect());
         }
-        let authenticated = self.authenticator.prove(scheme, credential)?;
+        let authenticated = self.authenticator.authenticate(scheme, credential)?;
         // ZooKeeper clients expect `AuthFailed` for every failed `auth` request.
-        gather(known, &authenticated).map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;
+        merge_identities(known, &authenticated)
+            .map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;
         Ok(authenticated)
     }
 }
 
 /// Serves clients until the future is dropped, over TLS if an acceptor is given.
-pub async fn serve(frontend: Door, listener: TcpListener, acceptor: Option<Gate>) {
-    let admission = Admission::of_process();
+pub async fn serve(frontend: ZooKeeperFrontend, listener: TcpListener, acceptor: Option<Acceptor>) {
+    let admission = ConnectionLimit::of_process();
     let mut serving = JoinSet::new();
     loop {
         tokio::select! {
@@ -127,20 +128,25 @@ pub async fn serve(frontend: Door, listener: TcpListener, acceptor: Option<Gate>
 }
 
 /// Serves one connection, after its TLS handshake if it has one.
-async fn accept(frontend: Door, stream: TcpStream, address: SocketAddr, acceptor: Option<Gate>) {
+async fn accept(
+    frontend: ZooKeeperFrontend,
+    stream: TcpStream,
+    address: SocketAddr,
+    acceptor: Option<Acceptor>,
+) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%error, %address, "failed to set TCP_NODELAY");
         return;
     }
     let plain = Caller { address: Some(address), ..Caller::default() };
     let Some(acceptor) = acceptor else {
-        let identities = frontend.authenticator.welcome(&plain);
+        let identities = frontend.authenticator.connection_identities(&plain);
         let (reader, writer) = stream.into_split();
         return serve_connection(frontend, Box::new(reader), Box::new(writer), address, identities).await;
     };
     if let Some(socket) = acceptor.admit(stream, address).await.filter(|socket| !socket.lacks_tls) {
-        let identities = frontend.authenticator.welcome(socket.caller());
-        let frontend = Door { is_encrypted: socket.is_encrypted(), ..frontend };
+        let identities = frontend.authenticator.connection_identities(socket.caller());
+        let frontend = ZooKeeperFrontend { is_encrypted: socket.is_encrypted(), ..frontend };
         let (reader, writer) = tokio::io::split(socket);
         serve_connection(frontend, Box::new(reader), Box::new(writer), address, identities).await;
     }
@@ -148,7 +154,7 @@ async fn accept(frontend: Door, stream: TcpStream, address: SocketAddr, acceptor
 
 /// Takes boxed socket halves, so that the protocol code is not compiled separately for TLS and plaintext.
 async fn serve_connection(
-    frontend: Door,
+    frontend: ZooKeeperFrontend,
     reader: Box<dyn AsyncRead + Unpin + Send + Sync>,
     writer: Box<dyn AsyncWrite + Unpin + Send>,
     address: SocketAddr,

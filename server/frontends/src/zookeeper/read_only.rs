@@ -22,10 +22,10 @@ use quorate_proto::zookeeper::records::{
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
-use super::Door;
+use super::ZooKeeperFrontend;
 use super::connection::{BUFFER_BYTES_MAX, CLOSE_TIMEOUT, Frames};
 use super::replies::put_read;
-use super::requests::{self, Asked, ResponseType};
+use super::requests::{self, DecodedRequest, ResponseType};
 
 /// How long to wait for this member to reach the client's last seen zxid.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
@@ -36,7 +36,7 @@ static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);
 
 /// Serves reads until the client leaves or the quorum is back.
 pub(super) async fn serve<R, W>(
-    frontend: Door,
+    frontend: ZooKeeperFrontend,
     mut frames: Frames<R>,
     mut writer: W,
     connect_request: ConnectRequest,
@@ -103,7 +103,7 @@ fn new_session() -> (SessionId, [u8; 16]) {
 }
 
 struct ReadOnlySession {
-    frontend: Door,
+    frontend: ZooKeeperFrontend,
     identities: Vec<Identity>,
     session: SessionId,
 }
@@ -113,25 +113,25 @@ impl ReadOnlySession {
     async fn respond(&mut self, out: &mut BytesMut, xid: i32, code: i32, jute: &mut Jute) -> bool {
         let zxid = self.frontend.coordinator.last_zxid().0;
         let (decoded, response_type) = requests::read(code, jute, self.session);
-        let is_last = matches!(&decoded, Asked::Rejected(_, true)) || code == opcode::CLOSE_SESSION;
+        let is_last = matches!(&decoded, DecodedRequest::Rejected(_, true)) || code == opcode::CLOSE_SESSION;
         let result = match decoded {
-            Asked::Ping => {
+            DecodedRequest::Ping => {
                 let frame = begin_frame(out);
                 put_reply_header(out, XID_PING, zxid, 0);
                 end_frame(out, frame);
                 return true;
             }
-            Asked::Auth { scheme, credential } => {
+            DecodedRequest::Auth { scheme, credential } => {
                 let result = self.frontend.authenticate(&mut self.identities, &scheme, &credential);
                 let result = result.map(|_| ReadResult::Watch);
                 put_read(out, (xid, 0), &ResponseType::Empty, &result);
                 return result.is_ok();
             }
-            Asked::Write(_) if code == opcode::CLOSE_SESSION => Ok(ReadResult::Watch),
-            Asked::Write(_) | Asked::Reconfig(_) => Err(no_quorum()),
-            Asked::Read(request) => self.read(&request).await,
-            Asked::Rearm { .. } => Ok(ReadResult::Watch),
-            Asked::Rejected(error, _) => Err(error),
+            DecodedRequest::Write(_) if code == opcode::CLOSE_SESSION => Ok(ReadResult::Watch),
+            DecodedRequest::Write(_) | DecodedRequest::Reconfig(_) => Err(no_quorum()),
+            DecodedRequest::Read(request) => self.read(&request).await,
+            DecodedRequest::Rearm { .. } => Ok(ReadResult::Watch),
+            DecodedRequest::Rejected(error, _) => Err(error),
         };
         put_read(out, (xid, zxid), &response_type, &result);
         !is_last

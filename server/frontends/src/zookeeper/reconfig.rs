@@ -20,7 +20,7 @@ use quorate_core::request::ReadRequest;
 use quorate_core::state::{State, published_version};
 use tokio::time::timeout;
 
-use super::Door;
+use super::ZooKeeperFrontend;
 use super::requests::ReconfigRequest;
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::check_quorum;
@@ -50,7 +50,7 @@ pub struct ServerSpec {
 /// - `NoAuth` if the caller lacks permission;
 /// - `NewConfigNoQuorum` if a new voter does not catch up, or the new voters have no reachable quorum.
 pub async fn change(
-    frontend: &Door,
+    frontend: &ZooKeeperFrontend,
     identities: &[Identity],
     request: &ReconfigRequest,
 ) -> Result<(), Error> {
@@ -76,7 +76,7 @@ pub async fn change(
 }
 
 async fn apply_change(
-    frontend: &Door,
+    frontend: &ZooKeeperFrontend,
     members: &[Member],
     joining: BTreeMap<u64, ServerSpec>,
     leaving: BTreeSet<u64>,
@@ -157,7 +157,7 @@ pub fn configuration() -> ReadRequest {
     ReadRequest::Get { path: PUBLISHED.into(), watch: None }
 }
 
-fn check_permission(frontend: &Door, identities: &[Identity]) -> Result<(), Error> {
+fn check_permission(frontend: &ZooKeeperFrontend, identities: &[Identity]) -> Result<(), Error> {
     let may = |state: &State| state.permits_path(PUBLISHED, Permissions::WRITE, identities);
     match frontend.coordinator.with_state(may) {
         Some(true) => Ok(()),

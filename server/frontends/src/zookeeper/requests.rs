@@ -68,7 +68,7 @@ pub struct ReconfigRequest {
 
 /// A decoded ZooKeeper request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum DecodedRequest {
     /// A write.
     Write(Operation),
     /// A read.
@@ -96,15 +96,15 @@ pub enum Asked {
 }
 
 /// Decodes the body of a request with opcode `code`, and returns it with the expected response type.
-pub fn read(code: i32, reader: &mut Reader, session: SessionId) -> (Asked, ResponseType) {
+pub fn read(code: i32, reader: &mut Reader, session: SessionId) -> (DecodedRequest, ResponseType) {
     match decode_body(code, reader, session) {
         Ok(decoded) => decoded,
         Err(Malformed) => {
             let error = Error::new(ErrorKind::MarshallingError, format!("operation {code}: malformed"));
             // As in ZooKeeper, a malformed multi consumes a zxid, while other malformed requests do not.
             match code {
-                opcode::MULTI => (Asked::Write(Operation::Refused(error)), ResponseType::Empty),
-                _ => (Asked::Rejected(error, false), ResponseType::Empty),
+                opcode::MULTI => (DecodedRequest::Write(Operation::Rejected(error)), ResponseType::Empty),
+                _ => (DecodedRequest::Rejected(error, false), ResponseType::Empty),
             }
         }
     }
@@ -114,9 +114,9 @@ fn decode_body(
     code: i32,
     reader: &mut Reader,
     session: SessionId,
-) -> Result<(Asked, ResponseType), Malformed> {
-    let write = |operation, response_type| Ok((Asked::Write(operation), response_type));
-    let read = |request, response_type| Ok((Asked::Read(request), response_type));
+) -> Result<(DecodedRequest, ResponseType), Malformed> {
+    let write = |operation, response_type| Ok((DecodedRequest::Write(operation), response_type));
+    let read = |request, response_type| Ok((DecodedRequest::Read(request), response_type));
     match code {
         opcode::CREATE | opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL => {
             let response_type =
@@ -202,30 +202,33 @@ fn decode_body(
             for kind in kinds {
                 watches.extend(reader.vector(4, Reader::string)?.into_iter().map(|path| (kind, path)));
             }
-            Ok((Asked::Rearm { since, watches }, ResponseType::Empty))
+            Ok((DecodedRequest::Rearm { since, watches }, ResponseType::Empty))
         }
         opcode::AUTH => {
             let _kind = reader.int()?;
             let scheme = reader.nullable_string()?.unwrap_or_default();
             let credential = reader.buffer()?.unwrap_or_default();
-            Ok((Asked::Auth { scheme, credential }, ResponseType::Empty))
+            Ok((DecodedRequest::Auth { scheme, credential }, ResponseType::Empty))
         }
-        opcode::PING => Ok((Asked::Ping, ResponseType::Empty)),
+        opcode::PING => Ok((DecodedRequest::Ping, ResponseType::Empty)),
         opcode::RECONFIG => {
             let (joining, leaving) = (reader.nullable_string()?, reader.nullable_string()?);
             let (members, version) = (reader.nullable_string()?, reader.long()?);
-            Ok((Asked::Reconfig(ReconfigRequest { joining, leaving, members, version }), ResponseType::Data))
+            Ok((
+                DecodedRequest::Reconfig(ReconfigRequest { joining, leaving, members, version }),
+                ResponseType::Data,
+            ))
         }
         _ => {
             let error = Error::new(ErrorKind::Unimplemented, format!("operation {code}"));
-            Ok((Asked::Rejected(error, true), ResponseType::Empty))
+            Ok((DecodedRequest::Rejected(error, true), ResponseType::Empty))
         }
     }
 }
 
 /// Returns the operation for a write with a null path. It is rejected but still consumes a zxid.
 fn no_path() -> Operation {
-    Operation::Refused(Error::new(ErrorKind::MarshallingError, "path: null"))
+    Operation::Rejected(Error::new(ErrorKind::MarshallingError, "path: null"))
 }
 
 fn read_watched(reader: &mut Reader) -> Result<(String, Option<WatchId>), Malformed> {
@@ -274,7 +277,7 @@ fn read_multi_header(reader: &mut Reader) -> Result<Option<i32>, Malformed> {
     Ok((!is_done).then_some(code))
 }
 
-fn read_multi(reader: &mut Reader) -> Result<(Asked, ResponseType), Malformed> {
+fn read_multi(reader: &mut Reader) -> Result<(DecodedRequest, ResponseType), Malformed> {
     let (mut operations, mut codes) = (Vec::new(), Vec::new());
     while let Some(code) = read_multi_header(reader)? {
         let operation = match code {
@@ -302,10 +305,10 @@ fn read_multi(reader: &mut Reader) -> Result<(Asked, ResponseType), Malformed> {
         codes.push(code);
         operations.push(operation);
     }
-    Ok((Asked::Write(Operation::Multi(operations)), ResponseType::Multi(codes)))
+    Ok((DecodedRequest::Write(Operation::Multi(operations)), ResponseType::Multi(codes)))
 }
 
-fn read_multi_read(reader: &mut Reader) -> Result<(Asked, ResponseType), Malformed> {
+fn read_multi_read(reader: &mut Reader) -> Result<(DecodedRequest, ResponseType), Malformed> {
     let (mut requests, mut codes) = (Vec::new(), Vec::new());
     while let Some(code) = read_multi_header(reader)? {
         requests.push(match code {
@@ -319,7 +322,7 @@ fn read_multi_read(reader: &mut Reader) -> Result<(Asked, ResponseType), Malform
         });
         codes.push(code);
     }
-    Ok((Asked::Read(ReadRequest::Multi(requests)), ResponseType::MultiRead(codes)))
+    Ok((DecodedRequest::Read(ReadRequest::Multi(requests)), ResponseType::MultiRead(codes)))
 }
 
 #[cfg(test)]
@@ -346,8 +349,8 @@ mod tests {
         }
         let code = if is_in_multi { opcode::MULTI } else { code };
         let mode = match read(code, &mut Reader::new(record.freeze()), SessionId(1)).0 {
-            Asked::Write(Operation::Create(create)) => create.mode,
-            Asked::Write(Operation::Multi(operations)) => match &operations[..] {
+            DecodedRequest::Write(Operation::Create(create)) => create.mode,
+            DecodedRequest::Write(Operation::Multi(operations)) => match &operations[..] {
                 [MultiOperation::Create(create)] => create.mode,
                 other => panic!("{other:?}"),
             },

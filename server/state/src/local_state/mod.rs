@@ -21,10 +21,10 @@ use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::acl::Identity;
-use quorate_core::breaks::{Break, is_broken};
-use quorate_core::command::{Command, Stamp};
+use quorate_core::command::{Command, EntryHeader};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{MemberId, SessionId, Timestamp, Zxid};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::reply::ReadReply;
 use quorate_core::request::ReadRequest;
 use quorate_core::state::{Applied, QuotaUse, State};
@@ -34,8 +34,8 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
+pub use self::subscribers::{AttachParams, CallResult};
 use self::subscribers::{Attached, PendingCall};
-pub use self::subscribers::{Attaching, CallResult};
 use self::watches::Watcher;
 use crate::sessions::outbox::Outbox;
 
@@ -227,16 +227,16 @@ impl LocalState {
     }
 
     /// Applies one log entry's commands.
-    pub fn apply(&self, index: u64, stamp: &Stamp, commands: &[Command]) {
+    pub fn apply(&self, index: u64, header: &EntryHeader, commands: &[Command]) {
         let mut inner = self.lock();
         inner.state.prefetch(commands);
-        let mut stamp = *stamp;
-        if is_broken(Break::TimeByMember) {
-            stamp.time.0 += self.member.0 as i64;
+        let mut header = *header;
+        if is_injected(InjectedBug::TimeByMember) {
+            header.time.0 += self.member.0 as i64;
         }
         let before = inner.state.time();
         for command in commands {
-            let applied = inner.state.apply(&stamp, command);
+            let applied = inner.state.apply(&header, command);
             if let Some(observer) = &self.observer {
                 observer.command(self.member, index, &inner.state, command, &applied);
             }
@@ -260,7 +260,7 @@ impl LocalState {
     }
 
     /// Advances the applied index past an entry that has no commands.
-    pub fn apply_nothing(&self, index: u64) {
+    pub fn apply_empty_entry(&self, index: u64) {
         let mut inner = self.lock();
         inner.applied_index = index;
         self.observe_entry(&inner);
@@ -272,7 +272,7 @@ impl LocalState {
     /// error.
     pub fn install(&self, state: State, applied_index: u64) {
         let mut inner = self.lock();
-        inner.end_everything(&Error::new(
+        inner.disconnect_all(&Error::new(
             ErrorKind::Unavailable,
             "this member installed a snapshot; reconnect and resume",
         ));
@@ -287,8 +287,8 @@ impl LocalState {
     }
 
     /// Closes all connections and fails all pending calls with `reason`. Used at shutdown.
-    pub fn end_everything(&self, reason: &Error) {
-        self.lock().end_everything(reason);
+    pub fn disconnect_all(&self, reason: &Error) {
+        self.lock().disconnect_all(reason);
     }
 
     /// Returns the state's logical time and the instant at which it last advanced.
@@ -327,7 +327,7 @@ impl Inner {
     /// session if it has deferred reads that can now run.
     fn publish(&mut self, member: MemberId, command: &Command, mut applied: Applied) -> Option<SessionId> {
         let changes = std::mem::take(&mut applied.changes);
-        if is_broken(Break::WatchesAfterReplies) {
+        if is_injected(InjectedBug::WatchesAfterReplies) {
             let reader = self.respond(member, command, applied);
             self.fire(&changes);
             reader

@@ -8,13 +8,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::acl::Identity;
-use quorate_core::breaks::{Break, is_broken};
 use quorate_core::command::{Command, Operation, Origin};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, Position, SessionId, WriteNumber};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::request::ReadRequest;
-use quorate_core::state::{Answer, Applied};
+use quorate_core::state::{Applied, CommandOutcome};
 use quorate_core::watches::WatcherId;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
@@ -28,7 +28,7 @@ pub type CallResult = Result<WriteReply, Error>;
 
 /// The parameters for attaching a connection once its Attach or OpenSession command is applied.
 #[derive(Debug)]
-pub struct Attaching {
+pub struct AttachParams {
     /// The queue for the connection's replies and events.
     pub outbox: Outbox,
     /// The identities that the connection has authenticated so far.
@@ -66,7 +66,7 @@ pub(super) struct DeferredRead {
 #[derive(Debug)]
 pub(super) struct PendingCall {
     pub(super) responder: oneshot::Sender<CallResult>,
-    pub(super) attaching: Option<Attaching>,
+    pub(super) attaching: Option<AttachParams>,
     /// The encoded command, kept for proposing again. Only set for calls with a request id.
     pub(super) command: Option<Bytes>,
     /// Whether more than one copy of the command may reach the log.
@@ -83,7 +83,7 @@ impl LocalState {
     pub fn expect_call(
         &self,
         ticket: u64,
-        attaching: Option<Attaching>,
+        attaching: Option<AttachParams>,
         resend: Option<Bytes>,
     ) -> oneshot::Receiver<CallResult> {
         let (responder, receiver) = oneshot::channel();
@@ -105,7 +105,7 @@ impl LocalState {
         let inner = &mut *self.lock();
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return false };
-        if inner.state.is_crowded(session, acknowledged) {
+        if inner.state.is_reply_cache_full(session, acknowledged) {
             // The acknowledgement may be queued after this write. A reconnecting client sends it first.
             let detail =
                 format!("acknowledged: too many unacknowledged replies after write {}", acknowledged.0);
@@ -190,7 +190,7 @@ impl LocalState {
     }
 
     /// Queues a heartbeat response after all events queued so far.
-    pub fn answer_heartbeat(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
+    pub fn queue_heartbeat_response(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
         let inner = self.lock();
         if let Some(attached) = inner.attached.get(&session).filter(|attached| attached.epoch == epoch) {
             let zxid = inner.state.zxid();
@@ -225,17 +225,17 @@ impl Inner {
         }
         let reader = match &command.origin {
             Origin::Session { session, epoch, number, .. } => {
-                self.complete_write(*session, *epoch, *number, applied.answer).then_some(*session)
+                self.complete_write(*session, *epoch, *number, applied.outcome).then_some(*session)
             }
             Origin::Call { member: origin, ticket, .. } => {
-                self.detach_if_moved(&applied.answer);
+                self.detach_if_moved(&applied.outcome);
                 if *origin == member {
                     self.completed_writes += 1;
-                    self.complete_call(*ticket, applied.answer);
+                    self.complete_call(*ticket, applied.outcome);
                 }
                 None
             }
-            Origin::House => None,
+            Origin::Internal => None,
         };
         if let Some(session) = applied.ended_session {
             self.detach(session, Some(Error::new(ErrorKind::SessionExpired, "the session has ended")));
@@ -249,44 +249,44 @@ impl Inner {
         session: SessionId,
         epoch: AttachEpoch,
         number: WriteNumber,
-        answer: Answer,
+        outcome: CommandOutcome,
     ) -> bool {
         let Some(attached) = self.attached.get_mut(&session).filter(|attached| attached.epoch == epoch)
         else {
             return false;
         };
         self.completed_writes += 1;
-        match answer {
-            Answer::Reply(reply) | Answer::Repeat(reply) => {
+        match outcome {
+            CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => {
                 if attached.in_flight.applied(number) {
                     attached.outbox.push(Outgoing::Write { number, reply });
                 }
             }
-            Answer::Forgotten => {
+            CommandOutcome::Forgotten => {
                 attached.in_flight.applied(number);
             }
-            Answer::Gap { .. } => self.gap_seen = true,
-            Answer::Stale(error) => attached.outbox.close(error),
+            CommandOutcome::Gap { .. } => self.gap_seen = true,
+            CommandOutcome::Stale(error) => attached.outbox.close(error),
         }
         attached.progress.notify_one();
         attached.reads.front().is_some_and(|read| read.after_write <= number)
     }
 
-    fn complete_call(&mut self, ticket: u64, answer: Answer) {
+    fn complete_call(&mut self, ticket: u64, outcome: CommandOutcome) {
         let Some(call) = self.calls.remove(&ticket) else { return };
-        let result = match answer {
-            Answer::Reply(reply) | Answer::Repeat(reply) => Ok(reply),
+        let result = match outcome {
+            CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => Ok(reply),
             // A retryable error promises that the write has no effect. It is not recorded under the request id, so
             // another copy of the command can still execute.
-            Answer::Stale(error) if call.was_resent && error.kind.is_retryable() => Err(Error::new(
+            CommandOutcome::Stale(error) if call.was_resent && error.kind.is_retryable() => Err(Error::new(
                 ErrorKind::OutcomeUnknown,
                 format!(
                     "the write was resent to the leader, and one copy was rejected ({}); retry with the same request_id",
                     error.detail
                 ),
             )),
-            Answer::Stale(error) => Err(error),
-            Answer::Forgotten | Answer::Gap { .. } => {
+            CommandOutcome::Stale(error) => Err(error),
+            CommandOutcome::Forgotten | CommandOutcome::Gap { .. } => {
                 Err(Error::new(ErrorKind::OutcomeUnknown, "the write's original reply is no longer cached"))
             }
         };
@@ -304,8 +304,8 @@ impl Inner {
         let _ = call.responder.send(result);
     }
 
-    fn attach(&mut self, attachment: &Attachment, attaching: Attaching) {
-        let Attaching { outbox, identities, acknowledged, progress, confirmed_at } = attaching;
+    fn attach(&mut self, attachment: &Attachment, attaching: AttachParams) {
+        let AttachParams { outbox, identities, acknowledged, progress, confirmed_at } = attaching;
         self.detach(attachment.session, Some(moved()));
         let watcher = self.add_watcher(outbox.clone(), identities);
         let mut replies = self.state.replies_after(attachment.session, acknowledged);
@@ -318,9 +318,9 @@ impl Inner {
             let result = Err(Error::new(ErrorKind::OutcomeUnknown, detail));
             outbox.push(Outgoing::Write { number, reply: WriteReply { zxid: self.state.zxid(), result } });
         }
-        if is_broken(Break::KeptAnswersStay) {
+        if is_injected(InjectedBug::MissedResponsesNotResent) {
             replies.clear();
-        } else if is_broken(Break::AnswersReversed) {
+        } else if is_injected(InjectedBug::ResponsesReversed) {
             replies.reverse();
         }
         for (number, reply) in replies {
@@ -334,8 +334,9 @@ impl Inner {
 
     /// Closes a session's old connection to this member when the session attaches again, on any member. The
     /// leader tracks only the new attachment, so heartbeats on the old connection must not be acknowledged.
-    fn detach_if_moved(&mut self, answer: &Answer) {
-        if let Answer::Reply(WriteReply { result: Ok(WriteResult::Attached(attachment)), .. }) = answer
+    fn detach_if_moved(&mut self, outcome: &CommandOutcome) {
+        if let CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::Attached(attachment)), .. }) =
+            outcome
             && self.attached.get(&attachment.session).is_some_and(|here| here.epoch < attachment.epoch)
         {
             self.detach(attachment.session, Some(moved()));
@@ -353,7 +354,7 @@ impl Inner {
         }
     }
 
-    pub(super) fn end_everything(&mut self, reason: &Error) {
+    pub(super) fn disconnect_all(&mut self, reason: &Error) {
         let sessions: Vec<SessionId> = self.attached.keys().copied().collect();
         for session in sessions {
             self.detach(session, Some(reason.clone()));

@@ -132,7 +132,7 @@ impl LocalState {
             return;
         };
         let (watcher, outbox) = (attached.watcher, attached.outbox.clone());
-        if let Err(error) = inner.watches.check_room(watcher, watches.len()) {
+        if let Err(error) = inner.watches.check_watch_limit(watcher, watches.len()) {
             return outbox.close(error);
         }
         let caller = Caller { identities, session: Some(session) };
@@ -341,7 +341,7 @@ impl Inner {
     fn check_new_watch(&self, watcher: WatcherId, path: &str, kind: WatchKind) -> Result<(), Error> {
         match self.watches.contains(watcher, path, Some(kind)) {
             true => Ok(()),
-            false => self.watches.check_room(watcher, 1).and_then(|()| self.watches.check_quota(path)),
+            false => self.watches.check_watch_limit(watcher, 1).and_then(|()| self.watches.check_quota(path)),
         }
     }
 
@@ -388,7 +388,7 @@ fn filter_by_roles(
     event: WatchEvent,
     identities: &[Identity],
 ) -> Option<WatchEvent> {
-    let may_read = |path: &str| state.roles_show(path, identities);
+    let may_read = |path: &str| state.roles_permit_read(path, identities);
     if !may_read(&event.body.path) {
         return None;
     }

@@ -65,7 +65,7 @@ pub enum Incoming {
     },
     /// A request that the frontend could not decode. It is queued so that the error is returned in request
     /// order.
-    Refused {
+    Rejected {
         /// The request id, echoed in the reply.
         xid: u64,
         /// The error to return to the client.
@@ -75,7 +75,7 @@ pub enum Incoming {
 
 /// A queued request. It holds its share of the byte limit until it is dropped.
 #[derive(Debug)]
-pub struct Waiting {
+pub struct QueuedRequest {
     /// The request.
     pub incoming: Incoming,
     /// The permit for the request's bytes. Only large requests have one.
@@ -85,16 +85,16 @@ pub struct Waiting {
 /// The frontend's end of the queue.
 #[derive(Clone, Debug)]
 pub struct InboxSender {
-    requests: mpsc::Sender<Waiting>,
+    requests: mpsc::Sender<QueuedRequest>,
     capacity: Arc<Semaphore>,
 }
 
 /// The coordinator's end of the queue.
-pub type InboxReceiver = mpsc::Receiver<Waiting>;
+pub type InboxReceiver = mpsc::Receiver<QueuedRequest>;
 
 /// The session no longer accepts requests. The outbox carries the reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Gone;
+pub struct InboxClosed;
 
 /// Creates a connection's inbox.
 pub fn inbox() -> (InboxSender, InboxReceiver) {
@@ -106,11 +106,11 @@ impl InboxSender {
     /// Queues a request, waiting for capacity if necessary.
     ///
     /// # Errors
-    /// [`Gone`] once the session's task has ended.
+    /// [`InboxClosed`] once the session's task has ended.
     ///
     /// # Cancel safety
     /// If the future is dropped, the request is not queued.
-    pub async fn send(&self, incoming: Incoming) -> Result<(), Gone> {
+    pub async fn send(&self, incoming: Incoming) -> Result<(), InboxClosed> {
         let bytes = weight(&incoming);
         let capacity = if bytes < LARGE {
             None
@@ -118,11 +118,11 @@ impl InboxSender {
             // A request larger than the byte limit takes the whole limit.
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(BYTES_MAX);
             tokio::select! {
-                capacity = self.capacity.clone().acquire_many_owned(bytes) => Some(capacity.map_err(|_| Gone)?),
-                () = self.requests.closed() => return Err(Gone),
+                capacity = self.capacity.clone().acquire_many_owned(bytes) => Some(capacity.map_err(|_| InboxClosed)?),
+                () = self.requests.closed() => return Err(InboxClosed),
             }
         };
-        self.requests.send(Waiting { incoming, _permit: capacity }).await.map_err(|_| Gone)
+        self.requests.send(QueuedRequest { incoming, _permit: capacity }).await.map_err(|_| InboxClosed)
     }
 }
 
@@ -137,7 +137,7 @@ fn weight(incoming: &Incoming) -> usize {
         Incoming::Identified { identities, .. } => {
             identities.iter().map(|Identity { scheme, id }| ELEMENT_OVERHEAD + scheme.len() + id.len()).sum()
         }
-        Incoming::Refused { error, .. } => error.detail.len(),
+        Incoming::Rejected { error, .. } => error.detail.len(),
         Incoming::Heartbeat { .. } => 0,
     }
 }
@@ -154,7 +154,7 @@ fn weight_of_operation(operation: &Operation) -> usize {
         Operation::Multi(operations) => {
             operations.iter().map(|part| ELEMENT_OVERHEAD + weight_of_part(part)).sum()
         }
-        Operation::Refused(error) => error.detail.len(),
+        Operation::Rejected(error) => error.detail.len(),
         // These operations are small or internal to the cluster.
         Operation::OpenSession { .. }
         | Operation::Attach { .. }
@@ -247,6 +247,6 @@ mod tests {
         sender.send(write(100 << 20)).await.expect("an empty queue accepts a request of any size");
         let waits = sender.send(write(1 << 20));
         let ends = async { drop(receiver) };
-        assert_eq!(tokio::join!(waits, ends).0, Err(Gone));
+        assert_eq!(tokio::join!(waits, ends).0, Err(InboxClosed));
     }
 }

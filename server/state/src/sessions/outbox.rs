@@ -28,7 +28,7 @@ const READ_MESSAGES_MAX: usize = 32 * 1024;
 
 /// Maximum total bytes of replies to requests that were admitted but have not completed yet. Together with
 /// [`READ_BYTES_MAX`], this stays below [`BYTES_MAX`].
-pub const PROMISED_BYTES: usize = 48 << 20;
+pub const RESERVED_REPLY_BYTES: usize = 48 << 20;
 
 /// The reader stops adding messages to a batch once it holds this many bytes.
 const TAKE_BYTES: usize = 1 << 20;
@@ -206,7 +206,7 @@ impl Outbox {
 
     /// Returns whether the queue is short enough to serve more reads. Events and replies to writes are queued
     /// regardless.
-    pub fn has_room(&self) -> bool {
+    pub fn has_capacity(&self) -> bool {
         let queue = self.shared.lock();
         queue.closed.is_some() || (queue.bytes < READ_BYTES_MAX && queue.messages.len() < READ_MESSAGES_MAX)
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use quorate_core::record::RecordWrite;
 
-use super::Visitor;
+use super::RecordVisitor;
 use super::blocks::{self, BlockWrite};
 use super::database::{Block, Database};
 use super::error::CheckpointError;
@@ -101,7 +101,7 @@ impl Overlay {
         &mut self,
         key: &[u8],
         value: &[u8],
-        visitor: Visitor<'_>,
+        visitor: RecordVisitor<'_>,
     ) -> Result<ControlFlow<()>, CheckpointError> {
         while let Some(merge) = &mut self.0
             && merge.peek().is_some_and(|changed| changed[..] <= *key)
@@ -119,7 +119,7 @@ impl Overlay {
     }
 
     /// Visits the changes that sort after the last stored record.
-    pub fn visit_rest(&mut self, visitor: Visitor<'_>) -> Result<(), CheckpointError> {
+    pub fn visit_rest(&mut self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
         let Some(merge) = &mut self.0 else { return Ok(()) };
         while let Some(change) = merge.next()? {
             if visit_change(&change, visitor) == ControlFlow::Break(()) {
@@ -131,7 +131,7 @@ impl Overlay {
 }
 
 /// Visits a change, unless it is a deletion.
-fn visit_change(change: &RecordWrite, visitor: Visitor<'_>) -> ControlFlow<()> {
+fn visit_change(change: &RecordWrite, visitor: RecordVisitor<'_>) -> ControlFlow<()> {
     change.value.as_ref().map_or(ControlFlow::Continue(()), |value| visitor(&change.key, value))
 }
 

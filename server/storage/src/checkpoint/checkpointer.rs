@@ -73,7 +73,7 @@ impl Checkpointer {
                 let thread =
                     std::thread::Builder::new().name("quorate-checkpoint".into()).spawn(move || {
                         // Startup has just loaded the checkpoint, so the store still holds its buffers.
-                        own.rest();
+                        own.release_resources();
                         while let Some(work) = receiver.blocking_recv() {
                             // Run each job on a new thread, so that the allocator releases its memory at
                             // thread exit.
@@ -81,7 +81,7 @@ impl Checkpointer {
                                 scope.spawn(|| {
                                     work();
                                     if receiver.is_empty() {
-                                        own.rest();
+                                        own.release_resources();
                                     }
                                 });
                             });

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_core::rules::StampError;
+use quorate_core::cluster_version::VersionPrefixError;
 
 /// Recovery advice for a corrupt checkpoint that cannot be rebuilt.
 const ADVICE: &str = "The member cannot start: it has neither the full log nor a valid snapshot that the log \
@@ -60,7 +60,7 @@ pub enum CheckpointError {
         /// The file or directory.
         path: PathBuf,
         /// The unsupported version.
-        reason: StampError,
+        reason: VersionPrefixError,
     },
     /// A snapshot was installed while the checkpoint was being written or read.
     #[error("the checkpoint was superseded by an installed snapshot")]

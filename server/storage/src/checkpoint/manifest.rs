@@ -117,7 +117,7 @@ mod tests {
             membership: StoredMembership::default(),
             zxid: Zxid(9),
             digest: Digest(5),
-            rules: quorate_core::rules::Rules::FIRST,
+            cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
         };
         let manifest = Manifest { checkpoint: 2, runs: 7..19, meta };
         manifest.write(directory.path()).expect("written");

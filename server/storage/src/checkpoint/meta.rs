@@ -1,7 +1,7 @@
 //! Checkpoint metadata and its encoding.
 
+use quorate_core::cluster_version::{self, ClusterVersion, VersionPrefixError};
 use quorate_core::id::Zxid;
-use quorate_core::rules::{self, Rules, StampError};
 use quorate_core::state::Digest;
 
 use crate::types::{LogId, SnapshotMeta, StoredMembership};
@@ -18,7 +18,7 @@ pub struct CheckpointMeta {
     /// The digest of the state.
     pub digest: Digest,
     /// The cluster version at `applied`.
-    pub rules: Rules,
+    pub cluster_version: ClusterVersion,
 }
 
 impl CheckpointMeta {
@@ -33,7 +33,7 @@ impl CheckpointMeta {
         let fields = (&self.applied, &self.membership, self.zxid.0, self.digest.0.to_le_bytes());
         let content = postcard::to_allocvec(&fields).expect("plain data encodes");
         let mut bytes = Vec::new();
-        rules::encode_stamp(self.rules, &mut bytes);
+        cluster_version::encode_version_prefix(self.cluster_version, &mut bytes);
         bytes.extend_from_slice(&content);
         let crc = crc32fast::hash(&bytes);
         bytes.extend_from_slice(&crc.to_le_bytes());
@@ -47,10 +47,13 @@ impl CheckpointMeta {
         if crc32fast::hash(content).to_le_bytes() != *crc {
             return Err(MetaError::Damaged("metadata checksum mismatch"));
         }
-        let (rules, content) = rules::decode_stamp(content).map_err(|error| match error {
-            StampError::Short => MetaError::Damaged("the metadata is truncated"),
-            newer @ (StampError::Format(_) | StampError::Rules(_)) => MetaError::Newer(newer),
-        })?;
+        let (cluster_version, content) =
+            cluster_version::decode_version_prefix(content).map_err(|error| match error {
+                VersionPrefixError::Short => MetaError::Damaged("the metadata is truncated"),
+                newer @ (VersionPrefixError::Format(_) | VersionPrefixError::ClusterVersion(_)) => {
+                    MetaError::Newer(newer)
+                }
+            })?;
         let ((applied, membership, zxid, digest), rest): ((LogId, StoredMembership, u64, [u8; 16]), _) =
             postcard::take_from_bytes(content)
                 .map_err(|_| MetaError::Damaged("the metadata cannot be decoded"))?;
@@ -58,7 +61,7 @@ impl CheckpointMeta {
             return Err(MetaError::Damaged("trailing bytes after the metadata"));
         }
         let digest = Digest(u128::from_le_bytes(digest));
-        Ok(CheckpointMeta { applied, membership, zxid: Zxid(zxid), digest, rules })
+        Ok(CheckpointMeta { applied, membership, zxid: Zxid(zxid), digest, cluster_version })
     }
 }
 
@@ -68,7 +71,7 @@ pub enum MetaError {
     /// The metadata is corrupt.
     Damaged(&'static str),
     /// The metadata was written by a newer release.
-    Newer(StampError),
+    Newer(VersionPrefixError),
 }
 
 #[cfg(test)]
@@ -79,13 +82,13 @@ mod tests {
 
     #[test]
     fn metadata_round_trips_and_corruption_is_detected() {
-        for rules in [Rules::FIRST, rules::NEWEST] {
+        for cluster_version in [ClusterVersion::FIRST, cluster_version::NEWEST_VERSION] {
             let meta = CheckpointMeta {
                 applied: LogId::new(LeaderId::new_committed(3, 1), 99),
                 membership: StoredMembership::default(),
                 zxid: Zxid(1234),
                 digest: Digest(u128::MAX / 3),
-                rules,
+                cluster_version,
             };
             let bytes = meta.encode();
             assert_eq!(CheckpointMeta::decode(&bytes), Ok(meta));

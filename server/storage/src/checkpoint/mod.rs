@@ -45,7 +45,7 @@ pub use sled_store::SledCheckpoints;
 pub struct Ticket(pub u64);
 
 /// A callback that receives each record in key order and returns whether to continue.
-pub type Visitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
+pub type RecordVisitor<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
 /// Calls `take` for each record of the durable checkpoint, stopping at the first error.
 ///
@@ -86,10 +86,10 @@ pub trait CheckpointStore: Send + Sync + 'static {
     fn commit(&self, ticket: Ticket, meta: &CheckpointMeta) -> Result<(), CheckpointError>;
 
     /// Visits the durable checkpoint's records in the order of their keys.
-    fn visit(&self, visitor: Visitor<'_>) -> Result<(), CheckpointError>;
+    fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError>;
 
     /// Releases resources while the store is idle. They are reacquired on the next use.
-    fn rest(&self) {}
+    fn release_resources(&self) {}
 
     /// Begins a complete new checkpoint next to the current one, for example to receive a snapshot from a
     /// peer.

@@ -32,7 +32,7 @@ use super::database::{Database, collect_garbage, sync_directory};
 use super::error::CheckpointError;
 use super::manifest::{self, Manifest};
 use super::runs;
-use super::{CheckpointMeta, CheckpointStore, Replacement, Ticket, Visitor, try_visit};
+use super::{CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket, try_visit};
 use crate::files::{self, DiskFiles, Files};
 
 const CURRENT: &str = "CURRENT";
@@ -348,7 +348,7 @@ impl CheckpointStore for SledCheckpoints {
         self.write(staged, meta)
     }
 
-    fn visit(&self, visitor: Visitor<'_>) -> Result<(), CheckpointError> {
+    fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
         let database = self.0.database()?;
         let runs = self.0.current().runs.clone();
         // sled and the visitor take about equally long, so run them on separate threads.
@@ -384,7 +384,7 @@ impl CheckpointStore for SledCheckpoints {
         })
     }
 
-    fn rest(&self) {
+    fn release_resources(&self) {
         // Drop the database outside the lock: closing sled writes to disk and waits for its threads.
         let database = self.0.open().take();
         drop(database);
@@ -576,7 +576,7 @@ mod tests {
             membership: StoredMembership::default(),
             zxid: Zxid(index),
             digest: Digest(index.into()),
-            rules: quorate_core::rules::Rules::FIRST,
+            cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
         }
     }
 
@@ -638,7 +638,7 @@ mod tests {
                 store = open();
             }
             if round.is_multiple_of(15) {
-                store.rest();
+                store.release_resources();
             }
             assert_eq!(store.meta().expect("readable"), Some(meta(round.into())));
             assert_eq!(contents(&store), model, "round {round}");
@@ -681,12 +681,12 @@ mod tests {
             assert!(!store.current().runs.is_empty(), "the runs are not compacted yet");
             // Compact the runs, then simulate a crash before the new blocks become current.
             std::mem::forget(store.applied(&meta(2)).expect("applied"));
-            store.rest();
+            store.release_resources();
         }
         for _ in 0..2 {
             let store = open();
             assert_eq!((store.meta().expect("readable"), contents(&store)), (Some(meta(2)), model.clone()));
-            store.rest();
+            store.release_resources();
             assert_eq!(contents(&store), model);
         }
         let store = open();
@@ -707,7 +707,7 @@ mod tests {
         let store = SledCheckpoints::open_sized(directory.path(), 1000, 50_000).expect("opens");
         let all = |value| (0..250).map(|key| change(key, Some(value))).collect::<Vec<_>>();
         checkpoint(&store, all(1)[..2].to_vec(), 1);
-        store.rest();
+        store.release_resources();
         let (before, kept) = (directory.path().join(name_of(1)), directory.path().join("kept"));
         std::fs::create_dir(&kept).expect("the directory is created");
         std::fs::hard_link(before.join("db"), kept.join("db")).expect("linked");

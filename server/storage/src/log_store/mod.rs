@@ -67,7 +67,7 @@ pub struct LogOptions {
     /// Where the writer runs.
     pub writer: WriterMode,
     /// Records the time to write and sync each batch.
-    pub sync_meter: Option<Histogram>,
+    pub sync_histogram: Option<Histogram>,
 }
 
 /// Where the log writer runs.
@@ -78,19 +78,19 @@ pub enum WriterMode {
     /// Synchronously in the caller.
     Inline,
     /// In an async task with simulated disk latency. Used by the simulator, which has no threads.
-    Task(Pace),
+    Task(TaskHooks),
 }
 
 /// The hooks for running the log writer as an async task.
 #[derive(Clone)]
-pub struct Pace {
+pub struct TaskHooks {
     /// Spawns the writer task, which runs until its simulated process ends.
     pub spawn: Arc<dyn Fn(BoxFuture<'static, ()>) + Send + Sync>,
     /// Returns the simulated disk latency for the next batch.
     pub pause: Arc<dyn Fn() -> Duration + Send + Sync>,
 }
 
-impl std::fmt::Debug for Pace {
+impl std::fmt::Debug for TaskHooks {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Pace").finish_non_exhaustive()
     }
@@ -98,7 +98,7 @@ impl std::fmt::Debug for Pace {
 
 /// Whether to create a new log or open an existing one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Begin {
+pub enum OpenMode {
     /// Create a log for a new member. Fails if one exists.
     New,
     /// Open an existing member's log. Fails if it is missing or empty, because votes and entries would be
@@ -116,7 +116,7 @@ impl LogOptions {
             segment_bytes: 64 << 20,
             growth_bytes: 256 << 10,
             writer: WriterMode::Thread,
-            sync_meter: None,
+            sync_histogram: None,
         }
     }
 }
@@ -148,24 +148,24 @@ impl LogStore {
     /// # Errors
     ///
     /// Every [`LogError`] names the file, the offset where there is one, and what to do.
-    pub fn open(options: LogOptions, begin: Begin) -> Result<(LogStore, LogOpened), LogError> {
+    pub fn open(options: LogOptions, begin: OpenMode) -> Result<(LogStore, LogOpened), LogError> {
         let files = options.files.clone();
         let directory = options.directory.clone();
         let recovered = recovery::recover(files.as_ref(), &directory, options.growth_bytes)?;
         let mut opened = LogOpened::default();
         let (state, locations, mut segments, active, next_sequence) = match (recovered, begin) {
-            (Some(_), Begin::New) => return Err(LogError::NotEmpty { path: directory }),
-            (None, Begin::Existing) => {
+            (Some(_), OpenMode::New) => return Err(LogError::NotEmpty { path: directory }),
+            (None, OpenMode::Existing) => {
                 let what =
                     "this member is already initialised, so it must have a log with its votes and entries"
                         .into();
                 return Err(LogError::Missing { path: directory, what });
             }
-            (Some(found), Begin::Existing) => {
+            (Some(found), OpenMode::Existing) => {
                 opened.cut = found.cut;
                 (found.state, found.locations, found.sealed, found.active, found.next_sequence)
             }
-            (None, Begin::New) => {
+            (None, OpenMode::New) => {
                 make_directory(files.as_ref(), &directory)?;
                 let header = SegmentHeader { number: 1, first_sequence: 1 };
                 let active = begin_segment(&options, header, &State::default())?;
@@ -179,7 +179,7 @@ impl LogStore {
         let writer = Writer::new(options, view.clone(), active, state, next_sequence);
         let worker = match mode {
             WriterMode::Inline => Worker::Inline(Box::new(Mutex::new(writer))),
-            WriterMode::Task(Pace { spawn, pause }) => {
+            WriterMode::Task(TaskHooks { spawn, pause }) => {
                 let (sender, receiver) = mpsc::channel(QUEUE);
                 spawn(Box::pin(writer.run_paced(receiver, pause)));
                 Worker::Task(sender)
@@ -215,7 +215,7 @@ impl LogStore {
     ///
     /// Raft itself purges a log that ends before that index, unless the last entry has a later term. Raft
     /// compares terms first and would then append at the wrong index, so such a log is purged here.
-    pub async fn settle_behind(&mut self, applied: LogId) -> io::Result<()> {
+    pub async fn reconcile_with_checkpoint(&mut self, applied: LogId) -> io::Result<()> {
         let state = lock(&self.view).state.clone();
         if applied.index < state.first_index() {
             return Ok(());

@@ -53,7 +53,7 @@ pub struct LogStats {
 
 impl LogReader {
     /// Returns the log's current statistics.
-    pub fn figures(&self) -> LogStats {
+    pub fn stats(&self) -> LogStats {
         let view = lock(&self.view);
         let last = view.state.next_index().unwrap_or(0);
         LogStats {

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use prometheus::Histogram;
-use quorate_core::breaks::{Break, is_broken};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use tokio::sync::{mpsc, oneshot};
 
 use super::LogOptions;
@@ -276,9 +276,9 @@ impl Writer {
             .batch
             .finish(number, self.next_sequence)
             .map_err(|Malformed(what)| LogError::damaged(&path, self.active.end, what))?;
-        let timer = self.options.sync_meter.as_ref().map(Histogram::start_timer);
+        let timer = self.options.sync_histogram.as_ref().map(Histogram::start_timer);
         self.active.append(bytes).map_err(LogError::io("write", &path))?;
-        if !is_broken(Break::SkipFsync) {
+        if !is_injected(InjectedBug::SkipFsync) {
             self.active.segment.file.sync().map_err(LogError::io("sync", &path))?;
         }
         if let Some(timer) = timer {

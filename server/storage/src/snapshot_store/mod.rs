@@ -22,7 +22,7 @@ use std::sync::Arc;
 
 pub use reader::SnapshotReader;
 pub use rebuild::{OpenCheckpoints, OpenedCheckpoint, open_or_rebuild};
-pub use receiver::{Received, SnapshotReceiver};
+pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 
 use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, try_visit};
 use crate::files::{self, Files, TEMPORARY_ENDING};

@@ -10,7 +10,7 @@ use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, Replac
 use quorate_core::record_file::{self, Piece, PieceReader};
 
 /// Consumes the pieces that a [`SnapshotReader`](super::SnapshotReader) yields, in order, and builds the
-/// checkpoint and the state together. Nothing is visible until [`Received::install`], and dropping the
+/// checkpoint and the state together. Nothing is visible until [`ReceivedSnapshot::install`], and dropping the
 /// receiver earlier discards everything.
 pub struct SnapshotReceiver {
     /// The name used for the snapshot in errors.
@@ -24,14 +24,14 @@ pub struct SnapshotReceiver {
 
 /// A complete, verified and durable snapshot that is not the current checkpoint yet. Raft decides whether to
 /// install it. A late snapshot from a former leader is dropped.
-pub struct Received {
+pub struct ReceivedSnapshot {
     /// The snapshot's metadata.
     pub meta: CheckpointMeta,
     state: State,
     replacement: Box<dyn Replacement>,
 }
 
-impl Received {
+impl ReceivedSnapshot {
     /// Durably makes the snapshot the current checkpoint and returns its state. The caller must replace the
     /// in-memory state with it before anything else is written.
     ///
@@ -96,7 +96,7 @@ impl SnapshotReceiver {
     ///
     /// `DamagedFile` if pieces are missing or the records do not match the metadata. The current checkpoint
     /// is unchanged.
-    pub fn finish(mut self) -> Result<Received, CheckpointError> {
+    pub fn finish(mut self) -> Result<ReceivedSnapshot, CheckpointError> {
         let damaged = |what: String| CheckpointError::damaged_file(&self.source, self.offset, what);
         if !self.pieces.is_done() {
             return Err(damaged("the snapshot is truncated: its footer is missing".into()));
@@ -104,6 +104,6 @@ impl SnapshotReceiver {
         let state = self.loader.finish().map_err(|error| damaged(error.to_string()))?;
         crate::checkpoint::check_state(&state, &self.meta).map_err(damaged)?;
         self.replacement.seal(&self.meta)?;
-        Ok(Received { meta: self.meta, state, replacement: self.replacement })
+        Ok(ReceivedSnapshot { meta: self.meta, state, replacement: self.replacement })
     }
 }

@@ -103,15 +103,15 @@ impl Log {
         let mut state = State::new();
         for entry in self.entries.range(..=upto).map(|(_, entry)| entry) {
             let EntryPayload::Normal(payload) = &entry.payload else { continue };
-            let (stamp, commands) =
+            let (header, commands) =
                 batch::Batch::parse(&payload.0).expect("a payload of a release is readable");
-            let mut rewritten = BatchBuilder::new(stamp);
+            let mut rewritten = BatchBuilder::new(header);
             for command in commands {
                 let command = command.expect("a command of a release is readable");
                 let mut encoded = Vec::new();
                 command.encode(&mut encoded);
                 rewritten.push(&encoded);
-                state.apply(&stamp, &command);
+                state.apply(&header, &command);
             }
             assert!(
                 rewritten.finish() == payload.0,

@@ -81,9 +81,9 @@ fn released_peer_messages_round_trip() {
 #[test]
 fn rare_peer_messages_keep_their_encoding() {
     let envelope = Envelope { cluster: 1, from: 2, to: 3 };
-    let differs = PeerRequest::Differs { mark: 4, majority: 5 };
+    let differs = PeerRequest::StopIfDiverged { mark: 4, majority: 5 };
     assert_eq!(encode(&envelope, &differs)[..], [1, 2, 3, 9, 4, 5]);
-    assert_eq!(encode(&envelope, &PeerResponse::Hello(Hello::Unsure))[..], [1, 2, 3, 7, 2]);
+    assert_eq!(encode(&envelope, &PeerResponse::Hello(Hello::NoQuorum))[..], [1, 2, 3, 7, 2]);
 }
 
 #[test]

@@ -27,7 +27,10 @@ const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves a connection until it ends. If it uses another protocol, returns the socket and the bytes already
 /// read.
-pub async fn answer<S: ByteStream>(mut socket: S, switch: &PeerSwitch) -> Option<(S, [u8; OPENING_BYTES])> {
+pub async fn serve_connection<S: ByteStream>(
+    mut socket: S,
+    switch: &PeerSwitch,
+) -> Option<(S, [u8; OPENING_BYTES])> {
     let mut opening = [0; OPENING_BYTES];
     timeout(HANDSHAKE_TIMEOUT, socket.read_exact(&mut opening)).await.ok()?.ok()?;
     let Some(purpose) = Purpose::of(opening) else { return Some((socket, opening)) };

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use futures_util::{FutureExt, SinkExt, Stream, StreamExt};
-use quorate_core::breaks::{Break, is_broken};
+use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::time::{Instant, Sleep, sleep};
 use tokio_util::codec::{FramedRead, FramedWrite};
@@ -151,7 +151,7 @@ impl<R: AsyncRead + Unpin> Receiver<R> {
     }
 
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<PeerError> {
-        let timeout = self.options.timeout.filter(|_| !is_broken(Break::NoPeerIdleTimeout));
+        let timeout = self.options.timeout.filter(|_| !is_injected(InjectedBug::NoPeerIdleTimeout));
         let Some(timeout) = timeout else { return Poll::Pending };
         while self.period.has_elapsed(context) {
             self.idle_periods += 1;

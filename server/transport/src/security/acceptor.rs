@@ -18,7 +18,7 @@ use tokio_rustls::TlsAcceptor;
 
 use super::TlsMode;
 use super::certificates::Certificates;
-use super::metrics::{Refusals, RejectionReason};
+use super::metrics::{RejectedConnections, RejectionReason};
 use super::socket::Socket;
 
 /// The timeout for a client's first byte, and again for its TLS handshake.
@@ -72,19 +72,24 @@ fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
 
 /// Applies one port's TLS mode to new connections. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Gate {
+pub struct Acceptor {
     port: Port,
     mode: TlsMode,
     certificates: Option<Certificates>,
-    rejections: Refusals,
+    rejections: RejectedConnections,
     logged_at: Arc<Mutex<Option<Instant>>>,
 }
 
-impl Gate {
+impl Acceptor {
     /// Creates the acceptor for a port. Without certificates it accepts only plaintext.
-    pub fn new(port: Port, mode: TlsMode, certificates: Option<Certificates>, rejections: Refusals) -> Gate {
+    pub fn new(
+        port: Port,
+        mode: TlsMode,
+        certificates: Option<Certificates>,
+        rejections: RejectedConnections,
+    ) -> Acceptor {
         let mode = if certificates.is_some() { mode } else { TlsMode::Off };
-        Gate { port, mode, certificates, rejections, logged_at: Arc::default() }
+        Acceptor { port, mode, certificates, rejections, logged_at: Arc::default() }
     }
 
     /// Performs the TLS handshake if needed. Returns `None` if the connection is rejected or closed.
@@ -130,13 +135,13 @@ impl Gate {
     }
 
     fn configuration(&self) -> Option<Arc<ServerConfig>> {
-        let in_force = self.certificates.as_ref()?.in_force();
+        let active = self.certificates.as_ref()?.active();
         match self.port {
-            Port::Clients => Some(in_force.grpc.clone()),
-            Port::Members => in_force.members.as_ref().map(|(server, _)| server.clone()),
-            Port::Http => Some(in_force.http.clone()),
-            Port::Zookeeper => Some(in_force.zookeeper.clone()),
-            Port::Console => Some(in_force.console.clone()),
+            Port::Clients => Some(active.grpc.clone()),
+            Port::Members => active.members.as_ref().map(|(server, _)| server.clone()),
+            Port::Http => Some(active.http.clone()),
+            Port::Zookeeper => Some(active.zookeeper.clone()),
+            Port::Console => Some(active.console.clone()),
         }
     }
 

@@ -22,7 +22,7 @@ use tokio::time::sleep;
 use super::ClientAuth;
 use super::files::{Contents, Material, TlsError, TlsFiles};
 use super::member_names::{MemberClientVerifier, MemberNames, MemberServerVerifier};
-use super::metrics::CertificateMeters;
+use super::metrics::CertificateMetrics;
 use super::names::Names;
 use quorate_runtime::environment::Environment;
 
@@ -50,10 +50,10 @@ pub struct Certificates {
 struct Shared {
     files: TlsFiles,
     uses: Uses,
-    in_force: RwLock<Arc<ActiveConfig>>,
+    active: RwLock<Arc<ActiveConfig>>,
     /// The error of the last reload, if it failed.
     reload_error: Mutex<Option<String>>,
-    metrics: CertificateMeters,
+    metrics: CertificateMetrics,
     environment: Environment,
 }
 
@@ -93,15 +93,15 @@ impl Certificates {
     pub fn load(
         files: TlsFiles,
         uses: Uses,
-        metrics: CertificateMeters,
+        metrics: CertificateMetrics,
         environment: Environment,
     ) -> Result<Certificates, TlsError> {
-        let in_force = build(&files, &uses, files.read()?, environment.wall_clock())?;
-        metrics.set_expiry(in_force.ends, in_force.ca_expiry);
+        let active = build(&files, &uses, files.read()?, environment.wall_clock())?;
+        metrics.set_expiry(active.ends, active.ca_expiry);
         let shared = Shared {
             files,
             uses,
-            in_force: RwLock::new(Arc::new(in_force)),
+            active: RwLock::new(Arc::new(active)),
             reload_error: Mutex::default(),
             metrics,
             environment,
@@ -110,16 +110,16 @@ impl Certificates {
     }
 
     /// Returns the active configuration, for new connections.
-    pub fn in_force(&self) -> Arc<ActiveConfig> {
-        self.shared.in_force.read().unwrap_or_else(PoisonError::into_inner).clone()
+    pub fn active(&self) -> Arc<ActiveConfig> {
+        self.shared.active.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Returns the problems that need an operator's attention: a failed reload, or a certificate at or near
     /// expiry.
     pub fn problems(&self) -> Vec<String> {
         let reload_error = self.shared.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let (in_force, now) = (self.in_force(), self.shared.environment.wall_clock().0 / 1000);
-        let ends = [("its certificate", Some(in_force.ends)), ("a CA certificate", in_force.ca_expiry)];
+        let (active, now) = (self.active(), self.shared.environment.wall_clock().0 / 1000);
+        let ends = [("its certificate", Some(active.ends)), ("a CA certificate", active.ca_expiry)];
         let end = ends.into_iter().filter_map(|(what, end)| match end? - now {
             ..0 => Some(format!("{what} has expired")),
             left @ 0..EXPIRY_WARNING_SECONDS => Some(format!("{what} expires in {} hours", left / 3600)),
@@ -136,7 +136,7 @@ impl Certificates {
             sleep(RELOAD_INTERVAL).await;
             let reloading = self.clone();
             // Use a blocking thread, so that a hung file system does not stall the member.
-            let Ok(reloaded) = spawn_blocking(move || reloading.look()).await else { return };
+            let Ok(reloaded) = spawn_blocking(move || reloading.reload()).await else { return };
             self.shared.metrics.reload_failed.set(reloaded.is_err().into());
             let reload_error = reloaded.err().map(|error| error.to_string());
             let mut known = self.shared.reload_error.lock().unwrap_or_else(PoisonError::into_inner);
@@ -151,21 +151,21 @@ impl Certificates {
     ///
     /// # Errors
     /// The files are unreadable or invalid. The previous configuration stays active.
-    pub fn look(&self) -> Result<(), TlsError> {
+    pub fn reload(&self) -> Result<(), TlsError> {
         let contents = self.shared.files.read()?;
-        if contents == self.in_force().contents {
+        if contents == self.active().contents {
             return Ok(());
         }
         let (files, now) = (&self.shared.files, self.shared.environment.wall_clock());
         // Do not replace a valid certificate with one outside its validity period. A later reload tries
         // again.
-        if files.check_time(&self.in_force().names, now).is_ok() {
+        if files.check_time(&self.active().names, now).is_ok() {
             files.check_time(&files.parse(&contents, &ring::default_provider())?.names, now)?;
         }
         let next = build(files, &self.shared.uses, contents, now)?;
         self.shared.metrics.set_expiry(next.ends, next.ca_expiry);
         tracing::info!(ends = next.ends, "reloaded the TLS certificate, key and CAs");
-        *self.shared.in_force.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+        *self.shared.active.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
         Ok(())
     }
 }

@@ -55,8 +55,8 @@ impl Dialer {
     }
 
     async fn handshake(&self, stream: TcpStream, host: &str) -> io::Result<Socket> {
-        let in_force = self.certificates.as_ref().map(Certificates::in_force);
-        let members = in_force.as_ref().and_then(|in_force| in_force.members.as_ref());
+        let active = self.certificates.as_ref().map(Certificates::active);
+        let members = active.as_ref().and_then(|active| active.members.as_ref());
         let (_, configuration) = members.ok_or_else(|| io::Error::other("peer TLS is not configured"))?;
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(configuration.clone()).connect(name, stream).await?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_core::id::Timestamp;
-use quorate_core::pem::{CERTIFICATE, PRIVATE_KEY, why_not};
+use quorate_core::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
 use quorate_core::text::decode;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
@@ -198,7 +198,7 @@ fn certificates(path: &Path, contents: &[u8]) -> Result<Vec<CertificateDer<'stat
 }
 
 fn no_pem(path: &Path, contents: &[u8], expected: &str) -> TlsError {
-    at(path, why_not(&path.display().to_string(), contents, expected))
+    at(path, diagnose(&path.display().to_string(), contents, expected))
 }
 
 fn at(path: &Path, reason: impl Into<String>) -> TlsError {

@@ -32,7 +32,7 @@ impl LinkDialer {
     ///
     /// # Errors
     /// The address requires TLS, but no CA is configured or the TLS configuration is invalid.
-    pub fn way(
+    pub fn target(
         &self,
         address: &Uri,
         trusted: Option<RootCertStore>,
@@ -47,19 +47,19 @@ impl LinkDialer {
     }
 
     fn configuration(&self, trusted: Option<RootCertStore>) -> Result<Arc<ClientConfig>, String> {
-        let in_force = self.certificates.as_ref().map(Certificates::in_force);
+        let active = self.certificates.as_ref().map(Certificates::active);
         let trusted: Arc<RootCertStore> = trusted
             .map(Arc::new)
-            .or_else(|| in_force.as_ref().and_then(|in_force| in_force.authorities.clone()))
+            .or_else(|| active.as_ref().and_then(|active| active.authorities.clone()))
             .ok_or(
                 "no CA is configured to verify the linked cluster; run: quorate link create … --tls-ca FILE --replace",
             )?;
         let provider = Arc::new(ring::default_provider());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(trusted);
-        let mut configuration = match in_force {
-            Some(in_force) => {
-                let own = SingleCertAndKey::from((*in_force.own).clone());
+        let mut configuration = match active {
+            Some(active) => {
+                let own = SingleCertAndKey::from((*active.own).clone());
                 builder.with_client_cert_resolver(Arc::new(own))
             }
             None => builder.with_no_client_auth(),

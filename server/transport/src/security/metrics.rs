@@ -27,16 +27,16 @@ impl RejectionReason {
 
 /// Counts rejected connections by port and reason. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct Refusals(IntCounterVec);
+pub struct RejectedConnections(IntCounterVec);
 
-impl Refusals {
+impl RejectedConnections {
     /// Registers the counter.
-    pub fn new(metrics: &Metrics) -> Refusals {
+    pub fn new(metrics: &Metrics) -> RejectedConnections {
         let options = Opts::new(
             "quorate_connections_refused_total",
             "Connections rejected for a failed TLS handshake or the wrong TLS mode.",
         );
-        Refusals(metrics.add(IntCounterVec::new(options, &["port", "reason"])))
+        RejectedConnections(metrics.add(IntCounterVec::new(options, &["port", "reason"])))
     }
 
     /// Counts one rejected connection.
@@ -48,7 +48,7 @@ impl Refusals {
 /// Certificate metrics. A member without a certificate does not register them, so that no alert mistakes it
 /// for expired.
 #[derive(Clone, Debug)]
-pub struct CertificateMeters {
+pub struct CertificateMetrics {
     /// When the member's certificate expires, in seconds since the Unix epoch.
     ends: IntGauge,
     /// When the next CA certificate expires, in seconds since the Unix epoch.
@@ -57,10 +57,10 @@ pub struct CertificateMeters {
     pub reload_failed: IntGauge,
 }
 
-impl CertificateMeters {
+impl CertificateMetrics {
     /// Registers the gauges.
-    pub fn new(metrics: &Metrics) -> CertificateMeters {
-        CertificateMeters {
+    pub fn new(metrics: &Metrics) -> CertificateMetrics {
+        CertificateMetrics {
             ends: metrics.add(IntGauge::new(
                 "quorate_certificate_end_timestamp_seconds",
                 "Expiry time of this member's certificate.",

@@ -23,7 +23,7 @@ pub struct Caller {
     /// The remote address, if known.
     pub address: Option<SocketAddr>,
     /// The identities that the connection has authenticated, normally by its certificate.
-    pub proved: Arc<[Identity]>,
+    pub authenticated: Arc<[Identity]>,
 }
 
 /// A TCP, TLS or Unix socket connection and its [`Caller`].
@@ -52,7 +52,7 @@ enum Stream {
 impl Socket {
     /// Wraps a plaintext connection.
     pub fn plain(stream: TcpStream, address: Option<SocketAddr>) -> Socket {
-        let caller = Caller { address, proved: Arc::default() };
+        let caller = Caller { address, authenticated: Arc::default() };
         Socket {
             stream: Stream::Plain(stream),
             caller,
@@ -67,11 +67,11 @@ impl Socket {
     pub fn tls(stream: TlsStream<TcpStream>, address: Option<SocketAddr>) -> Socket {
         let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
         let names = shown.map(|certificate| Names::of(certificate).unwrap_or_default());
-        let proved = names.as_ref().map(Names::identities).unwrap_or_default().into();
+        let authenticated = names.as_ref().map(Names::identities).unwrap_or_default().into();
         let left = names.map(|names| names.left.unwrap_or(Duration::ZERO));
         Socket {
             stream: Stream::Tls(Box::new(stream)),
-            caller: Caller { address, proved },
+            caller: Caller { address, authenticated },
             lacks_tls: false,
             permit: None,
             end: left.map(|left| Box::pin(sleep(left))),
@@ -81,8 +81,8 @@ impl Socket {
 
     /// Wraps a connection to the admin socket, whose caller is the superuser.
     pub fn of_superuser(stream: UnixStream) -> Socket {
-        let proved = [Identity::superuser()].into();
-        let caller = Caller { address: None, proved };
+        let authenticated = [Identity::superuser()].into();
+        let caller = Caller { address: None, authenticated };
         Socket {
             stream: Stream::Local(stream),
             caller,

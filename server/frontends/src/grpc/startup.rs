@@ -17,7 +17,7 @@ use quorate_transport::security::socket::Socket;
 
 /// Rejects every call with a retryable error, and reports NOT_SERVING to health checks, until `joined`
 /// signals that the member has joined. Connected clients then get GOAWAY, and reconnect to the real services.
-pub async fn refuse(incoming: BoxStream<'static, Socket>, switch: PeerSwitch, joined: oneshot::Receiver<()>) {
+pub async fn serve(incoming: BoxStream<'static, Socket>, switch: PeerSwitch, joined: oneshot::Receiver<()>) {
     let (mut health, health_service) = tonic_health::server::health_reporter();
     health.set_service_status("", ServingStatus::NotServing).await;
     let health_alone = Routes::new(health_service).into_axum_router();

@@ -9,14 +9,14 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use quorate_transport::connection_limit::Admission;
+use quorate_transport::connection_limit::ConnectionLimit;
 
 /// Timeout for reading a client's first four bytes and responding.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Responds to `ruok` with `imok` and rejects all other requests, until the future is dropped.
-pub async fn refuse(listener: TcpListener) {
-    let admission = Admission::of_process();
+pub async fn serve(listener: TcpListener) {
+    let admission = ConnectionLimit::of_process();
     let mut responding = JoinSet::new();
     loop {
         tokio::select! {

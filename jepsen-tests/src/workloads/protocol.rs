@@ -16,7 +16,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The protocol of the clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Door {
+pub enum Protocol {
     /// gRPC, through the Rust SDK.
     #[default]
     Grpc,
@@ -24,12 +24,12 @@ pub enum Door {
     Zookeeper,
 }
 
-impl Door {
+impl Protocol {
     /// Returns the name used on the command line.
     pub fn name(self) -> &'static str {
         match self {
-            Door::Grpc => "grpc",
-            Door::Zookeeper => "zookeeper",
+            Protocol::Grpc => "grpc",
+            Protocol::Zookeeper => "zookeeper",
         }
     }
 }
@@ -45,7 +45,7 @@ pub enum Session {
 
 /// The result of reading a node.
 #[derive(Clone, Debug)]
-pub struct Seen {
+pub struct ReadResult {
     /// The node's data.
     pub data: Bytes,
     /// The node's data version.
@@ -56,7 +56,7 @@ pub struct Seen {
 
 /// The result of a create or set.
 #[derive(Clone, Debug)]
-pub struct Made {
+pub struct WriteResult {
     /// The node's path.
     pub path: String,
     /// The node's data version after the write.
@@ -76,13 +76,17 @@ pub enum Change {
 
 impl Session {
     /// Opens a session with any of these endpoints.
-    pub async fn open(door: Door, endpoints: &[String], timeout: Duration) -> quorate::Result<Session> {
-        match door {
-            Door::Grpc => {
+    pub async fn open(
+        protocol: Protocol,
+        endpoints: &[String],
+        timeout: Duration,
+    ) -> quorate::Result<Session> {
+        match protocol {
+            Protocol::Grpc => {
                 let builder = Client::builder().endpoints(endpoints.to_vec()).session_timeout(timeout);
                 Ok(Session::Grpc(builder.connect_timeout(CONNECT_TIMEOUT).connect().await?))
             }
-            Door::Zookeeper => {
+            Protocol::Zookeeper => {
                 let connecting = crate::zookeeper::Client::connect(endpoints, timeout, CONNECT_TIMEOUT);
                 Ok(Session::Zookeeper(connecting.await?))
             }
@@ -90,12 +94,12 @@ impl Session {
     }
 
     /// Reads a node. The read is linearizable over gRPC, and may be stale over the ZooKeeper protocol.
-    pub async fn get(&self, path: &str) -> quorate::Result<Seen> {
+    pub async fn get(&self, path: &str) -> quorate::Result<ReadResult> {
         match self {
             Session::Grpc(client) => {
                 let node = client.get(path).await?;
                 let data = node.data.unwrap_or_default();
-                Ok(Seen { data, version: node.stat.version, zxid: node.zxid.0 })
+                Ok(ReadResult { data, version: node.stat.version, zxid: node.zxid.0 })
             }
             Session::Zookeeper(client) => client.get(path).await,
         }
@@ -111,22 +115,22 @@ impl Session {
     }
 
     /// Sets a node's data if it has this version. Version -1 matches any version.
-    pub async fn set(&self, path: &str, data: String, version: i32) -> quorate::Result<Made> {
+    pub async fn set(&self, path: &str, data: String, version: i32) -> quorate::Result<WriteResult> {
         match self {
             Session::Grpc(client) => {
                 let stat = client.set(path, data).version(version).await?;
-                Ok(Made { path: path.into(), version: stat.version, zxid: stat.mzxid.0 })
+                Ok(WriteResult { path: path.into(), version: stat.version, zxid: stat.mzxid.0 })
             }
             Session::Zookeeper(client) => client.set(path, data, version).await,
         }
     }
 
     /// Creates a node.
-    pub async fn create(&self, path: &str, data: String, mode: CreateMode) -> quorate::Result<Made> {
+    pub async fn create(&self, path: &str, data: String, mode: CreateMode) -> quorate::Result<WriteResult> {
         match self {
             Session::Grpc(client) => {
                 let created = client.create(path, data).mode(mode).await?;
-                Ok(Made { path: created.path, version: 0, zxid: created.stat.czxid.0 })
+                Ok(WriteResult { path: created.path, version: 0, zxid: created.stat.czxid.0 })
             }
             Session::Zookeeper(client) => client.create(path, data, mode).await,
         }

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::acl::Identity;
-use quorate_core::registry::nearness::{Locale, serving};
+use quorate_core::registry::locality::{Locale, serving};
 use quorate_core::registry::{Entry, Instance, Service, ServiceName};
 use quorate_core::roles;
 use simple_dns::rdata::{A, AAAA, CNAME, NS, OPT, OPTCode, PTR, RData, SOA, SRV, TXT};
@@ -58,7 +58,7 @@ pub struct DnsSettings {
 
 /// Turns DNS queries into responses.
 #[derive(Debug)]
-pub struct Answers {
+pub struct Responder {
     discovery: Discovery,
     settings: DnsSettings,
     environment: Environment,
@@ -86,10 +86,10 @@ fn address_data(address: IpAddr) -> RData<'static> {
     }
 }
 
-impl Answers {
+impl Responder {
     /// Creates a responder that reads from `discovery`.
-    pub fn new(discovery: Discovery, settings: DnsSettings, environment: Environment) -> Answers {
-        Answers { discovery, settings, environment }
+    pub fn new(discovery: Discovery, settings: DnsSettings, environment: Environment) -> Responder {
+        Responder { discovery, settings, environment }
     }
 
     /// Returns the encoded response to `message`, or `None` if it is not a query. If `bytes_max` is `None`,

@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use quorate_core::breaks::{BREAKS, Break, HAS_INJECTED_BUGS};
+use quorate_core::injected_bugs::{HAS_INJECTED_BUGS, INJECTED_BUGS, InjectedBug};
 
 use super::runner::{self, Batch, Failure};
 
@@ -11,17 +11,17 @@ use super::runner::{self, Batch, Failure};
 ///
 /// # Errors
 /// The name is unknown, or this build contains no injected bugs.
-pub fn parse(name: &str) -> Result<(Break, &'static str), String> {
+pub fn parse(name: &str) -> Result<(InjectedBug, &'static str), String> {
     if !HAS_INJECTED_BUGS {
         return Err("a release build contains no injected bugs; build with --profile harness".into());
     }
-    let found = BREAKS.iter().find(|(_, known)| *known == name).copied();
+    let found = INJECTED_BUGS.iter().find(|(_, known)| *known == name).copied();
     found.ok_or_else(|| format!("expected one of: {}", all().join(", ")))
 }
 
 /// Returns the names of all injected bugs.
 pub fn all() -> Vec<&'static str> {
-    BREAKS.iter().map(|(_, name)| *name).collect()
+    INJECTED_BUGS.iter().map(|(_, name)| *name).collect()
 }
 
 /// Prints a table with the seed and the violation that catch each of `bugs`.

@@ -1,7 +1,7 @@
 //! Injected bugs, which the simulator and the test harness must detect.
 //!
 //! Only a build with debug assertions contains them, and only the simulator calls [`inject`]. In a release build
-//! [`is_broken`] is a constant `false`, so the compiler removes the injected code.
+//! [`is_injected`] is a constant `false`, so the compiler removes the injected code.
 
 use std::sync::OnceLock;
 
@@ -9,10 +9,10 @@ macro_rules! injected_bugs {
     ($($(#[$doc:meta])+ $bug:ident = $name:tt,)+) => {
         /// A bug that can be injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        pub enum Break { $($(#[$doc])+ $bug,)+ }
+        pub enum InjectedBug { $($(#[$doc])+ $bug,)+ }
 
         /// Every injectable bug, with its name.
-        pub const BREAKS: &[(Break, &str)] = &[$((Break::$bug, $name),)+];
+        pub const INJECTED_BUGS: &[(InjectedBug, &str)] = &[$((InjectedBug::$bug, $name),)+];
     };
 }
 
@@ -39,32 +39,32 @@ injected_bugs! {
     /// again.
     ForgetsNewLeader = "forgets_new_leader",
     /// A leader that restarts within its term continues to lead in that term.
-    RestartedLeaderLeadsOn = "restarted_leader_keeps_term",
+    RestartedLeaderKeepsTerm = "restarted_leader_keeps_term",
     /// A membership change that a leader change interrupted is never completed, so the old voters still
     /// count.
-    ChangeStaysCutShort = "interrupted_change_not_resumed",
+    InterruptedChangeNotResumed = "interrupted_change_not_resumed",
     /// A leader relies on openraft's read index to confirm its leadership.
     TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
     /// A leader ignores members of release 0.1.0 when it confirms its leadership.
-    OldMembersDoNotCount = "old_members_ignored",
+    OldMembersIgnored = "old_members_ignored",
     /// A lock guard succeeds with any fencing token.
-    GuardsLetAllIn = "guards_ignore_token",
+    GuardsIgnoreToken = "guards_ignore_token",
     /// A write takes effect even if the expected version does not match.
-    VersionsDoNotCount = "versions_ignored",
+    VersionsIgnored = "versions_ignored",
     /// Ephemeral nodes outlive their session.
-    EphemeralsStay = "ephemerals_not_deleted",
+    EphemeralsNotDeleted = "ephemerals_not_deleted",
     /// A linearizable read does not wait for what was committed before it.
     ReadsDoNotWait = "reads_do_not_wait",
     /// A re-elected leader reuses the expiry deadlines from its earlier term.
     OldDeadlines = "old_deadlines",
     /// A create does not increment the parent's counter of created children.
-    CountersStay = "counters_not_incremented",
+    CountersNotIncremented = "counters_not_incremented",
     /// A rejected write does not consume a zxid.
-    RefusalsTakeNoNumber = "rejections_consume_no_zxid",
+    RejectionsConsumeNoZxid = "rejections_consume_no_zxid",
     /// A resumed session reports a last applied write number that is one too low.
     LastWriteForgotten = "last_write_forgotten",
     /// A session's write is applied even though the preceding write number is missing.
-    GapsPass = "write_gaps_accepted",
+    WriteGapsAccepted = "write_gaps_accepted",
     /// A new session gets the number of sessions as its id.
     SessionIdsRepeat = "session_ids_repeat",
     /// Attaching a session to a new connection does not increment its epoch.
@@ -72,31 +72,31 @@ injected_bugs! {
     /// A long list of children omits the last child.
     ListsEndEarly = "lists_end_early",
     /// Recursive watches do not fire on data changes.
-    ChangesGoUnheard = "recursive_watches_miss_changes",
+    RecursiveWatchesMissChanges = "recursive_watches_miss_changes",
     /// A resumed watch receives its last event again.
     ReplayRepeats = "replay_repeats",
     /// A watch that is resumed misses its first event.
     ReplaySkips = "replay_skips",
     /// A failed multi is not rolled back.
-    HalfTransactionsStay = "multi_not_rolled_back",
+    MultiNotRolledBack = "multi_not_rolled_back",
     /// A checkpoint keeps the records of deleted nodes.
-    DeletedRecordsStay = "deleted_records_kept",
+    DeletedRecordsKept = "deleted_records_kept",
     /// A checkpoint reads the current value of a node instead of its value when the checkpoint started.
     FrozenViewMoves = "frozen_view_moves",
     /// A checkpoint stores sessions without their cached replies.
     RepliesNotStored = "replies_not_stored",
     /// A resumed session does not receive the responses that it missed.
-    KeptAnswersStay = "missed_responses_not_resent",
+    MissedResponsesNotResent = "missed_responses_not_resent",
     /// A resumed session receives the missed responses in reverse order.
-    AnswersReversed = "responses_reversed",
+    ResponsesReversed = "responses_reversed",
     /// Writes that were lost in a leader change are not proposed again.
-    LostWritesStayLost = "lost_writes_not_resent",
+    LostWritesNotResent = "lost_writes_not_resent",
     /// Sessions expire after half of their timeout.
     HalfTheTimeout = "half_the_timeout",
     /// A new leader expires the sessions from which it has not yet received a heartbeat.
     NewLeaderExpiresAll = "new_leader_expires_all",
     /// A follower serves reads at its local commit index, without requesting a read index from the leader.
-    FollowersAskNobody = "followers_skip_read_index",
+    FollowersSkipReadIndex = "followers_skip_read_index",
     /// A leader confirms its leadership without contacting a quorum.
     OneVoterConfirms = "one_voter_confirms",
     /// Each member applies entries with its own clock instead of the time in the entry header.
@@ -110,15 +110,15 @@ injected_bugs! {
 /// Whether this build contains the injected bugs.
 pub const HAS_INJECTED_BUGS: bool = cfg!(debug_assertions);
 
-static INJECTED: OnceLock<Break> = OnceLock::new();
+static INJECTED: OnceLock<InjectedBug> = OnceLock::new();
 
 /// Enables one bug for the rest of this process. Later calls have no effect.
-pub fn inject(bug: Break) {
+pub fn inject(bug: InjectedBug) {
     INJECTED.get_or_init(|| bug);
 }
 
 /// Returns whether `bug` is enabled.
 #[inline(always)]
-pub fn is_broken(bug: Break) -> bool {
+pub fn is_injected(bug: InjectedBug) -> bool {
     HAS_INJECTED_BUGS && INJECTED.get() == Some(&bug)
 }

@@ -2,7 +2,7 @@
 //!
 //! Members may run different releases during a rolling upgrade, so apply follows the version that the cluster
 //! has agreed on, not the newest that this build supports. Any change to a reply, a record, a default or a
-//! command needs a new version, gated by its own method on [`Rules`]. Bug fixes are no exception: members
+//! command needs a new version, gated by its own method on [`ClusterVersion`]. Bug fixes are no exception: members
 //! that differ by one byte have different digests, and the minority is stopped.
 //!
 //! [`Operation::Upgrade`] raises the version. It can never be lowered.
@@ -12,21 +12,21 @@ use std::fmt;
 use crate::command::{Command, Operation};
 
 /// The newest cluster version that this build supports. All older versions are supported too.
-pub const NEWEST: Rules = Rules(2);
+pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(2);
 
 /// The release that introduced each cluster version, starting with version 1.
-const RELEASES: [&str; NEWEST.0 as usize] = ["0.1.0", "0.2.0"];
+const RELEASES: [&str; NEWEST_VERSION.0 as usize] = ["0.1.0", "0.2.0"];
 
 /// A cluster version, which determines the exact behaviour of apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Rules(pub u32);
+pub struct ClusterVersion(pub u32);
 
-impl Rules {
+impl ClusterVersion {
     /// The initial version of every cluster, and the version assumed for a release that reports none.
-    pub const FIRST: Rules = Rules(1);
+    pub const FIRST: ClusterVersion = ClusterVersion(1);
 
     /// Returns whether the state stores a [cluster record](crate::cluster::ClusterRecord). Since version 2.
-    pub fn keeps_cluster_record(self) -> bool {
+    pub fn has_cluster_record(self) -> bool {
         self.0 >= 2
     }
 
@@ -37,7 +37,7 @@ impl Rules {
 
     /// Returns whether roles are enforced, both for admin-only nodes ([`crate::roles::is_admin_only`]) and for the
     /// paths that roles name. Since version 2.
-    pub fn knows_roles(self) -> bool {
+    pub fn supports_roles(self) -> bool {
         self.0 >= 2
     }
 
@@ -60,7 +60,7 @@ impl Rules {
 
     /// Returns whether members serve instances imported from linked clusters. Since version 2. This does not
     /// affect apply, but members that disagreed would compute different owners for keys.
-    pub fn knows_links(self) -> bool {
+    pub fn supports_links(self) -> bool {
         self.0 >= 2
     }
 
@@ -70,7 +70,7 @@ impl Rules {
     }
 }
 
-impl fmt::Display for Rules {
+impl fmt::Display for ClusterVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -79,55 +79,58 @@ impl fmt::Display for Rules {
 /// The cluster version is newer than this build supports.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "cluster version {rules} requires release {release}, but this build supports versions up to {newest}: install \
-     release {release} or later on this host", newest = NEWEST
+    "cluster version {cluster_version} requires release {release}, but this build supports versions up to {newest}: install \
+     release {release} or later on this host", newest = NEWEST_VERSION
 )]
 pub struct UnsupportedClusterVersion {
     /// The unsupported cluster version.
-    pub rules: Rules,
+    pub cluster_version: ClusterVersion,
     /// The release that introduced the version.
     pub release: String,
 }
 
 /// Appends the version prefix of a stored state's metadata. Cluster version 1 is written as just `1`. Later
 /// versions also include their number and release, so that an older build can report which release it needs.
-pub fn encode_stamp(rules: Rules, out: &mut Vec<u8>) {
-    if rules == Rules::FIRST {
+pub fn encode_version_prefix(cluster_version: ClusterVersion, out: &mut Vec<u8>) {
+    if cluster_version == ClusterVersion::FIRST {
         out.extend(1_u32.to_le_bytes());
         return;
     }
-    let release = rules.release().unwrap_or_default();
+    let release = cluster_version.release().unwrap_or_default();
     out.extend(2_u32.to_le_bytes());
-    out.extend(rules.0.to_le_bytes());
+    out.extend(cluster_version.0.to_le_bytes());
     out.push(u8::try_from(release.len()).unwrap_or(0));
     out.extend(release.as_bytes());
 }
 
-/// Decodes the output of [`encode_stamp`]. Returns the cluster version and the remaining bytes.
+/// Decodes the output of [`encode_version_prefix`]. Returns the cluster version and the remaining bytes.
 ///
 /// # Errors
-/// [`StampError`] if the prefix is truncated, or this build cannot read the state that follows it.
-pub fn decode_stamp(bytes: &[u8]) -> Result<(Rules, &[u8]), StampError> {
-    let (format, rest) = bytes.split_first_chunk::<4>().ok_or(StampError::Short)?;
+/// [`VersionPrefixError`] if the prefix is truncated, or this build cannot read the state that follows it.
+pub fn decode_version_prefix(bytes: &[u8]) -> Result<(ClusterVersion, &[u8]), VersionPrefixError> {
+    let (format, rest) = bytes.split_first_chunk::<4>().ok_or(VersionPrefixError::Short)?;
     match u32::from_le_bytes(*format) {
-        1 => return Ok((Rules::FIRST, rest)),
+        1 => return Ok((ClusterVersion::FIRST, rest)),
         2 => {}
-        format => return Err(StampError::Format(format)),
+        format => return Err(VersionPrefixError::Format(format)),
     }
-    let (rules, rest) = rest.split_first_chunk::<4>().ok_or(StampError::Short)?;
-    let rules = Rules(u32::from_le_bytes(*rules));
-    let (length, rest) = rest.split_first().ok_or(StampError::Short)?;
-    let (release, rest) = rest.split_at_checked(usize::from(*length)).ok_or(StampError::Short)?;
-    if rules > NEWEST {
+    let (cluster_version, rest) = rest.split_first_chunk::<4>().ok_or(VersionPrefixError::Short)?;
+    let cluster_version = ClusterVersion(u32::from_le_bytes(*cluster_version));
+    let (length, rest) = rest.split_first().ok_or(VersionPrefixError::Short)?;
+    let (release, rest) = rest.split_at_checked(usize::from(*length)).ok_or(VersionPrefixError::Short)?;
+    if cluster_version > NEWEST_VERSION {
         let release = String::from_utf8_lossy(release).into_owned();
-        return Err(StampError::Rules(UnsupportedClusterVersion { rules, release }));
+        return Err(VersionPrefixError::ClusterVersion(UnsupportedClusterVersion {
+            cluster_version,
+            release,
+        }));
     }
-    Ok((rules, rest))
+    Ok((cluster_version, rest))
 }
 
 /// Why a stored state cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StampError {
+pub enum VersionPrefixError {
     /// The version prefix is truncated.
     #[error("the version prefix is truncated")]
     Short,
@@ -138,18 +141,23 @@ pub enum StampError {
     Format(u32),
     /// The state was written at an unsupported cluster version.
     #[error(transparent)]
-    Rules(UnsupportedClusterVersion),
+    ClusterVersion(UnsupportedClusterVersion),
 }
 
 /// Checks that this build can apply `commands`. A member stops rather than apply an entry that it does not
 /// support.
 ///
 /// # Errors
-/// [`UnsupportedClusterVersion`] if a command raises the cluster version above [`NEWEST`].
+/// [`UnsupportedClusterVersion`] if a command raises the cluster version above [`NEWEST_VERSION`].
 pub(crate) fn check(commands: &[Command]) -> Result<(), UnsupportedClusterVersion> {
     let unknown = commands.iter().find_map(|command| match &command.operation {
-        Operation::Upgrade { rules, release, .. } if Rules(*rules) > NEWEST => {
-            Some(UnsupportedClusterVersion { rules: Rules(*rules), release: release.clone() })
+        Operation::Upgrade { cluster_version, release, .. }
+            if ClusterVersion(*cluster_version) > NEWEST_VERSION =>
+        {
+            Some(UnsupportedClusterVersion {
+                cluster_version: ClusterVersion(*cluster_version),
+                release: release.clone(),
+            })
         }
         _ => None,
     });
@@ -163,28 +171,29 @@ mod tests {
 
     #[test]
     fn a_version_prefix_round_trips_or_names_the_required_release() {
-        for rules in 1..=NEWEST.0 {
+        for cluster_version in 1..=NEWEST_VERSION.0 {
             let mut bytes = Vec::new();
-            encode_stamp(Rules(rules), &mut bytes);
+            encode_version_prefix(ClusterVersion(cluster_version), &mut bytes);
             bytes.push(7);
-            assert_eq!(decode_stamp(&bytes), Ok((Rules(rules), &[7][..])));
+            assert_eq!(decode_version_prefix(&bytes), Ok((ClusterVersion(cluster_version), &[7][..])));
         }
         let newer = [&2_u32.to_le_bytes()[..], &99_u32.to_le_bytes(), b"\x059.1.0"].concat();
-        let rejected = decode_stamp(&newer).expect_err("the version is unsupported").to_string();
+        let rejected = decode_version_prefix(&newer).expect_err("the version is unsupported").to_string();
         assert!(rejected.contains("cluster version 99") && rejected.contains("release 9.1.0"), "{rejected}");
-        assert_eq!(decode_stamp(&newer[..11]), Err(StampError::Short));
-        assert_eq!(decode_stamp(&3_u32.to_le_bytes()), Err(StampError::Format(3)));
+        assert_eq!(decode_version_prefix(&newer[..11]), Err(VersionPrefixError::Short));
+        assert_eq!(decode_version_prefix(&3_u32.to_le_bytes()), Err(VersionPrefixError::Format(3)));
     }
 
     #[test]
     fn an_unsupported_upgrade_is_rejected_with_the_required_release() {
-        let raise = |rules| Command {
-            origin: Origin::House,
+        let raise = |cluster_version| Command {
+            origin: Origin::Internal,
             identities: Vec::new(),
-            operation: Operation::Upgrade { rules, release: "9.1.0".into(), cluster: 7 },
+            operation: Operation::Upgrade { cluster_version, release: "9.1.0".into(), cluster: 7 },
         };
-        assert_eq!(check(&[raise(1), raise(NEWEST.0)]), Ok(()));
-        let rejected = check(&[raise(NEWEST.0 + 1)]).expect_err("the version is unsupported").to_string();
+        assert_eq!(check(&[raise(1), raise(NEWEST_VERSION.0)]), Ok(()));
+        let rejected =
+            check(&[raise(NEWEST_VERSION.0 + 1)]).expect_err("the version is unsupported").to_string();
         assert!(rejected.contains("release 9.1.0"), "{rejected}");
     }
 }
