@@ -73,7 +73,7 @@ async fn start(
 ) -> Result<Bootstrapped, BootstrapError> {
     let environment = Environment::system();
     let peers = std::sync::Arc::new(peers);
-    let starting = bootstrap_or_join(config, &environment, peers, switch, files);
+    let starting = bootstrap_or_join(&config.replica, &environment, peers, switch, files);
     tokio::time::timeout(Duration::from_secs(30), starting).await.expect("bootstrap finishes in time")
 }
 

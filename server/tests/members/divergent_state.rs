@@ -90,7 +90,7 @@ async fn a_member_that_diverges_from_the_majority_stops() {
     let leader = &members[leading.0 as usize - 1];
     let damaged = members.iter().find(|member| !leads(member)).expect("there are two followers");
 
-    leader.coordinator.stop_diverged_members().await.expect("the digests are compared");
+    leader.backend.admin.stop_diverged_members().await.expect("the digests are compared");
     assert!(
         timeout(Duration::from_millis(200), damaged.replica.failed()).await.is_err(),
         "a member stopped although all states are equal"
@@ -103,7 +103,7 @@ async fn a_member_that_diverges_from_the_majority_stops() {
     });
     let reason = async {
         loop {
-            leader.coordinator.stop_diverged_members().await.expect("the digests are compared");
+            leader.backend.admin.stop_diverged_members().await.expect("the digests are compared");
             tokio::select! {
                 reason = damaged.replica.failed() => return reason,
                 () = sleep(Duration::from_millis(100)) => {}
@@ -112,11 +112,11 @@ async fn a_member_that_diverges_from_the_majority_stops() {
     };
     let reason = timeout(WAIT_TIMEOUT, reason).await.expect("the damaged member stops");
     assert!(reason.contains("digest"), "{reason}");
-    let shown = leader.coordinator.metrics().show();
+    let shown = leader.backend.coordinator.metrics().show();
     assert!(shown.contains("quorate_digest_comparisons_total{outcome=\"different\"}"), "{shown}");
     for other in members.iter().filter(|member| !std::ptr::eq(*member, damaged)) {
         assert!(timeout(Duration::from_millis(200), other.replica.failed()).await.is_err());
     }
-    let written = leader.coordinator.write(Vec::new(), create("/after"), None).await;
+    let written = leader.backend.coordinator.write(Vec::new(), create("/after"), None).await;
     assert!(written.expect("a quorum").result.is_ok(), "two of three members still accept writes");
 }

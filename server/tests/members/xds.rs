@@ -160,7 +160,7 @@ async fn every_subscription_gets_a_response_and_changes_are_pushed() {
     assert_eq!(received, [("nobody".into(), 0), ("orders".into(), 1)]);
     let accept = DiscoveryRequest {
         response_nonce: first.nonce.clone(),
-        ..send_request(ENDPOINTS, &["orders", "nobody"])
+        ..discovery_request(ENDPOINTS, &["orders", "nobody"])
     };
     client.send_request(accept).await;
     client.expect_no_response().await;
@@ -173,7 +173,7 @@ async fn every_subscription_gets_a_response_and_changes_are_pushed() {
     );
 
     // A request with a stale nonce is ignored.
-    let late = DiscoveryRequest { response_nonce: first.nonce, ..send_request(ENDPOINTS, &[]) };
+    let late = DiscoveryRequest { response_nonce: first.nonce, ..discovery_request(ENDPOINTS, &[]) };
     client.send_request(late).await;
     member.deregister("orders", "o-2").await;
     assert_eq!(
@@ -194,7 +194,7 @@ async fn a_nack_is_recorded_and_the_response_is_not_resent() {
         .send_request(DiscoveryRequest {
             response_nonce: received.nonce,
             error_detail,
-            ..send_request(CLUSTER, &["orders"])
+            ..discovery_request(CLUSTER, &["orders"])
         })
         .await;
     client.expect_no_response().await;
@@ -234,7 +234,7 @@ async fn too_many_resource_names_are_rejected_with_the_limit() {
     let member = start().await;
     let mut client = Client::whole(&member).await;
     let resource_names = (0..20_001).map(|number| format!("s-{number}")).collect();
-    client.send_request(DiscoveryRequest { resource_names, ..send_request(ENDPOINTS, &[]) }).await;
+    client.send_request(DiscoveryRequest { resource_names, ..discovery_request(ENDPOINTS, &[]) }).await;
     let rejected =
         timeout(WAIT_TIMEOUT, client.responses.message()).await.expect("no timeout").expect_err("too many");
     assert_eq!(rejected.code(), Code::ResourceExhausted);
