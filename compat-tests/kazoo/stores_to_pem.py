@@ -1,7 +1,7 @@
 """Copies a zoo.cfg to zoo.cfg.pem, with its Java key stores converted to PEM files.
 
 Client authentication is disabled, because the suite's client certificate is X.509 version 1, which modern
-TLS libraries reject. server/tests/zookeeper_tls.rs covers client certificates.
+TLS libraries reject. server/tests/members/zookeeper_tls.rs covers client certificates.
 """
 
 import base64

@@ -8,7 +8,7 @@
 # CALLS=number      calls per client while instances change
 # CHANGES=number    number of instances that are added under load
 # KEYS=number       number of keys in the ring hash test
-# PATIENCE=seconds  timeout of each test script (default 300)
+# TIMEOUT=seconds   timeout of each test script (default 300)
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 # shellcheck source=compat-tests/generated.sh
@@ -32,5 +32,5 @@ start_cluster
 export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" QUORATED="$quorated" ENVOY WORK="$work"
 QUORATE="$(dirname "$quorated")/quorate"
 export QUORATE
-timeout "${PATIENCE:-300}" "$python" "$here/xds_test.py"
-timeout "${PATIENCE:-300}" "$python" "$here/killed_test.py"
+timeout "${TIMEOUT:-300}" "$python" "$here/xds_test.py"
+timeout "${TIMEOUT:-300}" "$python" "$here/killed_test.py"

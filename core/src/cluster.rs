@@ -27,7 +27,7 @@ pub struct ClusterRecord {
     /// The cluster id; 0 at cluster version 1.
     pub id: u128,
     /// The clusters whose snapshots this one was restored from, oldest first.
-    pub came_from: Vec<u128>,
+    pub ancestors: Vec<u128>,
     /// The latest known boot of each member, by member id.
     pub boots: BTreeMap<u64, Boot>,
 }
@@ -38,7 +38,7 @@ enum ClusterField {
     // The order is part of the stored format: append only.
     ClusterVersion(u32),
     Id(u128),
-    CameFrom(u128),
+    Ancestor(u128),
     Boot { member: u64, start: Boot },
 }
 
@@ -47,7 +47,7 @@ impl Default for ClusterRecord {
         ClusterRecord {
             cluster_version: ClusterVersion::FIRST,
             id: 0,
-            came_from: Vec::new(),
+            ancestors: Vec::new(),
             boots: BTreeMap::new(),
         }
     }
@@ -58,7 +58,7 @@ impl ClusterRecord {
     pub(crate) fn encode(&self) -> Option<Vec<u8>> {
         let mut fields =
             vec![ClusterField::ClusterVersion(self.cluster_version.0), ClusterField::Id(self.id)];
-        fields.extend(self.came_from.iter().copied().map(ClusterField::CameFrom));
+        fields.extend(self.ancestors.iter().copied().map(ClusterField::Ancestor));
         fields.extend(
             self.boots.iter().map(|(member, start)| ClusterField::Boot { member: *member, start: *start }),
         );
@@ -79,7 +79,7 @@ impl ClusterRecord {
                     record.cluster_version = ClusterVersion(cluster_version)
                 }
                 ClusterField::Id(id) => record.id = id,
-                ClusterField::CameFrom(id) => record.came_from.push(id),
+                ClusterField::Ancestor(id) => record.ancestors.push(id),
                 ClusterField::Boot { member, start } => {
                     record.boots.insert(member, start);
                 }
@@ -98,7 +98,7 @@ mod tests {
     fn a_record_round_trips_in_the_documented_format() {
         assert_eq!(ClusterRecord::default().encode(), None);
         let boots = BTreeMap::from([(1, Boot { number: 4, mark: 8 }), (3, Boot { number: 1, mark: 9 })]);
-        let record = ClusterRecord { cluster_version: ClusterVersion(2), id: 5, came_from: vec![9], boots };
+        let record = ClusterRecord { cluster_version: ClusterVersion(2), id: 5, ancestors: vec![9], boots };
         let bytes = record.encode().expect("cluster version 2 stores the record");
         assert_eq!(bytes, [5, 0, 2, 1, 5, 2, 9, 3, 1, 4, 8, 3, 3, 1, 9]);
         assert_eq!(ClusterRecord::decode(&bytes), Ok(record));

@@ -22,7 +22,7 @@ const TESTED_ELSEWHERE: [(&str, &str); 6] = [
     ("Durability", "jepsen-tests/tests/clusters/failover.rs"),
     ("Consistency of reads", "jepsen-tests/tests/clusters/run.rs"),
     ("Unknown outcomes", "client/tests/sdk/session.rs"),
-    ("Identities", "server/tests/members/zookeeper_door.rs"),
+    ("Identities", "server/tests/members/zookeeper_protocol.rs"),
     ("ZooKeeper clients notice before their session expires", "jepsen-tests/tests/clusters/stale_member.rs"),
     ("Slow and broken links between members", "jepsen-tests/tests/clusters/stalled_links.rs"),
 ];

@@ -54,7 +54,7 @@ enum Command {
         #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
         rate: u32,
         /// Client protocol: grpc or zookeeper.
-        #[arg(long = "door", default_value = "grpc", value_parser = parse_protocol)]
+        #[arg(long, alias = "door", default_value = "grpc", value_parser = parse_protocol)]
         protocol: Protocol,
         /// Minimum duration of each long fault.
         #[arg(long, default_value = "15s", value_parser = parse_duration)]

@@ -90,7 +90,7 @@ impl Plan {
             ("--seed", self.seed.to_string()),
             ("--workers", self.workers.to_string()),
             ("--rate", self.rate.to_string()),
-            ("--door", self.protocol.name().to_owned()),
+            ("--protocol", self.protocol.name().to_owned()),
         ];
         let is_custom = self.long.fault_ms != LongFaults::default().fault_ms;
         let long =

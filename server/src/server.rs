@@ -139,7 +139,7 @@ fn log_start(config: &Config, member: &Member) {
         http = %config.http_listen,
         cluster = %format!("{:032x}", member.replica.cluster()),
         release = env!("CARGO_PKG_VERSION"),
-        cluster_version = %member.local.with_state(|state| state.cluster_version()),
+        rules = %member.local.with_state(|state| state.cluster_version()),
         rules_known = %cluster_version::NEWEST_VERSION,
         "member started"
     );

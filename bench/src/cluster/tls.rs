@@ -7,7 +7,7 @@ use std::path::Path;
 
 use quorate::ClientBuilder;
 use quorate::tls::TlsFiles;
-use quorate_authority::{Authority, Owner};
+use quorate_ca::{CertificateAuthority, Owner};
 
 use super::{MEMBERS, Plan};
 use crate::failure::Outcome;
@@ -16,7 +16,7 @@ const DAYS: u32 = 1;
 
 /// Issues certificates and configures the members to require TLS on client and peer ports.
 pub(super) fn with_certificates(mut plans: Vec<Plan>, dir: &Path) -> Outcome<Vec<Plan>> {
-    let (authority, ca_files) = Authority::create("bench", DAYS)?;
+    let (authority, ca_files) = CertificateAuthority::create("bench", DAYS)?;
     let ca = dir.join("ca.pem");
     std::fs::write(&ca, ca_files.certificate)?;
     let hosts = || vec!["127.0.0.1".to_owned()];

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use quorate_authority::{Authority, AuthorityError, Owner, Pair};
+use quorate_ca::{CaError, CertificateAuthority, Owner, Pair};
 use serde::Serialize;
 
 use crate::context::Context;
@@ -91,7 +91,7 @@ struct CreatedJson {
 pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
     let (created, pair) = match arguments.command {
         TlsCommand::CreateCa(arguments) => {
-            let (_, own) = Authority::create(&arguments.name, arguments.days).map_err(failure)?;
+            let (_, own) = CertificateAuthority::create(&arguments.name, arguments.days).map_err(failure)?;
             (CreatedJson { identity: None, ..files(&arguments.dir, "ca") }, own)
         }
         TlsCommand::CreateCert(arguments) => {
@@ -104,7 +104,8 @@ pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
             };
             let ca = files(&arguments.dir, "ca");
             let own = Pair { certificate: read(&ca.certificate)?, key: read(&ca.key)? };
-            let pair = Authority::load(&own).and_then(|authority| authority.issue(&owner, arguments.days));
+            let pair = CertificateAuthority::load(&own)
+                .and_then(|authority| authority.issue(&owner, arguments.days));
             (
                 CreatedJson { identity: Some(owner.uri()), ..files(&arguments.dir, &name) },
                 pair.map_err(failure)?,
@@ -141,6 +142,6 @@ fn read(path: &Path) -> Outcome<String> {
     })
 }
 
-fn failure(error: AuthorityError) -> Failure {
+fn failure(error: CaError) -> Failure {
     Failure::usage(error.to_string())
 }

@@ -45,13 +45,13 @@ impl State {
         // instead of being applied.
         self.requests = RequestTable::with_floor(Timestamp(self.time.0.saturating_add(1)));
         let old = if self.cluster.id == 0 { old } else { self.cluster.id };
-        let mut came_from = std::mem::take(&mut self.cluster.came_from);
-        came_from.push(old);
-        came_from.drain(..came_from.len().saturating_sub(ANCESTORS_MAX));
+        let mut ancestors = std::mem::take(&mut self.cluster.ancestors);
+        ancestors.push(old);
+        ancestors.drain(..ancestors.len().saturating_sub(ANCESTORS_MAX));
         self.cluster = ClusterRecord {
             cluster_version: cluster_version::NEWEST_VERSION,
             id,
-            came_from,
+            ancestors,
             boots: BTreeMap::new(),
         };
         // Reload the state from its records to recompute the digest.
@@ -119,7 +119,7 @@ mod tests {
         };
         assert!(exists("/kept") && !exists("/gone"));
         assert_eq!(restored.sessions().count(), 0);
-        assert_eq!((restored.cluster().id, &restored.cluster().came_from[..]), (8, &[7][..]));
+        assert_eq!((restored.cluster().id, &restored.cluster().ancestors[..]), (8, &[7][..]));
         assert!(restored.zxid().0 >= before.0 + ZXID_JUMP);
         assert_eq!(restored.digest(), restored.recompute_digest());
         let members = |state: &State| {

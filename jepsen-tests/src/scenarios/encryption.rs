@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate::Client;
 use quorate::tls::TlsFiles;
-use quorate_authority::{Authority, AuthorityError, Owner, Pair};
+use quorate_ca::{CaError, CertificateAuthority, Owner, Pair};
 use tokio::time::{Instant, sleep};
 
 use super::failover::wait_for_successes;
@@ -34,7 +34,7 @@ pub async fn run(seed: u64) -> Result<Measured, Failure> {
     let mut random = fastrand::Rng::with_seed(seed);
     let directory = tempfile::tempdir()?;
     let files = Files { directory: directory.path().to_owned() };
-    let (first, first_own) = authority("first")?;
+    let (first, first_own) = ca("first")?;
     files.put("ca.pem", &first_own.certificate)?;
     files.certify(&first)?;
     let options = Options::members(MEMBERS)
@@ -74,7 +74,7 @@ pub async fn run(seed: u64) -> Result<Measured, Failure> {
 
 /// Rotates the CA without downtime: trusts both CAs, reissues the certificates, then removes the old CA.
 async fn rotate_ca(files: &Files, old: &Pair) -> Result<(), Failure> {
-    let (second, second_own) = authority("second")?;
+    let (second, second_own) = ca("second")?;
     files.put("ca.pem", &format!("{}{}", old.certificate, second_own.certificate))?;
     sleep(RELOAD_DELAY).await;
     files.certify(&second)?;
@@ -84,11 +84,11 @@ async fn rotate_ca(files: &Files, old: &Pair) -> Result<(), Failure> {
     Ok(())
 }
 
-fn authority(name: &str) -> Result<(Authority, Pair), Failure> {
-    Authority::create(name, DAYS).map_err(broken)
+fn ca(name: &str) -> Result<(CertificateAuthority, Pair), Failure> {
+    CertificateAuthority::create(name, DAYS).map_err(broken)
 }
 
-fn broken(error: AuthorityError) -> Failure {
+fn broken(error: CaError) -> Failure {
     Failure::Broken(error.to_string())
 }
 
@@ -112,11 +112,11 @@ impl Files {
 
     /// Issues new certificates for the members and the client. Each shares a file with its key, so that both
     /// change atomically.
-    fn certify(&self, authority: &Authority) -> Result<(), Failure> {
+    fn certify(&self, ca: &CertificateAuthority) -> Result<(), Failure> {
         let hosts = vec!["127.0.0.1".to_owned()];
         let member = Owner::Member { cluster: "quorate".into(), id: 1, hosts };
         for (name, owner) in [("member", member), ("client", Owner::Client("load".into()))] {
-            let pair = authority.issue(&owner, DAYS).map_err(broken)?;
+            let pair = ca.issue(&owner, DAYS).map_err(broken)?;
             self.put(&format!("{name}.pem"), &format!("{}{}", pair.certificate, pair.key))?;
         }
         Ok(())

@@ -129,7 +129,7 @@ async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<
     let output = cluster.quorate(&["cluster", "upgrade", "--dry-run"]).await?;
     let output_text = text(&output);
     let expected = format!(
-        "member {old} runs release {version}, which follows rules up to {cluster_version}: install release"
+        "member {old} runs release {version}, which supports cluster versions up to {cluster_version}: install release"
     );
     ensure(!output.status.success() && output_text.contains(&expected), || {
         format!("upgrade --dry-run did not print {expected:?}:\n{output_text}")
@@ -144,7 +144,7 @@ async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<
 async fn raise(cluster: &Cluster, release: Release) -> Result<(), Failure> {
     let output = cluster.quorate(&["cluster", "upgrade"]).await?;
     let output_text = text(&output);
-    let expected = format!("follows rules {}; before it was {}", NEWEST_VERSION.0, release.cluster_version);
+    let expected = format!("upgraded from {} to {}", release.cluster_version, NEWEST_VERSION.0);
     let is_raised = output.status.success() && output_text.contains(&expected);
     ensure(is_raised, || format!("the cluster version was not raised:\n{output_text}"))
 }

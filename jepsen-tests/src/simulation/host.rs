@@ -307,8 +307,8 @@ impl Boot {
         let node = incarnation.node();
         let is_lost = lost.is_lost.load(Ordering::Relaxed);
         let opened = async {
-            let founded = bootstrap(&config, &platform).await?;
-            Member::start(&config, &platform, founded, Metrics::new()).await
+            let bootstrapped = bootstrap(&config, &platform).await?;
+            Member::start(&config, &platform, bootstrapped, Metrics::new()).await
         };
         let mut components = match opened.await {
             _ if !incarnation.is_alive() => return,

@@ -160,7 +160,7 @@ impl Network {
     }
 
     /// Returns a random arrival time for a message sent now.
-    pub fn arrival(&self) -> Instant {
+    pub fn delivery_time(&self) -> Instant {
         let mut inner = self.lock();
         let conditions = inner.conditions;
         let is_slow = inner.random.u32(..conditions.slow_one_in.max(1)) == 0;
@@ -198,7 +198,7 @@ impl Network {
                     }
                     if !self.is_cut(from, to) {
                         // Add a delay so that held-back messages do not all arrive at the same instant.
-                        sleep_until(self.arrival()).await;
+                        sleep_until(self.delivery_time()).await;
                         return Ok(());
                     }
                 }

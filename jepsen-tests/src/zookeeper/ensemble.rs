@@ -62,7 +62,7 @@ impl Ensemble {
         let started = Instant::now();
         while ensemble.followers().await.len() + 1 < ensemble.servers.len() {
             if started.elapsed() > STARTUP_TIMEOUT {
-                let (what, detail) = ("ZooKeeper is ready".into(), String::new());
+                let (what, detail) = ("ZooKeeper to start serving".into(), String::new());
                 return Err(ClusterError::Timeout { what, timeout: STARTUP_TIMEOUT, detail });
             }
             tokio::time::sleep(Duration::from_millis(200)).await;

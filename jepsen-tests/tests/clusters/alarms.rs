@@ -113,7 +113,7 @@ async fn wait_until_healthy(cluster: &Cluster) -> Result<(), Failure> {
         let output = cluster.quorate(&["cluster", "check"]).await?;
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         if output.status.success() {
-            assert!(printed.starts_with("healthy: 3 of 3 members answer"), "{printed}");
+            assert!(printed.starts_with("healthy: 3 of 3 members respond"), "{printed}");
             return Ok(());
         }
         assert!(began.elapsed() < TIMEOUT, "still not healthy: {printed}");
@@ -177,7 +177,7 @@ fn each_fault_is_reported_and_fires_its_alert_until_healed() -> Result<(), Failu
             }
         };
 
-        wait_until_reported(&cluster, "its certificate ends").await?;
+        wait_until_reported(&cluster, "its certificate expires").await?;
         raised("QuorateCertificateEnds", true).await;
         certify(&quorate, directory.path(), "90")?;
         raised("QuorateCertificateEnds", false).await;
@@ -185,7 +185,7 @@ fn each_fault_is_reported_and_fires_its_alert_until_healed() -> Result<(), Failu
 
         let leader = cluster.leader().await?;
         cluster.kill(leader)?;
-        wait_until_reported(&cluster, &format!("member {leader} does not answer")).await?;
+        wait_until_reported(&cluster, &format!("member {leader} does not respond")).await?;
         for alert in ["QuorateMemberDown", "QuorateQuorumAtRisk"] {
             raised(alert, true).await;
         }
@@ -256,7 +256,7 @@ fn a_diverged_member_is_reported_and_fires_its_alert() -> Result<(), Failure> {
         cluster.kill(follower)?;
         corrupt_checkpoint(&cluster.member(follower).data_dir).expect("the checkpoint is writable");
         cluster.launch(follower)?;
-        let differs = format!("member {follower} holds other data than the majority");
+        let differs = format!("member {follower} holds data that differs from the majority");
         wait_until_reported(&cluster, &differs).await?;
         // Repeat the digest comparison, in case Prometheus had not yet scraped the member before the first
         // one.

@@ -98,7 +98,7 @@ async fn restored(location: &str, at: &str, file: &Path) -> Result<serde_json::V
             );
         }
         // The latest changes may not have reached the backup yet.
-        assert!(output_text(&output).contains("does not reach"), "{}", output_text(&output));
+        assert!(output_text(&output).contains("does not cover"), "{}", output_text(&output));
         assert!(began.elapsed() < TIMEOUT, "{}", output_text(&output));
         sleep(Duration::from_millis(100)).await;
     }
@@ -156,14 +156,14 @@ fn any_point_in_time_is_restorable_despite_kills() -> Result<(), Failure> {
         let endpoints = cluster.endpoints().join(",");
         let second = quorate(&["--endpoints", &endpoints, "backup", "run", "--once", "--to", &location])?;
         assert!(
-            second.status.code() == Some(4) && output_text(&second).contains("writes to"),
+            second.status.code() == Some(4) && output_text(&second).contains("already writing to"),
             "{}",
             output_text(&second)
         );
         drop(archiver);
         let verified = quorate(&["backup", "verify", "--from", &location])?;
         assert!(
-            verified.status.success() && output_text(&verified).starts_with("whole"),
+            verified.status.success() && output_text(&verified).starts_with("valid"),
             "{}",
             output_text(&verified)
         );
@@ -203,9 +203,9 @@ fn invalid_backups_and_restores_fail_without_overwriting() -> Result<(), Failure
         let new = directory.path().join("new").display().to_string();
         for (further, code, words) in [
             (["--data-dir", &full, "--at", "1"], 4, "is not empty"),
-            (["--data-dir", &new, "--at", "2001-01-01 00:00:00"], 3, "does not reach back to"),
-            (["--data-dir", &new, "--at", "99999999"], 3, "does not reach transaction"),
-            (["--data-dir", &new, "--at", "tomorrow"], 2, "a time in UTC"),
+            (["--data-dir", &new, "--at", "2001-01-01 00:00:00"], 3, "does not cover 2001"),
+            (["--data-dir", &new, "--at", "99999999"], 3, "does not cover transaction"),
+            (["--data-dir", &new, "--at", "tomorrow"], 2, "a UTC time"),
         ] {
             let output = restore(&further)?;
             assert!(
@@ -216,7 +216,7 @@ fn invalid_backups_and_restores_fail_without_overwriting() -> Result<(), Failure
         }
         let output = run(&full)?;
         assert!(
-            output.status.code() == Some(4) && output_text(&output).contains("other files"),
+            output.status.code() == Some(4) && output_text(&output).contains("unrelated files"),
             "{}",
             output_text(&output)
         );

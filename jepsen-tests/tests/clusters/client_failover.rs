@@ -130,7 +130,7 @@ fn commands_streams_and_sessions_leave_a_frozen_member() -> Result<(), Failure> 
         run(&endpoints, "set /a two").await?;
         run(&endpoints, "cluster status").await?;
         run(&endpoints, "lock /lock -- true").await?;
-        run(&endpoints, "service register web a-1 --port 80 --lasting").await?;
+        run(&endpoints, "service register web a-1 --port 80 --persistent").await?;
         watch.prints("stdout", "two").await;
         services.prints("stdout", "a-1").await;
         assert_eq!(client.get("/a").await?.stat.version, 1, "the write took effect once");

@@ -77,7 +77,7 @@ fn a_member_on_an_older_disk_copy_cannot_vote() -> Result<(), Failure> {
         copy(&kept, &disk).expect("the copy can be restored");
         cluster.launch(2)?;
         cluster.launch(3)?;
-        expect_startup_failure(&mut cluster, 3, &["older copy", "start 2", "quorate cluster replace"])
+        expect_startup_failure(&mut cluster, 3, &["older copy", "boot number 2", "quorate cluster replace"])
             .await?;
         // The rejection is persistent: the member also fails to start when no peer is running.
         cluster.kill(2)?;
@@ -163,10 +163,10 @@ fn recover_creates_a_cluster_from_the_last_surviving_member() -> Result<(), Fail
             "{printed}"
         );
         let (is_done, printed) = recover(&[&new, "--dry-run"]);
-        assert!(!is_done && printed.contains("no member of a cluster has its data here"), "{printed}");
+        assert!(!is_done && printed.contains("not the data directory of a cluster member"), "{printed}");
         let into = ["--data-dir", &new, "--member-id", "1"];
         let (is_done, printed) = recover(&[&[&moved[..]][..], &into].concat());
-        assert!(is_done && printed.contains("What only the lost members had is gone"), "{printed}");
+        assert!(is_done && printed.contains("Writes that only the lost members had are gone"), "{printed}");
         let (is_done, printed) = recover(&[&[&moved[..]][..], &into].concat());
         assert!(!is_done && printed.contains("empty"), "nothing is overwritten: {printed}");
 

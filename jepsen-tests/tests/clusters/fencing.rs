@@ -72,8 +72,9 @@ fn a_deposed_leaders_queued_import_does_not_replace_a_newer_one() -> Result<(), 
     run_local(async {
         let west = Cluster::start(Options::members(1)).await?;
         let mut east = Cluster::start(Options::members(3)).await?;
-        let register =
-            async |id: &str| run(&west, &format!("service register billing {id} --port 80 --lasting")).await;
+        let register = async |id: &str| {
+            run(&west, &format!("service register billing {id} --port 80 --persistent")).await
+        };
         register("a").await;
         run(&west, "service export billing --to east").await;
         run(&east, &format!("link create west --endpoints {} --as east", west.member(1).client)).await;
@@ -107,7 +108,7 @@ fn a_deposed_leaders_queued_import_does_not_replace_a_newer_one() -> Result<(), 
 fn a_report_delayed_by_a_partition_does_not_replace_a_newer_one() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        run(&cluster, "service register billing a --port 80 --lasting").await;
+        run(&cluster, "service register billing a --port 80 --persistent").await;
         let (leader, [cut_off, other]) = roles(&cluster).await?;
         let report = async |cluster: &Cluster, id: u64, health: Health| {
             let report = v1::InstanceReport {
@@ -166,7 +167,7 @@ async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf
 
 /// Stops a member and copies its data directory, with the `starts` (boot counter) file as it was before the
 /// first boot was recorded. In a real run, that state lasts only milliseconds.
-fn copy_with_starts(cluster: &mut Cluster, id: u64, starts: &str) -> Result<PathBuf, Failure> {
+fn copy_with_boot_counter(cluster: &mut Cluster, id: u64, starts: &str) -> Result<PathBuf, Failure> {
     let copy = cluster.base_dir().join(starts);
     cluster.kill(id)?;
     copy_directory(&cluster.member(id).data_dir, &copy);
@@ -214,7 +215,7 @@ fn a_copy_from_during_bootstrap_does_not_vote_but_a_restart_during_bootstrap_wor
         cluster.wait_all_ready().await?;
         wait_first_start(&cluster, 2).await?;
 
-        let uncounted = copy_with_starts(&mut cluster, 2, "anew")?;
+        let uncounted = copy_with_boot_counter(&mut cluster, 2, "anew")?;
         for copy in [waiting, uncounted] {
             expect_rejected(&mut cluster, 2, &copy, "older copy").await?;
         }
@@ -237,7 +238,7 @@ fn a_copy_from_during_a_join_does_not_vote() -> Result<(), Failure> {
 
         // Release 0.2.0 wrote the first form, this release writes the second.
         for starts in ["anew", "latest 0 0000000000000000"] {
-            let uncounted = copy_with_starts(&mut cluster, 2, starts)?;
+            let uncounted = copy_with_boot_counter(&mut cluster, 2, starts)?;
             expect_rejected(&mut cluster, 2, &uncounted, "older copy").await?;
         }
         expect_rejected(&mut cluster, 2, &waiting, "took part in this cluster before").await

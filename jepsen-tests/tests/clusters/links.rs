@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
-use quorate_authority::{Authority, Owner};
+use quorate_ca::{CertificateAuthority, Owner};
 use serde_json::Value;
 use tokio::time::sleep;
 
@@ -52,7 +52,7 @@ fn ids(service: &Value) -> Vec<&str> {
 }
 
 async fn register(cluster: &Cluster, id: &str) -> Result<(), Failure> {
-    run_json(cluster, &format!("service register orders {id} --address 10.0.0.1 --port 80 --lasting"))
+    run_json(cluster, &format!("service register orders {id} --address 10.0.0.1 --port 80 --persistent"))
         .await
         .map(drop)
 }
@@ -67,7 +67,7 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
         wait(&east, "link show west", |link| link["state"] == "connected").await?;
         for (name, endpoint, printed) in [
             ("self", &own, "quorate link remove self"),
-            ("again", &there, "the link west leads to this cluster, too"),
+            ("again", &there, "link west already points to the same cluster"),
         ] {
             run_json(&east, &format!("link create {name} --endpoints {endpoint} --as east")).await?;
             let link = wait(&east, &format!("link show {name}"), |link| link["state"] == "refused").await?;
@@ -78,7 +78,7 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
         for number in 0..80 {
             let large = "x".repeat(16_000);
             let register = format!(
-                "service register large l-{number} --address 10.0.0.1 --port 80 --lasting --meta m={large}"
+                "service register large l-{number} --address 10.0.0.1 --port 80 --persistent --meta m={large}"
             );
             run_json(&west, &register).await?;
         }
@@ -94,7 +94,7 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
         for (command, printed) in [
             (format!("link create west --endpoints {there} --as east"), "--replace"),
             ("link create north --endpoints nowhere --as east".into(), "HOST:PORT"),
-            (format!("link create north --endpoints {there} --as north"), "a name of its own"),
+            (format!("link create north --endpoints {there} --as north"), "need different names"),
             ("link remove north".into(), "quorate link list"),
         ] {
             let rejected = run_json(&east, &command).await?;
@@ -112,7 +112,9 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
         let relaying = relay(listener, third.member(1).client.clone(), Duration::ZERO);
         let link = wait(&east, "link show west", |link| link["state"] == "refused").await?;
         assert!(
-            link["problem"].as_str().is_some_and(|problem| problem.contains("another cluster answers")),
+            link["problem"]
+                .as_str()
+                .is_some_and(|problem| problem.contains("the endpoint belongs to cluster")),
             "{link}"
         );
         run_json(&east, &format!("link create west --endpoints {there} --as east --replace")).await?;
@@ -150,8 +152,8 @@ fn clock_skew_is_reported_and_does_not_affect_imports() -> Result<(), Failure> {
 fn over_tls_a_cluster_imports_what_its_certificate_may_see() -> Result<(), Failure> {
     run_local(async {
         let directory = tempfile::tempdir()?;
-        let broken = |error: quorate_authority::AuthorityError| Failure::Broken(error.to_string());
-        let (authority, ca_pair) = Authority::create("tests", 1).map_err(broken)?;
+        let broken = |error: quorate_ca::CaError| Failure::Broken(error.to_string());
+        let (authority, ca_pair) = CertificateAuthority::create("tests", 1).map_err(broken)?;
         let hosts = vec!["127.0.0.1".to_owned()];
         let member =
             authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).map_err(broken)?;
@@ -177,7 +179,7 @@ fn over_tls_a_cluster_imports_what_its_certificate_may_see() -> Result<(), Failu
             .await?;
         wait(&east, "service show orders", |service| ids(service) == ["open.west"]).await?;
         // With a CA that did not sign the remote certificates, the link must fail.
-        let (_, foreign) = Authority::create("foreign", 1).map_err(broken)?;
+        let (_, foreign) = CertificateAuthority::create("foreign", 1).map_err(broken)?;
         let foreign = write("foreign.pem", foreign.certificate)?;
         let replace =
             format!("link create west --endpoints https://{there} --as east --tls-ca {foreign} --replace");

@@ -13,7 +13,7 @@ use quorate::{Client, ErrorKind, error_from_status, proto};
 use tonic::Status;
 use tonic::transport::Channel;
 
-const STABLE: &str = "calm";
+const STABLE: &str = "stable";
 const FLAPPING: &str = "wild";
 
 fn instance(id: &str) -> Instance {

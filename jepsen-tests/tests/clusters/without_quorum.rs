@@ -36,15 +36,15 @@ fn each_command_promptly_reports_the_missing_quorum() -> Result<(), Failure> {
             };
             let (code, printed) = quorate(&arguments)?;
             assert_eq!(code, Some(UNAVAILABLE), "{arguments:?}: {printed}");
-            assert!(printed.contains("no quorum answer"), "{arguments:?}: {printed}");
+            assert!(printed.contains("no quorum"), "{arguments:?}: {printed}");
         }
         let (code, printed) = quorate(&["cluster", "status"])?;
         assert_eq!(code, Some(0), "{printed}");
-        assert!(printed.contains("none: 1 of 3 voters answer"), "{printed}");
+        assert!(printed.contains("none: 1 of 3 voters are reachable"), "{printed}");
         assert!(!printed.contains("leads"), "the status must not report a leader: {printed}");
         // The loss of quorum is logged once, not on every retry.
         let log = std::fs::read_to_string(&cluster.member(left).log)?;
-        let (_, since_start) = log.split_once("member runs").expect("the member logged its start");
+        let (_, since_start) = log.split_once("member started").expect("the member logged its start");
         let warnings: Vec<&str> = since_start.lines().filter(|line| line.contains(" WARN ")).collect();
         assert!(matches!(warnings[..], [only] if only.contains("no quorum")), "{warnings:#?}");
         Ok(())

@@ -91,7 +91,7 @@ impl ClusterAdmin {
         let operation =
             Operation::Upgrade { cluster_version: cluster_version.0, release: release.into(), cluster };
         self.coordinator.write(Vec::new(), operation, None).await?.result?;
-        tracing::info!(%cluster_version, release, "upgraded the cluster version; older releases can no longer join");
+        tracing::info!(rules = %cluster_version, release, "upgraded the cluster version; older releases can no longer join");
         Ok(())
     }
 }

@@ -244,21 +244,21 @@ pub async fn bootstrap_or_join(
             create_record(config, cluster, environment, files)?
         }
     };
-    let founding = Bootstrap::new(config, cluster, record.incarnation_id, transport);
+    let bootstrap = Bootstrap::new(config, cluster, record.incarnation_id, transport);
     if was_rejected(&record) {
-        return Err(founding.repeat_rejection(&record.incarnation_ids).await);
+        return Err(bootstrap.repeat_rejection(&record.incarnation_ids).await);
     }
-    switch.set(founding.handler());
-    match founding.wait_for_admission(switch).await {
+    switch.set(bootstrap.handler());
+    match bootstrap.wait_for_admission(switch).await {
         Ok((cluster, incarnation_ids)) => {
-            let earlier_boot = founding.earlier_boot.get().copied();
+            let earlier_boot = bootstrap.earlier_boot.get().copied();
             let is_verified = earlier_boot.is_some() || stored_incarnation_id != Some(record.incarnation_id);
             Ok(Bootstrapped { cluster, incarnation_ids, is_new: true, is_verified, earlier_boot })
         }
         Err(rejection @ BootstrapError::DiskLost { .. }) => {
             // Stop responding to peers: they must never mistake this member for a new initial member.
             switch.clear();
-            let incarnation_ids = founding.known_incarnation_ids();
+            let incarnation_ids = bootstrap.known_incarnation_ids();
             bootstrap_file::write(files, &config.data_dir, &BootstrapRecord { incarnation_ids, ..record })?;
             Err(rejection)
         }
@@ -282,7 +282,7 @@ pub fn read_boot_counter(
         BootCounter::RolledBack { known } => {
             Err(BootstrapError::rolled_back(member, file.directory(), known))
         }
-        starts => Ok(starts),
+        boot_counter => Ok(boot_counter),
     }
 }
 

@@ -50,7 +50,7 @@ struct ClockState {
 struct ClockSample {
     /// `None` if the peer runs release 0.1.0, which does not report its clock.
     offset: Option<i64>,
-    heard: Instant,
+    received: Instant,
 }
 
 /// The clock's state during a term in which this member leads.
@@ -117,7 +117,7 @@ impl ClusterClock {
     pub fn record_sample(&self, member: u64, wall_ms: Option<i64>, sent: Instant, received: Instant) {
         let at = self.monotonic(sent + (received - sent) / 2);
         let offset = wall_ms.map(|wall_ms| wall_ms.saturating_mul(1000).saturating_sub(at));
-        self.lock().others.insert(member, ClockSample { offset, heard: received });
+        self.lock().others.insert(member, ClockSample { offset, received });
         self.sample_added.notify_waiters();
     }
 
@@ -129,13 +129,13 @@ impl ClusterClock {
         }
         let settled = async {
             loop {
-                let heard = self.sample_added.notified();
-                tokio::pin!(heard);
-                heard.as_mut().enable();
+                let notified = self.sample_added.notified();
+                tokio::pin!(notified);
+                notified.as_mut().enable();
                 if self.bounds(&self.lock(), voters, Instant::now()) != Bounds::NONE {
                     return;
                 }
-                heard.await;
+                notified.await;
             }
         };
         if timeout(FIRST_SAMPLES_TIMEOUT, settled).await.is_err() {
@@ -186,7 +186,7 @@ impl ClusterClock {
         let now = Instant::now();
         let offset = self.offset(voters, now);
         let known = self.lock();
-        let fresh = known.others.iter().filter(|(_, other)| now - other.heard < SAMPLE_AGE_MAX);
+        let fresh = known.others.iter().filter(|(_, other)| now - other.received < SAMPLE_AGE_MAX);
         let own = (member, self.own(now));
         let clocks = fresh.filter_map(|(member, other)| Some((*member, other.offset?))).chain([own]);
         clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
@@ -203,9 +203,11 @@ impl ClusterClock {
     }
 
     fn bounds(&self, known: &ClockState, voters: &[u64], now: Instant) -> Bounds {
-        let heard = voters.iter().filter_map(|voter| known.others.get(voter));
-        let fresh: Vec<Option<i64>> =
-            heard.filter(|other| now - other.heard < SAMPLE_AGE_MAX).map(|other| other.offset).collect();
+        let received = voters.iter().filter_map(|voter| known.others.get(voter));
+        let fresh: Vec<Option<i64>> = received
+            .filter(|other| now - other.received < SAMPLE_AGE_MAX)
+            .map(|other| other.offset)
+            .collect();
         let own = self.own(now);
         match Bounds::of(fresh.iter().flatten().copied().chain([own]).collect(), voters.len()) {
             // Release 0.1.0 does not report its clock and uses its own when it leads. Do the same among such

@@ -275,7 +275,7 @@ impl Inner {
         match self.call_member(member, &PeerRequest::Status, PROBE_TIMEOUT).await {
             Ok(_) => Err(bad_arguments(format!(
                 "member {member} responds, so its disk is not lost; to replace it anyway, confirm that it is healthy \
-                 (quorate cluster replace --healthy)"
+                 (quorate cluster replace --allow-healthy)"
             ))),
             Err(_) => Ok(()),
         }

@@ -264,7 +264,7 @@ impl PeerService {
         let reader = async move {
             let mut lost = service.inner.lost.subscribe();
             let mut leadership = service.inner.leadership.clone();
-            let mut room_left = service.inner.room_left.subscribe();
+            let mut capacity = service.inner.capacity.subscribe();
             loop {
                 if leadership.borrow_and_update().leader != Some(service.inner.member) {
                     let error =
@@ -272,7 +272,7 @@ impl PeerService {
                     let _ = responses.send(Err(error)).await;
                     return;
                 }
-                if *room_left.borrow_and_update() == Capacity::DiskFull {
+                if *capacity.borrow_and_update() == Capacity::DiskFull {
                     let _ = responses
                         .send(Err(PeerError::Rejected(disk_full_rejection(service.inner.member))))
                         .await;
@@ -280,7 +280,7 @@ impl PeerService {
                 }
                 tokio::select! {
                     biased;
-                    _ = room_left.changed() => {}
+                    _ = capacity.changed() => {}
                     // Commands may have been lost: ending the stream makes the sender propose again.
                     _ = lost.changed() => return,
                     changed = leadership.changed() => if changed.is_err() { return },

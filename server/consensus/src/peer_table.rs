@@ -65,7 +65,7 @@ pub struct LocalMember {
     /// The cluster id.
     pub cluster: u128,
     /// The boot counter found on disk.
-    pub starts: BootCounter,
+    pub boot_counter: BootCounter,
     /// See [`Bootstrapped::is_verified`](crate::bootstrap::Bootstrapped::is_verified).
     pub is_verified: bool,
     /// A random value that identifies this boot.
@@ -80,13 +80,13 @@ impl LocalMember {
     /// Returns whether the cluster has recorded a boot that is missing from this disk, which indicates a
     /// rollback.
     fn is_rolled_back(&self, known: Boot) -> bool {
-        let found = self.found();
+        let found = self.latest_boot();
         known.mark != self.mark && known != found && known.number >= found.number
     }
 
     /// Returns the latest boot on disk. A boot is written there before it is proposed.
-    fn found(&self) -> Boot {
-        match self.starts {
+    fn latest_boot(&self) -> Boot {
+        match self.boot_counter {
             BootCounter::Latest(found) => found,
             BootCounter::Bootstrapped | BootCounter::RolledBack { .. } => Boot::default(),
         }
@@ -94,7 +94,7 @@ impl LocalMember {
 
     /// Returns how many peers must accept this disk before it exchanges Raft messages with any of them.
     fn peers_required(&self) -> usize {
-        if self.is_verified || self.starts != BootCounter::Bootstrapped {
+        if self.is_verified || self.boot_counter != BootCounter::Bootstrapped {
             return 0;
         }
         // A quorum that committed this member's first boot consists of this member and `members / 2` peers.
@@ -284,13 +284,13 @@ impl Inner {
 
     fn handshake_message(&self) -> Greeting {
         let own = &self.peer_table.own;
-        let (cluster_version, came_from) =
-            self.local.with_state(|state| (state.cluster_version().0, state.cluster().came_from.clone()));
+        let (cluster_version, ancestors) =
+            self.local.with_state(|state| (state.cluster_version().0, state.cluster().ancestors.clone()));
         Greeting {
             rules: cluster_version,
             cluster: handshake::id_bytes(self.cluster),
-            came_from: came_from.into_iter().map(handshake::id_bytes).collect(),
-            found: match own.starts {
+            came_from: ancestors.into_iter().map(handshake::id_bytes).collect(),
+            found: match own.boot_counter {
                 BootCounter::Latest(found) => handshake::boot_to_wire(found),
                 BootCounter::Bootstrapped | BootCounter::RolledBack { .. } => None,
             },
@@ -649,7 +649,7 @@ pub(super) async fn record_boot(inner: Arc<Inner>) {
         }
     }
     let own = &inner.peer_table.own;
-    if own.is_verified || own.starts == BootCounter::Bootstrapped {
+    if own.is_verified || own.boot_counter == BootCounter::Bootstrapped {
         // Record the first boot only after catching up, so that every copy from before then is detected.
         while inner.read_barrier().await.is_err() {
             sleep(BOOT_RETRY_INTERVAL).await;
@@ -659,7 +659,7 @@ pub(super) async fn record_boot(inner: Arc<Inner>) {
             return;
         }
     }
-    let number = own.found().number + 1;
+    let number = own.latest_boot().number + 1;
     let start = Boot { number, mark: own.mark };
     if let Err(error) = inner.boot_counter_file.write(BootCounter::Latest(start)) {
         inner.fatal.send_replace(Some(error.to_string()));
@@ -714,10 +714,10 @@ mod tests {
     #[test]
     fn boot_recorded_by_another_copy_reveals_a_rollback() {
         let start = |number, mark| Boot { number, mark };
-        let own = |starts| LocalMember {
+        let own = |boot_counter| LocalMember {
             member: 3,
             cluster: 1,
-            starts,
+            boot_counter,
             is_verified: false,
             mark: 30,
             address: AdvertisedAddress::default(),

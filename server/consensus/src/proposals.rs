@@ -54,7 +54,7 @@ impl Replica {
 
     /// Sets the remaining disk and memory capacity, which determines the writes that this member rejects as
     /// leader.
-    pub fn set_capacity(&self, room: Capacity) {
-        self.inner.room_left.send_if_modified(|known| std::mem::replace(known, room) != room);
+    pub fn set_capacity(&self, capacity: Capacity) {
+        self.inner.capacity.send_if_modified(|known| std::mem::replace(known, capacity) != capacity);
     }
 }

@@ -253,7 +253,7 @@ pub struct Proposer {
     pub(super) clock: Arc<ClusterClock>,
     pub(super) metrics: Metrics,
     pub(super) lost: watch::Sender<u64>,
-    pub(super) room_left: watch::Receiver<Capacity>,
+    pub(super) capacity: watch::Receiver<Capacity>,
     /// Why the leader currently rejects all writes, if it does.
     pub(super) write_rejection: watch::Sender<Option<String>>,
     pub(super) queue: ProposalReceiver,
@@ -350,9 +350,9 @@ impl Proposer {
         let mut taken: Vec<Group> = Vec::new();
         let mut leader_only: Vec<LeaderCommand> = Vec::new();
         loop {
-            let room = *self.room_left.borrow_and_update();
+            let capacity = *self.capacity.borrow_and_update();
             self.set_write_rejection(
-                (room == Capacity::DiskFull)
+                (capacity == Capacity::DiskFull)
                     .then(|| disk_full_rejection(MemberId(self.envelope.from)).to_string()),
             );
             tokio::select! {
@@ -374,9 +374,9 @@ impl Proposer {
                         self.note_lost();
                     }
                 }
-                Ok(()) = self.room_left.changed() => {}
+                Ok(()) = self.capacity.changed() => {}
                 count = self.queue.leader_only.recv_many(&mut leader_only, TAKE_LEADER_ONLY),
-                    if in_flight.len() < ENTRIES_IN_FLIGHT && room != Capacity::DiskFull => {
+                    if in_flight.len() < ENTRIES_IN_FLIGHT && capacity != Capacity::DiskFull => {
                     if count == 0 {
                         return Exit::Stopped;
                     }
@@ -386,18 +386,18 @@ impl Proposer {
                     let of_this_term = leader_only.drain(..).filter(|leader_only| leader_only.term == leadership.term);
                     taken.insert(0, of_this_term.map(|leader_only| leader_only.command).collect());
                     self.throttle.admit_all(&mut taken);
-                    if self.propose_all(leadership.term, admitted(&mut taken, room), &mut in_flight).await.is_none() {
+                    if self.propose_all(leadership.term, admitted(&mut taken, capacity), &mut in_flight).await.is_none() {
                         return Exit::Stopped;
                     }
                 }
                 count = next(&mut self.queue.groups, &self.queue.in_fair_queue, &mut taken),
-                    if in_flight.len() < ENTRIES_IN_FLIGHT && room != Capacity::DiskFull => {
+                    if in_flight.len() < ENTRIES_IN_FLIGHT && capacity != Capacity::DiskFull => {
                     if count == 0 {
                         return Exit::Stopped;
                     }
                     self.queue.take_more(&mut taken);
                     self.throttle.admit_all(&mut taken);
-                    if self.propose_all(leadership.term, admitted(&mut taken, room), &mut in_flight).await.is_none() {
+                    if self.propose_all(leadership.term, admitted(&mut taken, capacity), &mut in_flight).await.is_none() {
                         return Exit::Stopped;
                     }
                 }
@@ -571,8 +571,8 @@ pub(super) fn disk_full_rejection(leader: MemberId) -> Rejection {
 
 /// Flattens the groups in order. If disk space or memory is low, replaces commands that grow the tree with
 /// rejections.
-fn admitted(groups: &mut Vec<Group>, room: Capacity) -> impl Iterator<Item = Bytes> {
-    groups.drain(..).flatten().map(move |command| match room {
+fn admitted(groups: &mut Vec<Group>, capacity: Capacity) -> impl Iterator<Item = Bytes> {
+    groups.drain(..).flatten().map(move |command| match capacity {
         Capacity::Sufficient => command,
         Capacity::LowMemory => reject_if_growing(command, LOW_MEMORY),
         Capacity::LowDisk | Capacity::DiskFull => reject_if_growing(command, LOW_DISK),

@@ -78,7 +78,7 @@ pub(crate) struct Inner {
     /// Set to the reason when this member must stop.
     pub(crate) fatal: watch::Sender<Option<String>>,
     /// Whether this machine is low on disk space or memory.
-    pub(crate) room_left: watch::Sender<Capacity>,
+    pub(crate) capacity: watch::Sender<Capacity>,
     /// Why the leader currently rejects all writes, if it does.
     pub(crate) write_rejection: watch::Sender<Option<String>>,
     pub(crate) clock: Arc<ClusterClock>,
@@ -155,7 +155,7 @@ impl Replica {
         let (queue, queued) = proposal_queue(wiring.local.tenants());
         let (steps, pending) = reconfiguration::steps();
         let lost = watch::Sender::new(0);
-        let room_left = watch::Sender::new(Capacity::Sufficient);
+        let capacity = watch::Sender::new(Capacity::Sufficient);
         let write_rejection = watch::Sender::new(None);
         let envelope = Envelope { cluster: wiring.cluster, from: wiring.member.0, to: 0 };
         let clock = Arc::new(ClusterClock::new(wiring.environment.clone(), wiring.local.clone()));
@@ -169,7 +169,7 @@ impl Replica {
             clock: clock.clone(),
             metrics: wiring.metrics,
             lost: lost.clone(),
-            room_left: room_left.subscribe(),
+            capacity: capacity.subscribe(),
             write_rejection: write_rejection.clone(),
             queue: queued,
             throttle: Throttle::new(wiring.local.tenants()),
@@ -195,7 +195,7 @@ impl Replica {
             boot_counter_file: wiring.boot_counter_file,
             name_id: wiring.name_id,
             fatal: watch::Sender::new(None),
-            room_left: room_left.clone(),
+            capacity: capacity.clone(),
             write_rejection,
             clock,
             link_lags: LinkLags::default(),

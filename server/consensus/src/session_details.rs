@@ -25,7 +25,7 @@ impl Inner {
         let is_leader = self.leadership.borrow().leader.is_some_and(|leader| leader == self.member);
         let identities = self.local.identities_of(sessions);
         let facts = |(session, identities): (&SessionId, Vec<Identity>)| {
-            let silence = self.touches.silence(*session).filter(|_| is_leader);
+            let silence = self.touches.idle_time(*session).filter(|_| is_leader);
             let silent_ms = silence.map(|silence| u64::try_from(silence.as_millis()).unwrap_or(u64::MAX));
             (*session, SessionDetails { identities, silent_ms })
         };

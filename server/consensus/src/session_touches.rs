@@ -20,7 +20,7 @@ pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
     fn touch(&self, sessions: &[(SessionId, AttachEpoch)]) -> Vec<(SessionId, AttachEpoch)>;
 
     /// Returns the time since the session's last heartbeat.
-    fn silence(&self, session: SessionId) -> Option<Duration>;
+    fn idle_time(&self, session: SessionId) -> Option<Duration>;
 }
 
 impl Replica {

@@ -326,7 +326,7 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
         if durable > last {
             (before, last) = (last, durable);
         }
-        if matches!(*inner.room_left.borrow(), Capacity::LowDisk | Capacity::DiskFull) {
+        if matches!(*inner.capacity.borrow(), Capacity::LowDisk | Capacity::DiskFull) {
             snapshots.holds.clear();
         }
         let appended = snapshots.log.stats().bytes_written;

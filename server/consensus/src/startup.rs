@@ -247,12 +247,12 @@ pub async fn start_raft(
 /// Returns each member's latest boot in the log after `applied`. Uncommitted entries count too, because a
 /// member writes a boot to its disk before proposing it.
 async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Boot>, StorageError> {
-    let mut starts = BTreeMap::new();
+    let mut boot_counter = BTreeMap::new();
     let mut next = applied + 1;
     loop {
         let entries = log.limited_get_log_entries(next, u64::MAX).await;
         let entries = entries.map_err(|error| StorageError::Raft(error.to_string()))?;
-        let Some(last) = entries.last() else { return Ok(starts) };
+        let Some(last) = entries.last() else { return Ok(boot_counter) };
         next = last.log_id.index + 1;
         for entry in &entries {
             let EntryPayload::Normal(payload) = &entry.payload else { continue };
@@ -260,7 +260,7 @@ async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, B
             let Ok((_, commands)) = Batch::parse(&payload.0) else { continue };
             for command in commands.flatten() {
                 if let Operation::Started { member, start } = command.operation {
-                    let latest = starts.entry(member.0).or_insert(start);
+                    let latest = boot_counter.entry(member.0).or_insert(start);
                     *latest = start.max(*latest);
                 }
             }

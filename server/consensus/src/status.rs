@@ -26,7 +26,7 @@ impl Replica {
 
     /// Returns descriptions of this member's current problems, for the operator.
     pub fn problems(&self) -> Vec<String> {
-        let room = match *self.inner.room_left.borrow() {
+        let capacity = match *self.inner.capacity.borrow() {
             Capacity::Sufficient => None,
             Capacity::LowMemory => Some("memory is almost exhausted; delete data or add memory"),
             Capacity::LowDisk => {
@@ -42,7 +42,8 @@ impl Replica {
         let suspended = self.inner.suspension.reason().filter(|_| disk.is_none());
         let suspended =
             suspended.map(|reason| format!("this member will not lead until it recovers: {reason}"));
-        room.map(str::to_owned)
+        capacity
+            .map(str::to_owned)
             .into_iter()
             .chain(self.write_rejection())
             .chain(disk)

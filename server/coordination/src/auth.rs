@@ -87,8 +87,8 @@ impl Authenticator {
 ///
 /// # Errors
 /// `TooLarge` if the total would exceed the limit. In that case `known` is unchanged.
-pub fn merge_identities(known: &mut Vec<Identity>, proved: &[Identity]) -> Result<(), Error> {
-    let added: Vec<_> = proved.iter().filter(|identity| !known.contains(identity)).cloned().collect();
+pub fn merge_identities(known: &mut Vec<Identity>, authenticated: &[Identity]) -> Result<(), Error> {
+    let added: Vec<_> = authenticated.iter().filter(|identity| !known.contains(identity)).cloned().collect();
     check_count("identities", known.len() + added.len())?;
     known.extend(added);
     Ok(())
@@ -114,8 +114,8 @@ mod tests {
     use super::*;
 
     fn auth_error(scheme: &str, credential: &str) -> Error {
-        let proved = Authenticator::default().authenticate(scheme, credential.as_bytes());
-        proved.expect_err("authentication must fail")
+        let authenticated = Authenticator::default().authenticate(scheme, credential.as_bytes());
+        authenticated.expect_err("authentication must fail")
     }
 
     #[test]
@@ -123,9 +123,9 @@ mod tests {
         let user = |bytes| "u".repeat(bytes);
         // The id adds a colon and the 28 characters of the digest.
         let longest = user(ID_BYTES_MAX - 29);
-        let proved =
+        let authenticated =
             Authenticator::default().authenticate("digest", longest.as_bytes()).expect("authenticated");
-        assert_eq!(proved[0].id.len(), ID_BYTES_MAX);
+        assert_eq!(authenticated[0].id.len(), ID_BYTES_MAX);
         for credential in [user(ID_BYTES_MAX - 28), user(1 << 20), format!("u:{}", user(1 << 20))] {
             let error = auth_error("digest", &credential);
             assert_eq!(error.kind, ErrorKind::AuthFailed);

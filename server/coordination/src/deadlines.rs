@@ -68,7 +68,7 @@ impl SessionTouches for Deadlines {
         ending
     }
 
-    fn silence(&self, session: SessionId) -> Option<Duration> {
+    fn idle_time(&self, session: SessionId) -> Option<Duration> {
         self.lock().by_session.get(&session).map(|timer| timer.since.elapsed())
     }
 }
@@ -210,7 +210,7 @@ mod tests {
         deadlines.touch(&[(SessionId(7), AttachEpoch(1))]);
         let later = [(1, 1), (2, 1), (4, 2), (5, 1), (6, 1), (7, 1), (8, 1)];
         assert!(!deadlines.any_timed_out(2, sessions(&later)));
-        assert_eq!(deadlines.silence(SessionId(3)), None, "a closed session has no timer");
+        assert_eq!(deadlines.idle_time(SessionId(3)), None, "a closed session has no timer");
         sleep(Duration::from_secs(6)).await;
         assert_eq!(ids(&deadlines.mark_timed_out(2, sessions(&later))), [2, 6]);
         sleep(Duration::from_secs(6)).await;

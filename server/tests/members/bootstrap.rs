@@ -100,8 +100,8 @@ async fn a_new_data_directory_may_contain_only_lost_and_found() {
         let (files, switch) = (MemoryFiles::new(), PeerSwitch::default());
         files.create_directory(Path::new("/data")).expect("created");
         files.create(&Path::new("/data").join(name)).expect("created");
-        let founded = start(&files, &switch, &config(4, true), members()).await;
-        assert_eq!(founded.is_ok(), is_taken, "{name}: {founded:?}");
+        let bootstrapped = start(&files, &switch, &config(4, true), members()).await;
+        assert_eq!(bootstrapped.is_ok(), is_taken, "{name}: {bootstrapped:?}");
     }
 }
 
@@ -111,13 +111,13 @@ async fn a_rejected_directory_can_join_with_a_new_id() {
     let rejection =
         start(&files, &switch, &config(1, false), members()).await.expect_err("its disk was lost");
     assert!(rejection.to_string().contains("member_id = 5, join = true"), "{rejection}");
-    let founded = start(&files, &switch, &config(4, true), members()).await.expect("a learner");
-    assert!(founded.is_new);
+    let bootstrapped = start(&files, &switch, &config(4, true), members()).await.expect("a learner");
+    assert!(bootstrapped.is_new);
     assert_eq!(
-        founded.incarnation_ids.len(),
+        bootstrapped.incarnation_ids.len(),
         3,
         "incarnation ids of the initial members: {:?}",
-        founded.incarnation_ids
+        bootstrapped.incarnation_ids
     );
-    assert_eq!(founded.cluster, cluster_id::by_name(NAME), "a cluster of release 0.1.0 keeps its id");
+    assert_eq!(bootstrapped.cluster, cluster_id::by_name(NAME), "a cluster of release 0.1.0 keeps its id");
 }

@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_authority::{Authority, Owner, Pair};
+use quorate_ca::{CertificateAuthority, Owner, Pair};
 use quorate_proto::v1::locks_client::LocksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
@@ -169,7 +169,7 @@ async fn the_console_is_read_only_by_default() {
         for path in ["/", "/api/cluster", "/api/value?path=/"] {
             let response = member.request(method, "localhost", path).await;
             assert!(
-                response.status == 405 && response.body.contains("only reads"),
+                response.status == 405 && response.body.contains("is read-only"),
                 "{method} {path}: {}",
                 response.body
             );
@@ -230,7 +230,7 @@ async fn errors_name_the_invalid_parameter() {
     for (path, status, word) in [
         ("/api/node", 400, "path"),
         ("/api/node?path=/a&path=/b", 400, "path"),
-        ("/api/node?path=/nothing", 404, "there is no node /nothing"),
+        ("/api/node?path=/nothing", 404, "node /nothing does not exist"),
         (deep.as_str(), 400, "path"),
         ("/api/service?namespace=default&service=%3Cb%3E", 400, "service"),
         ("/api/sessions?after=12", 400, "after"),
@@ -426,7 +426,7 @@ fn connector(trusted_ca: &Pair, own: Option<&Pair>) -> TlsConnector {
 #[tokio::test]
 async fn console_users_authenticate_with_client_certificates() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (authority, trusted_ca) = Authority::create("tests", 1).expect("a CA");
+    let (authority, trusted_ca) = CertificateAuthority::create("tests", 1).expect("a CA");
     let hosts = vec!["127.0.0.1".to_owned()];
     let own = authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).expect("issued");
     let write = |name: &str, text: &str| {

@@ -69,9 +69,9 @@ async fn changes_to_an_outdated_version_are_rejected() {
     assert_eq!(member.change("POST", "/api/node?path=/a", "one").await.status, 200);
     assert_eq!(member.change("PUT", "/api/value?path=/a&version=0", "two").await.status, 200);
     for (method, path, word) in [
-        ("PUT", "/api/value?path=/a&version=0", "somebody else has changed it"),
-        ("POST", "/api/node?path=/a", "there is a node /a already"),
-        ("DELETE", "/api/node?path=/a&version=0", "somebody else has changed it"),
+        ("PUT", "/api/value?path=/a&version=0", "conflict with a concurrent change"),
+        ("POST", "/api/node?path=/a", "node /a already exists"),
+        ("DELETE", "/api/node?path=/a&version=0", "conflict with a concurrent change"),
     ] {
         let response = member.change(method, path, "three").await;
         assert!(

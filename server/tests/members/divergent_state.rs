@@ -70,8 +70,8 @@ async fn cluster(directory: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>)
         let peers = Listener::unlimited(listener, acceptor);
         peer_tasks.push(TaskGuard::spawn("peers", peer_port::serve(peers, platform.switch.clone())));
         starting.push(async move {
-            let founded = bootstrap(&config, &platform).await.expect("bootstrap succeeds");
-            Member::start(&config, &platform, founded, Metrics::new()).await.expect("the member starts")
+            let bootstrapped = bootstrap(&config, &platform).await.expect("bootstrap succeeds");
+            Member::start(&config, &platform, bootstrapped, Metrics::new()).await.expect("the member starts")
         });
     }
     let members = timeout(WAIT_TIMEOUT, futures_util::future::join_all(starting))

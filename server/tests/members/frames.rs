@@ -82,14 +82,14 @@ async fn open(address: &str, protocol: PeerProtocol) -> (String, Arc<AtomicUsize
     let address = listener.local_addr().expect("an address").to_string();
     let acceptor =
         Acceptor::new(Port::Members, TlsMode::Off, None, RejectedConnections::new(&Metrics::new()));
-    let arrivals = Listener::unlimited(listener, acceptor);
+    let listener = Listener::unlimited(listener, acceptor);
     let (switch, echo) = (PeerSwitch::default(), Echo::default());
     let waiting = echo.waiting.clone();
     switch.set(Arc::new(echo));
     let listener_task = match protocol {
-        PeerProtocol::Frames => TaskGuard::spawn("members", peer_port::serve(arrivals, switch)),
+        PeerProtocol::Frames => TaskGuard::spawn("members", peer_port::serve(listener, switch)),
         PeerProtocol::Grpc => {
-            TaskGuard::spawn("members", grpc::serve_peers(arrivals.into_stream(), peer_server(switch)))
+            TaskGuard::spawn("members", grpc::serve_peers(listener.into_stream(), peer_server(switch)))
         }
     };
     (address, waiting, listener_task)

@@ -39,7 +39,7 @@ async fn replacing_a_healthy_voter_needs_a_flag_and_waits_for_catch_up() {
     };
     let rejected = cluster.replace_member(replace.clone()).await.expect_err("the member is healthy");
     assert_eq!(rejected.code(), Code::InvalidArgument, "{rejected}");
-    assert!(rejected.message().contains("--healthy"), "{rejected}");
+    assert!(rejected.message().contains("--allow-healthy"), "{rejected}");
 
     // Member 7 is never started, so it cannot catch up.
     let replace = ReplaceMemberRequest { even_if_healthy: true, ..replace };

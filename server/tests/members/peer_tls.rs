@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use quorate_authority::{Authority, Owner, Pair};
+use quorate_ca::{CertificateAuthority, Owner, Pair};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_transport::security::acceptor::{Acceptor, Port};
@@ -35,8 +35,8 @@ fn member(cluster: &str, id: u64) -> Owner {
     Owner::Member { cluster: cluster.into(), id, hosts: vec!["127.0.0.1".into()] }
 }
 
-fn authority() -> (Authority, Pair) {
-    Authority::create("tests", 1).expect("a CA")
+fn ca() -> (CertificateAuthority, Pair) {
+    CertificateAuthority::create("tests", 1).expect("a CA")
 }
 
 impl Machine {
@@ -112,8 +112,8 @@ async fn call(acceptor: &Acceptor, mut dialer: Dialer) -> Option<Socket> {
 /// Guards against unauthenticated peers joining, as in ZooKeeper's CVE-2018-8012 and CVE-2023-44981.
 #[tokio::test]
 async fn only_authenticated_peers_are_accepted() {
-    let ((ours, ours_own), (foreign, _)) = (authority(), authority());
-    let issue = |authority: &Authority, owner: Owner| authority.issue(&owner, 1).expect("a certificate");
+    let ((ours, ours_own), (foreign, _)) = (ca(), ca());
+    let issue = |ca: &CertificateAuthority, owner: Owner| ca.issue(&owner, 1).expect("a certificate");
     let acceptor_host = Machine::new(&ours_own, &issue(&ours, member("prod", 1)));
     let acceptor = acceptor_host.acceptor(TlsMode::Required);
     for (own, is_accepted, who) in [
@@ -136,9 +136,9 @@ async fn only_authenticated_peers_are_accepted() {
 
 #[tokio::test]
 async fn tls_mode_both_interoperates_with_every_other_mode() {
-    let (authority, own) = authority();
+    let (ca, own) = ca();
     let [one, two] =
-        [1, 2].map(|id| Machine::new(&own, &authority.issue(&member("prod", id), 1).expect("a certificate")));
+        [1, 2].map(|id| Machine::new(&own, &ca.issue(&member("prod", id), 1).expect("a certificate")));
     use TlsMode::{Both, Off, Required};
     for (dials, takes, meet) in [
         (Off, Both, true),
@@ -159,8 +159,8 @@ async fn tls_mode_both_interoperates_with_every_other_mode() {
 
 #[tokio::test]
 async fn renewed_certificates_are_reloaded_and_invalid_ones_ignored() {
-    let ((old, old_own), (new, new_own)) = (authority(), authority());
-    let issue = |authority: &Authority, id| authority.issue(&member("prod", id), 1).expect("a certificate");
+    let ((old, old_own), (new, new_own)) = (ca(), ca());
+    let issue = |ca: &CertificateAuthority, id| ca.issue(&member("prod", id), 1).expect("a certificate");
     let machine = Machine::new(&old_own, &issue(&old, 1));
     let acceptor = machine.acceptor(TlsMode::Required);
     let newcomer = Machine::new(&new_own, &issue(&new, 2));
@@ -187,7 +187,7 @@ async fn renewed_certificates_are_reloaded_and_invalid_ones_ignored() {
         assert!(error.contains(why), "{error}");
     }
     let problems = machine.certificates.problems().join("; ");
-    assert!(problems.contains("an authority's certificate ends in 2"), "{problems}");
+    assert!(problems.contains("a CA certificate expires in 2"), "{problems}");
     let friend = Machine::new(&old_own, &issue(&old, 2));
     assert!(
         call(&acceptor, friend.dialer(TlsMode::Required)).await.is_some(),

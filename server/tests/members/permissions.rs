@@ -4,7 +4,7 @@
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use prost_types::FileDescriptorSet;
-use quorate_authority::{Authority, Owner};
+use quorate_ca::{CertificateAuthority, Owner};
 use quorate_proto::v1;
 use quorate_proto::v1::links_client::LinksClient;
 use quorate_proto::v1::locks_client::LocksClient;
@@ -50,7 +50,7 @@ fn every_call_of_the_api_has_a_row() {
 async fn every_call_requires_a_trusted_certificate() {
     let member = start().await;
     member.grant().await;
-    let (foreign, _) = Authority::create("foreign", 1).expect("a CA");
+    let (foreign, _) = CertificateAuthority::create("foreign", 1).expect("a CA");
     let foreigner = foreign.issue(&Owner::Client("admin".into()), 1).expect("issued");
     for (own, who) in [(None, "without a certificate"), (Some(&foreigner), "foreign")] {
         let channel = member.channel(own).await;

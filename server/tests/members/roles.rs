@@ -1,7 +1,7 @@
 //! Tests authentication and role revocation on a member with TLS and roles. [`crate::permissions`] tests the
 //! permissions of each call.
 
-use quorate_authority::{Authority, Owner, Pair};
+use quorate_ca::{CertificateAuthority, Owner, Pair};
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{
@@ -31,7 +31,7 @@ pub struct Member {
     port: u16,
     /// The peer port and the HTTP port.
     other_ports: [u16; 2],
-    authority: Authority,
+    authority: CertificateAuthority,
     trusted_ca: Pair,
     _stop: oneshot::Sender<()>,
     _running: JoinHandle<()>,
@@ -40,7 +40,7 @@ pub struct Member {
 
 pub async fn start() -> Member {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (authority, trusted_ca) = Authority::create("tests", 1).expect("a CA");
+    let (authority, trusted_ca) = CertificateAuthority::create("tests", 1).expect("a CA");
     let hosts = vec!["127.0.0.1".to_owned()];
     let own = authority.issue(&Owner::Member { cluster: "quorate".into(), id: 1, hosts }, 1).expect("issued");
     let write = |name: &str, text: &str| {

@@ -4,7 +4,7 @@
 use quorate_core::acl::digest_id;
 
 use crate::support::{Frame, Member, Session, Wire, create, has, put_bytes, read, set};
-use crate::zookeeper_tls::{self, Authority, connect};
+use crate::zookeeper_tls::{self, CertificateAuthority, connect};
 
 const CREATE: i32 = 1;
 const SET_DATA: i32 = 5;
@@ -97,7 +97,7 @@ fn is_no_auth(response: &Frame) -> bool {
 /// A member on which `/closed` is restricted to the role `web`, despite its open ACL.
 struct Guarded {
     member: Member,
-    authority: Authority,
+    authority: CertificateAuthority,
     _directory: tempfile::TempDir,
 }
 
@@ -119,7 +119,7 @@ impl Guarded {
 fn start() -> (Guarded, Wire) {
     let known = digest_id(b"root:secret").expect("a credential");
     let (directory, authority) =
-        (tempfile::tempdir().expect("a temporary directory"), Authority::new("authority"));
+        (tempfile::tempdir().expect("a temporary directory"), CertificateAuthority::new("authority"));
     let flags = [("--super-digest", &*known), ("--admin-access", "roles"), ("--zookeeper-reconfig", "true")];
     let member = zookeeper_tls::start(directory.path(), &authority, &flags);
     let (mut root, _) = member.session();
@@ -142,7 +142,7 @@ fn start() -> (Guarded, Wire) {
 #[test]
 fn every_operation_requires_a_trusted_certificate() {
     let (guarded, _root) = start();
-    let foreign = Authority::new("foreign");
+    let foreign = CertificateAuthority::new("foreign");
     for (code, body, _) in operations() {
         for own in [None, Some(foreign.certify("web"))] {
             let mut wire = connect(&guarded.member, &guarded.authority, own);
@@ -210,8 +210,8 @@ fn a_watch_reveals_nothing_that_its_owner_cannot_read() {
     assert_eq!(received_paths(&mut stranger), ["/quorate"]);
     assert_eq!(received_paths(&mut web), ["/closed", "/closed/gone", "/quorate"]);
 
-    let nobody = call(&mut root, SET_DATA, &set("/quorate/roles/web", b"cdrwa /closed"));
-    assert_eq!(nobody.error, 0);
+    let anonymous = call(&mut root, SET_DATA, &set("/quorate/roles/web", b"cdrwa /closed"));
+    assert_eq!(anonymous.error, 0);
     change(&mut root, "/closed");
     change(&mut root, "/quorate");
     assert_eq!(received_paths(&mut web), ["/quorate"]);

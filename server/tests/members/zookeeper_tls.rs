@@ -17,15 +17,15 @@ const GET_DATA: i32 = 4;
 const SET_ACL: i32 = 7;
 const WHO_AM_I: i32 = 107;
 
-pub struct Authority(CertifiedIssuer<'static, KeyPair>);
+pub struct CertificateAuthority(CertifiedIssuer<'static, KeyPair>);
 
-impl Authority {
-    pub fn new(name: &str) -> Authority {
+impl CertificateAuthority {
+    pub fn new(name: &str) -> CertificateAuthority {
         let mut parameters = CertificateParams::default();
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("a key");
-        Authority(CertifiedIssuer::self_signed(parameters, key).expect("a certificate"))
+        CertificateAuthority(CertifiedIssuer::self_signed(parameters, key).expect("a certificate"))
     }
 
     pub fn certify(&self, name: &str) -> (rcgen::Certificate, KeyPair) {
@@ -38,14 +38,18 @@ impl Authority {
     }
 }
 
-pub fn connect(member: &Member, trusted_ca: &Authority, own: Option<(rcgen::Certificate, KeyPair)>) -> Wire {
+pub fn connect(
+    member: &Member,
+    trusted_ca: &CertificateAuthority,
+    own: Option<(rcgen::Certificate, KeyPair)>,
+) -> Wire {
     connect_counting(member, trusted_ca, own).0
 }
 
 /// Connects over TLS, and also returns a counter of the TLS records received.
 fn connect_counting(
     member: &Member,
-    trusted_ca: &Authority,
+    trusted_ca: &CertificateAuthority,
     own: Option<(rcgen::Certificate, KeyPair)>,
 ) -> (Wire, Arc<AtomicUsize>) {
     let mut roots = RootCertStore::empty();
@@ -118,7 +122,7 @@ fn write(directory: &Path, name: &str, text: &str) -> String {
 
 /// Starts a member whose ZooKeeper TLS port trusts `authority`. The certificate files are written to
 /// `directory`.
-pub fn start(directory: &Path, authority: &Authority, extra: &[(&str, &str)]) -> Member {
+pub fn start(directory: &Path, authority: &CertificateAuthority, extra: &[(&str, &str)]) -> Member {
     let (certificate, key) = authority.certify("member");
     // Put the key and the certificate in one file, as in ZooKeeper's PEM key stores.
     let own = write(directory, "own.pem", &format!("{}{}", key.serialize_pem(), certificate.pem()));
@@ -135,7 +139,8 @@ pub fn start(directory: &Path, authority: &Authority, extra: &[(&str, &str)]) ->
 #[test]
 fn a_client_certificate_authenticates_its_subject() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (authority, stranger) = (Authority::new("authority"), Authority::new("stranger"));
+    let (authority, stranger) =
+        (CertificateAuthority::new("authority"), CertificateAuthority::new("stranger"));
     let member = start(directory.path(), &authority, &[]);
 
     let (mut ann, records) = connect_counting(&member, &authority, Some(authority.certify("ann")));

@@ -183,7 +183,7 @@ mod tests {
             (Link { endpoints: Vec::new(), ..link.clone() }, "link.endpoints: 0"),
             (Link { endpoints: vec!["a".into()], ..link.clone() }, "HOST:PORT"),
             (Link { endpoints: vec!["ftp://a:1".into()], ..link.clone() }, "HOST:PORT"),
-            (Link { authorities: "hello".into(), ..link.clone() }, "no PEM file"),
+            (Link { authorities: "hello".into(), ..link.clone() }, "not a PEM file"),
             (Link { server_name: "w".into(), ..link.clone() }, "plain text"),
         ] {
             let error = bad.complete().expect_err(expected);

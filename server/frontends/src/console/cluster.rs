@@ -79,7 +79,7 @@ pub struct LinkJson {
     pub name: String,
     /// The link's connection status.
     #[serde(flatten)]
-    pub standing: StoredStatus,
+    pub stored: StoredStatus,
     /// The numbers of imported services, imported instances and stale services.
     pub counts: [usize; 3],
     /// The age of the latest update from the linked cluster.
@@ -202,11 +202,11 @@ pub async fn cluster(principal: Principal, _: NoQuery) -> JsonResult<ClusterJson
 fn links(backend: &Backend) -> Vec<LinkJson> {
     let (links, lags) =
         (backend.links.local_links().unwrap_or_default().into_iter(), backend.monitor.last_link_lags());
-    let links = links.map(|(link, standing)| {
+    let links = links.map(|(link, stored)| {
         let counts = backend.links.import_counts(&link.name);
         let counts = [counts.services, counts.instances, counts.stale_services];
         let lag_ms = lags.get(&link.name).copied();
-        LinkJson { name: link.name, standing: standing.unwrap_or_default(), counts, lag_ms }
+        LinkJson { name: link.name, stored: stored.unwrap_or_default(), counts, lag_ms }
     });
     links.collect()
 }

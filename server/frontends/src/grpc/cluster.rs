@@ -219,8 +219,8 @@ impl v1::cluster_server::Cluster for ClusterService {
     ) -> Result<Response<v1::ReportBackupResponse>, Status> {
         let message = self.authorise("report_backup", request, Role::Operator).await?;
         let v1::Backup { name, time_ms, zxid, place } = message.backup.unwrap_or_default();
-        let reach = BackupProgress { time_ms, zxid, place };
-        self.backend.backups.report_backup(&name, &reach).await.map_err(to_status)?;
+        let progress = BackupProgress { time_ms, zxid, place };
+        self.backend.backups.report_backup(&name, &progress).await.map_err(to_status)?;
         Ok(Response::new(v1::ReportBackupResponse {}))
     }
 

@@ -52,24 +52,24 @@ impl LinksService {
     fn status(
         &self,
         link: Link,
-        standing: Option<StoredStatus>,
+        stored: Option<StoredStatus>,
         lags: &BTreeMap<String, u64>,
     ) -> v1::LinkStatus {
         let imports = self.backend.links.import_counts(&link.name);
-        let standing = standing.unwrap_or_default();
+        let stored = stored.unwrap_or_default();
         let count = |number: usize| u32::try_from(number).unwrap_or(u32::MAX);
         v1::LinkStatus {
-            state: match standing.state {
+            state: match stored.state {
                 State::New => v1::LinkState::Unspecified,
                 State::Connected => v1::LinkState::Connected,
                 State::Silent => v1::LinkState::Silent,
                 State::Refused => v1::LinkState::Refused,
             }
             .into(),
-            since_ms: standing.since_ms,
-            endpoint: standing.endpoint,
-            problem: standing.problem,
-            cluster_id: standing.cluster,
+            since_ms: stored.since_ms,
+            endpoint: stored.endpoint,
+            problem: stored.problem,
+            cluster_id: stored.cluster,
             services: count(imports.services),
             instances: count(imports.instances),
             stale_services: count(imports.stale_services),
@@ -135,7 +135,7 @@ impl v1::links_server::Links for LinksService {
         }
         let exports = exports.into_iter().map(|(to, exports)| v1::Exports { to, ..exports });
         Ok(Response::new(v1::ListLinksResponse {
-            links: links.into_iter().map(|(link, standing)| self.status(link, standing, &lags)).collect(),
+            links: links.into_iter().map(|(link, stored)| self.status(link, stored, &lags)).collect(),
             exports: exports.collect(),
             time_ms: coordinator.cluster_time().0,
         }))
@@ -208,7 +208,7 @@ impl v1::links_server::Links for LinksService {
 /// Splits an update into messages of about [`MESSAGE_BYTES`]. An empty update still yields one message, which
 /// serves as a heartbeat.
 fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Vec<v1::FollowResponse> {
-    let former = coordinator.with_state(|state| state.cluster().came_from.clone());
+    let former = coordinator.with_state(|state| state.cluster().ancestors.clone());
     let empty = || v1::FollowResponse {
         cluster_id: format!("{:032x}", coordinator.cluster_id()),
         former_cluster_ids: former.iter().map(|id| format!("{id:032x}")).collect(),

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn responses_wait_for_a_confirmation_that_is_itself_recent() {
+    async fn responses_wait_for_a_recently_sent_heartbeat() {
         let second = Duration::from_secs(1);
         let (confirm, confirmed_at) = watch::channel(Instant::now());
         let mut barrier = ResponseBarrier::new(confirmed_at, 6 * second);

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_authority::{Authority, AuthorityError, Owner, Pair};
+use quorate_ca::{CaError, CertificateAuthority, Owner, Pair};
 
 /// The validity period in days. It is long because a development directory may be reused much later.
 const DAYS: u32 = 3650;
@@ -18,7 +18,7 @@ pub enum DevelopmentError {
     File(#[from] std::io::Error),
     /// A certificate cannot be generated.
     #[error("cannot generate the development certificates: {0}")]
-    Authority(#[from] AuthorityError),
+    CertificateAuthority(#[from] CaError),
 }
 
 /// A directory of development certificates.
@@ -35,28 +35,28 @@ impl Development {
     pub fn prepare(directory: &Path, cluster: &str, members: u64) -> Result<Development, DevelopmentError> {
         let made = Development { directory: directory.to_owned() };
         std::fs::create_dir_all(directory)?;
-        let authority = if made.authority().exists() {
-            let certificate = std::fs::read_to_string(made.authority())?;
+        let ca = if made.ca().exists() {
+            let certificate = std::fs::read_to_string(made.ca())?;
             let key = std::fs::read_to_string(directory.join("ca-key.pem"))?;
-            Authority::load(&Pair { certificate, key })?
+            CertificateAuthority::load(&Pair { certificate, key })?
         } else {
-            let (authority, own) = Authority::create("Quorate development", DAYS)?;
-            own.write(&made.authority(), &directory.join("ca-key.pem"))?;
-            authority
+            let (ca, own) = CertificateAuthority::create("Quorate development", DAYS)?;
+            own.write(&made.ca(), &directory.join("ca-key.pem"))?;
+            ca
         };
         let hosts = || vec!["127.0.0.1".to_owned(), "localhost".to_owned()];
         let members = (1..=members)
             .map(|id| (made.member(id), Owner::Member { cluster: cluster.to_owned(), id, hosts: hosts() }));
         for ((certificate, key), owner) in members.chain([(made.client(), Owner::Operator(CLIENT.into()))]) {
             if !certificate.exists() {
-                authority.issue(&owner, DAYS)?.write(&certificate, &key)?;
+                ca.issue(&owner, DAYS)?.write(&certificate, &key)?;
             }
         }
         Ok(made)
     }
 
     /// Returns the path of the CA certificate.
-    pub fn authority(&self) -> PathBuf {
+    pub fn ca(&self) -> PathBuf {
         self.directory.join("ca.pem")
     }
 

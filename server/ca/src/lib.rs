@@ -21,7 +21,7 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// An error while creating a CA or issuing a certificate.
 #[derive(Debug, thiserror::Error)]
-pub enum AuthorityError {
+pub enum CaError {
     /// The name is not valid in a SPIFFE URI.
     #[error("invalid name {0:?}: use only letters, digits, '-', '_' and '.'")]
     Name(String),
@@ -104,44 +104,44 @@ fn create(path: &Path, mode: u32, contents: &str) -> std::io::Result<()> {
 
 /// A CA that issues certificates.
 #[derive(Debug)]
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
+impl CertificateAuthority {
     /// Creates a self-signed CA and returns it with its certificate and key.
     ///
     /// # Errors
     /// Fails if the key cannot be generated.
-    pub fn create(name: &str, days: u32) -> Result<(Authority, Pair), AuthorityError> {
+    pub fn create(name: &str, days: u32) -> Result<(CertificateAuthority, Pair), CaError> {
         let mut parameters = parameters(name, days);
         parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
         let own = Pair { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() };
-        Ok((Authority { issuer: Issuer::new(parameters, key) }, own))
+        Ok((CertificateAuthority { issuer: Issuer::new(parameters, key) }, own))
     }
 
     /// Loads an existing CA from its certificate and key.
     ///
     /// # Errors
     /// Fails if `own` is not a valid CA certificate and key.
-    pub fn load(own: &Pair) -> Result<Authority, AuthorityError> {
+    pub fn load(own: &Pair) -> Result<CertificateAuthority, CaError> {
         let issuer = Issuer::from_ca_cert_pem(&own.certificate, KeyPair::from_pem(&own.key)?)?;
-        Ok(Authority { issuer })
+        Ok(CertificateAuthority { issuer })
     }
 
     /// Issues a certificate for `owner` that is valid for `days` days.
     ///
     /// # Errors
     /// Fails if a name or host is not valid in a certificate.
-    pub fn issue(&self, owner: &Owner, days: u32) -> Result<Pair, AuthorityError> {
+    pub fn issue(&self, owner: &Owner, days: u32) -> Result<Pair, CaError> {
         let uri = owner.uri();
         let names = uri.trim_start_matches("spiffe://").split('/');
         for name in names {
             let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
             if name.is_empty() || !name.chars().all(is_plain) {
-                return Err(AuthorityError::Name(name.to_owned()));
+                return Err(CaError::Name(name.to_owned()));
             }
         }
         let mut parameters = parameters(&owner.common_name(), days);
