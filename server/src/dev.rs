@@ -168,7 +168,7 @@ fn with_tls(settings: Settings, certificates: &Development, id: u64) -> Settings
         zookeeper_listen: None,
         tls_certificate: Some(certificate),
         tls_key: Some(key),
-        tls_client_ca: Some(certificates.authority()),
+        tls_client_ca: Some(certificates.ca()),
         admin_access: Some(AdminAccess::Roles),
         super_identities: Some(certificates.client_identity()),
         ..settings
@@ -202,7 +202,7 @@ fn banner(
         Some(certificates) => {
             let (certificate, key) = certificates.client();
             let [authority, certificate, key] =
-                [certificates.authority(), certificate, key].map(|path| path.display().to_string());
+                [certificates.ca(), certificate, key].map(|path| path.display().to_string());
             let variables = format!(
                 "  export QUORATE_TLS_CA={authority}\n  export QUORATE_TLS_CERT={certificate}\n  export QUORATE_TLS_KEY={key}\n"
             );

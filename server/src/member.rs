@@ -66,11 +66,11 @@ impl Member {
         let Config { replica: config, limits, .. } = config;
         let Platform { environment, transport, switch, disk, observer } = platform;
         let boot_counter_file = BootCounterFile::new(disk.files.clone(), &config.data_dir);
-        let starts = bootstrap::read_boot_counter(&boot_counter_file, config.member.0, &bootstrapped)?;
+        let boot_counter = bootstrap::read_boot_counter(&boot_counter_file, config.member.0, &bootstrapped)?;
         let peer_table = Arc::new(PeerTable::new(LocalMember {
             member: config.member.0,
             cluster: bootstrapped.cluster,
-            starts,
+            boot_counter,
             is_verified: bootstrapped.is_verified,
             mark: environment.random_u64(),
             address: config.announced.clone(),

@@ -79,7 +79,7 @@ pub async fn connect(
     let (down_sent, down_in_flight) = mpsc::channel(MAX_IN_FLIGHT);
     let net = network.clone();
     network.spawn_detached(async move {
-        if net.arrive(client, member, net.arrival()).await.is_err() {
+        if net.arrive(client, member, net.delivery_time()).await.is_err() {
             return;
         }
         let Some((incarnation, coordinator)) =
@@ -93,7 +93,7 @@ pub async fn connect(
             if !serving.is_alive() {
                 return;
             }
-            let at = net.arrival();
+            let at = net.delivery_time();
             let (response, connection) = match outcome {
                 Ok(connection) => (
                     Ok(Handshake { attachment: connection.attachment, zxid: connection.zxid }),
@@ -142,7 +142,7 @@ impl Link {
     }
 
     fn push(&mut self, up: Up) -> bool {
-        self.up_last = self.up_last.max(self.network.arrival());
+        self.up_last = self.up_last.max(self.network.delivery_time());
         self.up.try_send((self.up_last, up)).is_ok()
     }
 
@@ -211,7 +211,7 @@ impl Serving {
                 };
                 let Some((at, up)) = received else {
                     // The client has disconnected. The member detects that after a network delay.
-                    let _ = self.network.arrive(self.client, self.member, self.network.arrival()).await;
+                    let _ = self.network.arrive(self.client, self.member, self.network.delivery_time()).await;
                     break;
                 };
                 if self.network.arrive(self.client, self.member, at).await.is_err() {
@@ -238,7 +238,7 @@ impl Serving {
                 if !self.incarnation.is_alive() {
                     return;
                 }
-                last = last.max(self.network.arrival());
+                last = last.max(self.network.delivery_time());
                 let (messages, is_last) = match taken {
                     Ok(messages) if messages.is_empty() => (vec![Down::Ended(None)], true),
                     Ok(messages) => (messages.into_iter().map(Down::Message).collect(), false),

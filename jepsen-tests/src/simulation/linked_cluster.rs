@@ -76,7 +76,7 @@ impl LinkConnector for LinkedCluster {
 
 impl LinkedCluster {
     async fn transmit(&self, from: Node, to: Node) -> Result<(), StreamError> {
-        let arrived = self.network.arrive(from, to, self.network.arrival()).await;
+        let arrived = self.network.arrive(from, to, self.network.delivery_time()).await;
         arrived.map_err(|_| StreamError::Unreachable("connection reset".into()))
     }
 }

@@ -93,9 +93,9 @@ impl Connector for Sockets {
         let (Sockets { network, incarnation }, to) = (self.clone(), node_at(address));
         Box::pin(async move {
             let (from, reset) = (incarnation.node(), |_| io::ErrorKind::ConnectionReset);
-            network.arrive(from, to, network.arrival()).await.map_err(reset)?;
+            network.arrive(from, to, network.delivery_time()).await.map_err(reset)?;
             let target = network.find(to);
-            network.arrive(to, from, network.arrival()).await.map_err(reset)?;
+            network.arrive(to, from, network.delivery_time()).await.map_err(reset)?;
             let target = target.filter(|_| incarnation.is_alive()).ok_or(io::ErrorKind::ConnectionRefused)?;
             let connection = network.connections.open(from, to);
             let (near_writer, far_reader) = direction(&network, &connection, &incarnation, to);
@@ -145,7 +145,7 @@ async fn send(
     let mut buffer = vec![0; SEGMENT_BYTES];
     while let Ok(length @ 1..) = outgoing.read(&mut buffer).await {
         if !incarnation.is_alive()
-            || segments.send((network.arrival(), buffer[..length].to_vec())).await.is_err()
+            || segments.send((network.delivery_time(), buffer[..length].to_vec())).await.is_err()
         {
             return;
         }
@@ -161,7 +161,7 @@ async fn deliver(
 ) {
     loop {
         let segment = in_flight.recv().await;
-        let at = segment.as_ref().map_or_else(|| network.arrival(), |(at, _)| *at);
+        let at = segment.as_ref().map_or_else(|| network.delivery_time(), |(at, _)| *at);
         let arrived = network.arrive(from, to, at).await;
         if connection.is_dropped.load(Ordering::Relaxed) {
             while in_flight.recv().await.is_some() {}

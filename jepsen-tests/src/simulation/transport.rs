@@ -120,11 +120,11 @@ async fn call(
     request: Bytes,
     response: oneshot::Sender<Result<Bytes, PeerError>>,
 ) {
-    if network.arrive(from, to, network.arrival()).await.is_err() {
+    if network.arrive(from, to, network.delivery_time()).await.is_err() {
         return;
     }
     let Some(target) = network.find(to) else {
-        let back = network.arrival();
+        let back = network.delivery_time();
         if network.arrive(to, from, back).await.is_ok() {
             let _ = response.send(Err(unreachable("connection refused")));
         }
@@ -142,7 +142,7 @@ async fn call(
         if !target.incarnation.is_alive() {
             return;
         }
-        let back = network.arrival();
+        let back = network.delivery_time();
         let way = network.clone();
         network.spawn_detached(async move {
             if way.arrive(to, from, back).await.is_ok() {
@@ -172,9 +172,9 @@ async fn open_stream(
         return Err(unreachable("this process has crashed"));
     }
     let broken = |_| unreachable("connection reset");
-    network.arrive(from, to, network.arrival()).await.map_err(broken)?;
+    network.arrive(from, to, network.delivery_time()).await.map_err(broken)?;
     let Some(target) = network.find(to) else {
-        network.arrive(to, from, network.arrival()).await.map_err(broken)?;
+        network.arrive(to, from, network.delivery_time()).await.map_err(broken)?;
         return Err(unreachable("connection refused"));
     };
     let handler = target.peers.current()?;
@@ -208,7 +208,7 @@ async fn send(
         if !incarnation.is_alive() {
             return;
         }
-        last = last.max(network.arrival());
+        last = last.max(network.delivery_time());
         let (envelope, is_last) = match message {
             Some(Ok(bytes)) => (Envelope::Message(last, bytes), false),
             Some(Err(error)) => (Envelope::Failed(last, error), true),

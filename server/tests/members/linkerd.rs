@@ -81,11 +81,8 @@ async fn a_linkerd_proxy_follows_a_service() {
     assert!(rejected.code() == Code::InvalidArgument && rejected.message().contains("path"), "{rejected}");
 
     let mut policies = OutboundPoliciesClient::new(channel);
-    let policy = policies
-        .get(spec(traffic_spec::Target::CertificateAuthority(PATH.into())))
-        .await
-        .expect("known")
-        .into_inner();
+    let policy =
+        policies.get(spec(traffic_spec::Target::Authority(PATH.into()))).await.expect("known").into_inner();
     let Some(proxy_protocol::Kind::Detect(detect)) = policy.protocol.and_then(|protocol| protocol.kind)
     else {
         panic!("expected protocol detection")

@@ -1,6 +1,6 @@
 //! Tests that peer messages recorded from released builds decode to the same values and re-encode unchanged.
 //!
-//! The expected value is stored as JSON with field names. The ignored test `write_down_what_messages_mean`
+//! The expected value is stored as JSON with field names. The ignored test `record_decoded_messages`
 //! generates it once, on the release's own commit.
 
 use std::collections::BTreeSet;
@@ -16,6 +16,18 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{RELEASES, released};
+
+/// Rust names in the recordings that have changed since. They are not part of the wire format.
+const RENAMED: [(&str, &str); 8] = [
+    ("Founding", "Bootstrap"),
+    ("birth", "incarnation_id"),
+    ("births", "incarnation_ids"),
+    ("is_founder", "is_initial_member"),
+    ("BeginsAnew", "ResetLearner"),
+    ("Greet", "Handshake"),
+    ("Greeted", "Handshake"),
+    ("Touched", "Touch"),
+];
 
 /// A recorded message.
 #[derive(Serialize, Deserialize)]
@@ -65,11 +77,10 @@ fn released_peer_messages_round_trip() {
         let mut kinds = BTreeSet::new();
         for message in messages(release) {
             let (means, bytes) = read(&message);
-            assert_eq!(
-                means, message.means,
-                "{release}: {} {} {}",
-                message.method, message.way, message.bytes
-            );
+            let expected = RENAMED.iter().fold(message.means, |json, (old, new)| {
+                json.replace(&format!("{old:?}"), &format!("{new:?}"))
+            });
+            assert_eq!(means, expected, "{release}: {} {} {}", message.method, message.way, message.bytes);
             assert!(bytes == from_hex(&message.bytes), "{release}: re-encodes to different bytes: {means}");
             kinds.insert((message.method, message.way));
         }
