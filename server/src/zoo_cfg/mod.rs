@@ -153,8 +153,8 @@ pub fn parse(
         zookeeper_reconfig: reconfig,
         // In ZooKeeper, 0 means unlimited.
         zookeeper_connections: connections.map(|count| if count == 0 { usize::MAX } else { count }),
-        session_timeout_min_ms: Some(file.number("minSessionTimeout")?.unwrap_or(2 * tick)),
-        session_timeout_max_ms: Some(file.number("maxSessionTimeout")?.unwrap_or(20 * tick)),
+        session_timeout_min_ms: Some(file.number("minSessionTimeout")?.unwrap_or(tick.saturating_mul(2))),
+        session_timeout_max_ms: Some(file.number("maxSessionTimeout")?.unwrap_or(tick.saturating_mul(20))),
         super_digest: file.take("DigestAuthenticationProvider.superDigest").or(super_digest),
         ..Settings::default()
     };
