@@ -57,7 +57,7 @@ impl Bench {
     }
 
     /// Applies prebuilt commands and prints the average and worst time per command.
-    fn run(&mut self, what: &str, commands: Vec<Command>) {
+    fn run(&mut self, label: &str, commands: Vec<Command>) {
         let count = commands.len();
         let mut header = EntryHeader { time: Timestamp(1_700_000_000_000), entropy: [0; 16] };
         let mut worst = 0;
@@ -73,7 +73,7 @@ impl Bench {
         let each = start.elapsed().as_nanos() as f64 / count as f64;
         let cpu = (cpu_nanoseconds() - start_cpu) as f64 / count as f64;
         println!(
-            "{what:48} {cpu:7.0} ns of CPU per command ({each:.0} ns elapsed, worst {} µs)",
+            "{label:48} {cpu:7.0} ns of CPU per command ({each:.0} ns elapsed, worst {} µs)",
             worst / 1000
         );
     }
@@ -147,7 +147,7 @@ fn main() {
     bench.run("delete evenly spaced nodes", commands);
     let start = Instant::now();
     bench.state.freeze();
-    println!("freeze {:?}", start.elapsed());
+    println!("froze the state in {:?}", start.elapsed());
     let commands = (0..ROUND)
         .map(|_| {
             let spread = made / ROUND;
@@ -171,7 +171,7 @@ fn main() {
         records += chunk.len();
         bytes += chunk.iter().map(|write| write.value.as_ref().map_or(0, Bytes::len)).sum::<usize>();
     }
-    println!("drained {records} records, {bytes} bytes in {:?}", start.elapsed());
+    println!("read {records} records ({bytes} bytes) from the frozen view in {:?}", start.elapsed());
     let start = Instant::now();
     assert_eq!(bench.state.recompute_digest(), bench.state.digest());
     println!("recomputed the digest in {:?}", start.elapsed());

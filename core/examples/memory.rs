@@ -109,7 +109,7 @@ fn measure(shape: &str, nodes: u32) {
     let grown = resident_bytes() - before;
     let payload = names_bytes + added * DATA_BYTES as u64;
     println!(
-        "{shape:20} {added} nodes: {:6.1} MiB resident, {:5.1} bytes of overhead per node, plus {:5.1} of name and data",
+        "{shape:20} {added} nodes: {:6.1} MiB resident, {:5.1} bytes of overhead per node, plus {:5.1} bytes of name and data",
         grown as f64 / 1048576.0,
         (grown as f64 - payload as f64) / added as f64,
         payload as f64 / added as f64,

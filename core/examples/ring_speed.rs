@@ -61,7 +61,8 @@ fn main() {
         start.elapsed()
     });
     println!("build: {:?}", median(build.collect()));
-    // With stable sizing, a membership change does not affect the other members' points.
+    // With `Sizing::Stable`, the default, adding or removing a member does not change the other members'
+    // points.
     let ring = Ring::new(members(MEMBERS), Sizing::default());
     let mut fewer = members(MEMBERS);
     fewer.remove(500);
@@ -75,7 +76,7 @@ fn main() {
         });
         median(rounds.collect())
     };
-    println!("stable sizes, {} points:", ring.len());
+    println!("ring of {} points with stable sizing:", ring.len());
     println!(
         "  remove one member: {:?}, add one member: {:?}",
         update(&ring, &fewer),

@@ -13,7 +13,8 @@ use crate::roles::{Line, lines};
 /// The path permissions of all roles.
 #[derive(Debug, Default)]
 pub struct Access {
-    /// The identities that hold each role, by role index. Roles without a path are omitted.
+    /// For each role (by index), the identities that hold the role. Roles that grant no path permissions are
+    /// omitted.
     holders: Vec<Vec<AclEntry>>,
     root: TrieNode,
 }
@@ -28,7 +29,7 @@ struct TrieNode {
 }
 
 impl Access {
-    /// Adds a role, given the data of its node.
+    /// Adds a role to the index. `data` is the role's definition, as stored in the role's znode.
     pub fn add(&mut self, data: &[u8]) {
         let (role, mut holders, mut has_paths) = (self.holders.len(), Vec::new(), false);
         for line in lines(data).flatten() {
@@ -54,7 +55,7 @@ impl Access {
         }
     }
 
-    /// Returns whether no role names a path.
+    /// Returns whether no role grants permissions on any path.
     pub fn is_empty(&self) -> bool {
         self.holders.is_empty()
     }
@@ -72,7 +73,8 @@ impl Access {
             for (role, permissions) in nodes.iter().flat_map(|node| &node.allowed) {
                 is_open = false;
                 let holders = &self.holders[*role];
-                // Check for a role without holders, because an empty ACL would permit every caller.
+                // A role without holders must match no caller, but `acl::permits` treats an empty list as
+                // open to all.
                 if permissions.intersects(requested)
                     && !holders.is_empty()
                     && acl::permits(holders, Permissions::READ, identities)

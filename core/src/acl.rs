@@ -144,16 +144,16 @@ impl Identity {
     }
 }
 
-/// The maximum number of entries in an ACL, because each check scans all of them. A longer ACL is rejected
-/// with [`ErrorKind::InvalidAcl`].
+/// The maximum number of entries in an ACL. The limit keeps permission checks cheap, because each check scans
+/// the whole ACL. A longer ACL is rejected with [`ErrorKind::InvalidAcl`].
 pub const ACL_ENTRIES_MAX: usize = 256;
 
-/// The maximum length in bytes of the id in an ACL entry or an authenticated identity. The limit bounds
-/// memory: the change log keeps interned ACLs alive after their nodes are deleted.
+/// The maximum length in bytes of the id in an ACL entry or an authenticated identity. The limit bounds the
+/// memory that ACLs use, because the change log keeps an ACL in memory even after its nodes are deleted.
 pub const ID_BYTES_MAX: usize = 1024;
 
-/// Returns whether this list gives the identities one of the `requested` permissions. The superuser has all.
-/// An empty list allows everything.
+/// Returns whether the ACL `list` grants `identities` at least one of the `requested` permissions. The
+/// superuser has all permissions, and an empty ACL allows everything.
 pub fn permits(list: &[AclEntry], requested: Permissions, identities: &[Identity]) -> bool {
     if list.is_empty() {
         return true;

@@ -40,7 +40,7 @@ impl AclTable {
         &self.entry(id).list
     }
 
-    /// Returns the estimated size of the ACL in bytes. The estimate is the same on all members.
+    /// Returns the estimated size of the ACL in bytes. All members compute the same estimate.
     pub fn weight(&self, id: AclId) -> u64 {
         self.entry(id).weight
     }
@@ -81,7 +81,7 @@ impl AclTable {
         self.entry_mut(id).users += 1;
     }
 
-    /// Decrements the reference count. Returns true if it reached zero; the caller must then call
+    /// Decrements an ACL's reference count. Returns true if the count reached zero; the caller must then call
     /// [`AclTable::remove`].
     pub fn release(&mut self, id: AclId) -> bool {
         let entry = self.entry_mut(id);
@@ -126,11 +126,11 @@ impl AclTable {
     }
 
     fn entry(&self, id: AclId) -> &Interned {
-        self.entries[id as usize].as_ref().expect("ids are held only while in use")
+        self.entries[id as usize].as_ref().expect("a referenced ACL id is always in the table")
     }
 
     fn entry_mut(&mut self, id: AclId) -> &mut Interned {
-        self.entries[id as usize].as_mut().expect("ids are held only while in use")
+        self.entries[id as usize].as_mut().expect("a referenced ACL id is always in the table")
     }
 }
 

@@ -12,7 +12,7 @@ use crate::id::Timestamp;
 
 /// The payload format version that this code writes, and the only one it reads.
 const VERSION: u8 = 1;
-/// The size in bytes of the fixed prefix: format version, time and entropy.
+/// The size in bytes of the fixed prefix of a payload: format version, time and entropy.
 const HEAD_BYTES: usize = 1 + 8 + 16;
 
 /// Builds the payload of a log entry.
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn a_payload_round_trips() {
-        let (header, commands) = Batch::parse(&payload()).expect("well formed");
+        let (header, commands) = Batch::parse(&payload()).expect("the payload is well formed");
         assert_eq!(header, EntryHeader { time: Timestamp(-5), entropy: [9; 16] });
         assert_eq!(commands.collect::<Vec<_>>(), [Ok(command("/a")), Ok(command("/b"))]);
     }

@@ -38,7 +38,8 @@ pub struct Change {
     pub value: Value,
     /// The node's ACL at the time of the change. Only clients with READ receive the event.
     pub acl: Arc<[AclEntry]>,
-    /// The parent's ACL. Only clients with READ receive the `NodeChildrenChanged` event.
+    /// The ACL of the node's parent. Only clients with READ on the parent receive the `NodeChildrenChanged`
+    /// event.
     pub parent_acl: Arc<[AclEntry]>,
 }
 
@@ -84,7 +85,8 @@ pub struct EventBody {
 pub struct WatchEvent {
     /// The contents of the event.
     pub body: Arc<EventBody>,
-    /// Whether a matching watch requested the value. If not, frontends omit the value.
+    /// Whether any matching watch requested the node's data. If none did, frontends omit the data from the
+    /// event.
     pub with_value: bool,
     /// The connection's watches that matched, sorted.
     pub watches: Vec<WatchId>,

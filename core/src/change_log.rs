@@ -2,8 +2,10 @@
 //!
 //! Changes are encoded into blocks, and each block is stored as one record. A block grows until it is full,
 //! and is evicted as a whole. Block boundaries depend only on the changes, so all members have the same
-//! blocks. Changes refer to ACLs by id, which keeps those ACLs alive, so the size of each ACL also counts
-//! towards the limit, once per block.
+//! blocks.
+//!
+//! A change refers to ACLs by id, which keeps those ACLs in memory. Therefore each ACL's size also counts
+//! towards the size limit, once for every block that refers to the ACL.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -21,10 +23,11 @@ use crate::znode::Stat;
 
 /// The size in bytes at which a block is full.
 const BLOCK_BYTES: usize = 16 * 1024;
-/// The hard limit in bytes on a value in the change log, regardless of settings. A block, including its last
-/// change, must fit in one part of a record.
+/// The maximum size in bytes of node data in the change log, regardless of settings. The limit ensures that a
+/// full block, including the change that filled it, is at most [`PART_BYTES`] long and can be stored under
+/// one key.
 pub(crate) const VALUE_BYTES_MAX: usize = 7 * 1024;
-/// An upper bound on the encoded size of a change, excluding its path and value.
+/// An upper bound in bytes on the encoded size of a change, excluding its path and node data.
 const HEAD_BYTES_MAX: usize = 512;
 const _: () = assert!(BLOCK_BYTES + VALUE_BYTES_MAX + PATH_BYTES_MAX + HEAD_BYTES_MAX <= PART_BYTES);
 
@@ -38,7 +41,7 @@ pub(crate) struct Block {
     pub hash: u128,
     /// The ACLs that the changes refer to, each with its reference count.
     acls: Vec<(AclId, u64)>,
-    /// The estimated size of those ACLs in bytes.
+    /// The estimated total size in bytes of the ACLs that the block's changes refer to.
     acl_weight: u64,
 }
 
@@ -156,8 +159,8 @@ impl ChangeLog {
         Some((number, block))
     }
 
-    /// Returns the changes after `position`, oldest first. The caller must check that `position` is not below
-    /// the floor.
+    /// Returns the changes after `position`, oldest first. The caller must first check that none of them has
+    /// been evicted, that is, that `position` is not below [`ChangeLog::floor`].
     pub fn since<'a>(&'a self, position: Position, acls: &'a AclTable) -> impl Iterator<Item = Change> + 'a {
         let repeats = is_injected(InjectedBug::ReplayRepeats);
         let start = self.blocks.partition_point(|block| block.last <= position && !repeats);
@@ -167,14 +170,14 @@ impl ChangeLog {
                 let mut reader = Reader::new(&block.bytes, "change");
                 std::iter::from_fn(move || (!reader.is_empty()).then(|| decode(&mut reader)))
             })
-            .map(|decoded| decoded.expect("the log holds what was encoded or checked at load"))
+            .map(|decoded| decoded.expect("the change log contains only validly encoded changes"))
             .filter(move |encoded| encoded.position > position || (repeats && encoded.position == position))
             .skip(usize::from(is_injected(InjectedBug::ReplaySkips)))
             .map(|encoded| encoded.open(acls))
     }
 
-    /// Finds the newest block that ends before `position`. Returns the block's first position and its changes
-    /// whose paths match the predicate, oldest first.
+    /// Finds the newest block that ends before `position`. Returns the position of the block's first change,
+    /// and the block's changes whose paths satisfy `matches_path`, oldest first.
     pub fn block_before(
         &self,
         position: Position,
@@ -185,7 +188,7 @@ impl ChangeLog {
         let block = self.blocks.get(behind.checked_sub(1)?)?;
         let (mut reader, mut first, mut found) = (Reader::new(&block.bytes, "change"), None, Vec::new());
         while !reader.is_empty() {
-            let encoded = decode(&mut reader).expect("the log holds what was encoded or checked at load");
+            let encoded = decode(&mut reader).expect("the change log contains only validly encoded changes");
             first.get_or_insert(encoded.position);
             if matches_path(encoded.path) {
                 found.push(encoded.open(acls));
@@ -245,7 +248,7 @@ impl ChangeLog {
                 if before.is_empty() {
                     return None;
                 }
-                decode(&mut reader).expect("the log holds what was encoded or checked at load");
+                decode(&mut reader).expect("the change log contains only validly encoded changes");
                 Some(&before[..before.len() - reader.rest().len()])
             })
         })

@@ -15,18 +15,19 @@ use crate::codec::DecodeError;
 pub struct Boot {
     /// The boot counter: how many times the member has started from this data directory, including this boot.
     pub number: u64,
-    /// A random value unique to this boot, because a copy of the data directory may reach the same counter.
+    /// A random id of this boot. The counter alone is not unique, because a member that is started from a
+    /// copy of the data directory can reach the same count.
     pub mark: u64,
 }
 
 /// The replicated metadata of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterRecord {
-    /// The cluster version, which determines the behaviour of apply.
+    /// The cluster version, which determines how the state machine applies commands.
     pub cluster_version: ClusterVersion,
-    /// The cluster id; 0 at cluster version 1.
+    /// The cluster id. It is 0 while the cluster version is 1, because that version does not store the id.
     pub id: u128,
-    /// The clusters whose snapshots this one was restored from, oldest first.
+    /// The ids of the clusters whose snapshots this cluster was restored from, oldest first.
     pub ancestors: Vec<u128>,
     /// The latest known boot of each member, by member id.
     pub boots: BTreeMap<u64, Boot>,
@@ -35,7 +36,7 @@ pub struct ClusterRecord {
 /// One entry of the stored cluster record.
 #[derive(Debug, Serialize, Deserialize)]
 enum ClusterField {
-    // The order is part of the stored format: append only.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
     ClusterVersion(u32),
     Id(u128),
     Ancestor(u128),

@@ -1,9 +1,10 @@
 //! Cluster versions, and the changes in behaviour that each one enables.
 //!
-//! Members may run different releases during a rolling upgrade, so apply follows the version that the cluster
-//! has agreed on, not the newest that this build supports. Any change to a reply, a record, a default or a
-//! command needs a new version, gated by its own method on [`ClusterVersion`]. Bug fixes are no exception: members
-//! that differ by one byte have different digests, and the minority is stopped.
+//! Members may run different releases during a rolling upgrade. The state machine therefore follows the
+//! version that the cluster has agreed on, not the newest version that this build supports. Any change to a
+//! reply, a record, a default or a command needs a new version, gated by its own method on
+//! [`ClusterVersion`]. Bug fixes are no exception: members whose states differ by one byte have different
+//! digests, and the members in the minority are stopped.
 //!
 //! [`Operation::Upgrade`] raises the version. It can never be lowered.
 
@@ -17,7 +18,7 @@ pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(2);
 /// The release that introduced each cluster version, starting with version 1.
 const RELEASES: [&str; NEWEST_VERSION.0 as usize] = ["0.1.0", "0.2.0"];
 
-/// A cluster version, which determines the exact behaviour of apply.
+/// A cluster version, which determines exactly how the state machine applies commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ClusterVersion(pub u32);
 
@@ -47,8 +48,8 @@ impl ClusterVersion {
         self.0 >= 2
     }
 
-    /// Returns whether lock guards handle sequence numbers that have wrapped to negative after 2³¹
-    /// contenders. Since version 2.
+    /// Returns whether lock guards handle sequence numbers that have wrapped around to negative values, which
+    /// happens after 2³¹ contenders have queued for one lock. Since version 2.
     pub fn handles_wrapped_lock_numbers(self) -> bool {
         self.0 >= 2
     }
@@ -58,8 +59,9 @@ impl ClusterVersion {
         self.0 >= 2
     }
 
-    /// Returns whether members serve instances imported from linked clusters. Since version 2. This does not
-    /// affect apply, but members that disagreed would compute different owners for keys.
+    /// Returns whether members serve instances imported from linked clusters. Since version 2. The state
+    /// machine is not affected, but all members must switch together: otherwise their hash rings would
+    /// contain different instances, and would map a key to different owners.
     pub fn supports_links(self) -> bool {
         self.0 >= 2
     }
@@ -132,11 +134,11 @@ pub fn decode_version_prefix(bytes: &[u8]) -> Result<(ClusterVersion, &[u8]), Ve
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VersionPrefixError {
     /// The version prefix is truncated.
-    #[error("the version prefix is truncated")]
+    #[error("the stored state is corrupt: its version prefix is truncated")]
     Short,
     /// The metadata has an unsupported format.
     #[error(
-        "it has format {0}, and this release reads formats 1 and 2: use the release that wrote it, or a later one"
+        "the stored state has format {0}, but this release reads only formats 1 and 2: use the release that wrote the state, or a later one"
     )]
     Format(u32),
     /// The state was written at an unsupported cluster version.

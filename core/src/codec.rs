@@ -103,8 +103,8 @@ impl<'a> Reader<'a> {
         self.rest.is_empty()
     }
 
-    /// Reads a fixed-width counter. Rejects values above `u64::MAX / 2`, which no cluster reaches, so that
-    /// incrementing the counter cannot overflow.
+    /// Reads a counter stored as eight little-endian bytes. Values above `u64::MAX / 2` are rejected as
+    /// corrupt: no cluster counts that high, and incrementing such a value could overflow.
     pub fn counter(&mut self) -> Result<u64, DecodeError> {
         let count = u64::from_le_bytes(self.array()?);
         if count > u64::MAX / 2 { Err(self.error()) } else { Ok(count) }

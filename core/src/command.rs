@@ -1,6 +1,6 @@
 //! Commands: the writes that log entries carry to the state machine.
 //!
-//! The coordinator turns a frontend's request into a [`Command`]. The leader adds a [`EntryHeader`] when it
+//! The coordinator turns a frontend's request into a [`Command`]. The leader adds an [`EntryHeader`] when it
 //! batches commands into one entry. Invariants:
 //! - apply reads only the state, the entry header and the command;
 //! - the encoding (postcard) is a stored format: enum variants are appended, never reordered
@@ -29,7 +29,7 @@ pub struct EntryHeader {
 /// One write, as stored in the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// The source of the command, which also receives the response.
+    /// The source of the command. The response is sent back to this source.
     pub origin: Origin,
     /// The caller's identities, in the order in which the connection acquired them.
     pub identities: Vec<Identity>,
@@ -46,23 +46,25 @@ pub enum Origin {
         session: SessionId,
         /// The epoch of the connection that sent the write. Apply rejects writes from an older epoch.
         epoch: AttachEpoch,
-        /// The write's sequence number within the session. Apply rejects a gap, and returns the cached reply
-        /// for a retry.
+        /// The write's sequence number within the session. The state machine rejects a write that skips a
+        /// number, and returns the cached reply if a number is repeated.
         number: WriteNumber,
-        /// The client has received all replies up to this number, so the state may drop them.
+        /// The highest write number up to which the client has received all replies. The state machine may
+        /// drop those replies from its cache.
         acknowledged: WriteNumber,
     },
     /// A write without a session. `member` matches the result to the waiting caller by `ticket`.
     Call {
         /// The member that waits for the result.
         member: MemberId,
-        /// That member's id for the call, unique across its restarts.
+        /// The id that the waiting member assigned to the call. It is unique across that member's restarts.
         ticket: u64,
-        /// If set, retries with the same id take effect only once, within a window of state time.
+        /// An optional idempotency key. Retries with the same key take effect only once, as long as they
+        /// arrive within the deduplication window.
         request: Option<RequestId>,
     },
-    /// Internal housekeeping by the cluster. The operation carries the state that it was based on, so
-    /// applying it twice is a no-op.
+    /// A command that the cluster issues itself, such as a session expiry. The operation includes the values
+    /// that the decision was based on, so that applying it a second time is a no-op.
     Internal,
 }
 
@@ -72,14 +74,14 @@ pub struct RequestId {
     /// When the client first sent the request. An id older than the deduplication window is rejected with
     /// `OutcomeUnknown`.
     pub issued: Timestamp,
-    /// Unique among all requests issued at that time.
+    /// A value that distinguishes this request from all others with the same `issued` time.
     pub nonce: [u8; 16],
 }
 
 /// The operation that a command performs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operation {
-    // The order is part of the stored format: append only.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
     /// Create a node.
     Create(Create),
     /// Delete a childless node.
@@ -118,17 +120,18 @@ pub enum Operation {
     },
     /// Apply several operations atomically, under one zxid.
     Multi(Vec<MultiOperation>),
-    /// A write that was rejected before it was proposed. It still consumes its write number, so that the
-    /// session's numbers have no gap.
+    /// A write that was rejected before it was proposed to Raft. It is logged anyway to consume its write
+    /// number, so that the session's write numbers have no gap.
     Rejected(Error),
-    /// Open a session. Only with [`Origin::Call`].
+    /// Open a session. Valid only in a command whose origin is [`Origin::Call`].
     OpenSession {
         /// The negotiated session timeout in milliseconds.
         timeout_ms: u32,
         /// The member that the session is attached to.
         member: MemberId,
     },
-    /// Take over a session on a new connection. Only with [`Origin::Call`].
+    /// Attach an existing session to a new connection. Valid only in a command whose origin is
+    /// [`Origin::Call`].
     Attach {
         /// The session id.
         session: SessionId,
@@ -143,8 +146,8 @@ pub enum Operation {
     CloseSession {
         /// The session id.
         session: SessionId,
-        /// Why the session ends. An expiry is a no-op if the session's epoch has changed since the leader
-        /// decided on it.
+        /// Why the session ends. An expiry is ignored if the session has reconnected, and so has a new epoch,
+        /// since the leader decided to expire it.
         reason: CloseReason,
     },
     /// Delete a TTL or container node, unless it has changed since the leader found it expired.
@@ -162,7 +165,7 @@ pub enum Operation {
     Set(Setting),
     /// Publish the membership at /zookeeper/config.
     PublishConfig {
-        /// The node's new data.
+        /// The membership as text, which becomes the data of `/zookeeper/config`.
         text: Bytes,
     },
     /// A no-op that marks a log position at which every member reports its digest.
@@ -192,7 +195,7 @@ impl Operation {
         self.paths().next()
     }
 
-    /// Returns all paths that a client's write modifies. Checks and guards are skipped.
+    /// Returns all paths that a client's write modifies. The paths of checks and guards are not included.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         let (own, parts): (_, &[MultiOperation]) = match self {
             Operation::Create(Create { path, .. })
@@ -206,8 +209,8 @@ impl Operation {
         own.into_iter().chain(parts.iter().filter_map(MultiOperation::written_path))
     }
 
-    /// Returns whether the operation can make the tree larger. Such operations are rejected first when the
-    /// disk fills up.
+    /// Returns whether the operation can make the tree larger. Such operations are rejected when the disk is
+    /// nearly full, while other writes are still accepted.
     pub fn grows(&self) -> bool {
         match self {
             Operation::Create(_) | Operation::SetData { .. } | Operation::SetAcl { .. } => true,
@@ -252,7 +255,7 @@ pub struct Create {
 /// One operation of a multi.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MultiOperation {
-    // The order is part of the stored format: append only.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
     /// Create a node, like [`Operation::Create`].
     Create(Create),
     /// Delete a childless node, like [`Operation::Delete`].
@@ -294,8 +297,9 @@ impl MultiOperation {
     }
 }
 
-/// The name prefix of lock contender nodes. A sequence number follows it, so name order is queue order. While
-/// a lock has a contender, children with other names are ignored.
+/// The name prefix of the child nodes that contend for a lock. A sequence number follows the prefix, so
+/// sorting by name gives the queue order. While a lock node has such a child, its other children cannot hold
+/// the lock.
 pub const CONTENDER: &str = "lock-";
 
 /// Returns whether a child of a lock node is a contender, based on its name.
@@ -303,8 +307,9 @@ pub fn is_contender(name: &str) -> bool {
     name.strip_prefix(CONTENDER).is_some_and(|number| !number.is_empty())
 }
 
-/// The name parts that precede a contender's sequence number in known lock recipes: `lock-` in ours,
-/// Curator's and go-zookeeper's; the others in kazoo's lock and in the read-write locks of kazoo and Curator.
+/// The strings that precede the sequence number in a contender's name, for the known lock recipes. Quorate,
+/// Curator and go-zookeeper use `lock-`. The other markers come from kazoo's lock and from the read-write
+/// locks of kazoo and Curator.
 const CONTENDER_MARKERS: [&str; 5] = ["lock-", "__lock__", "__rlock__", "__READ__", "__WRIT__"];
 
 /// Returns a contender's position in the lock queue, or `None` if `name` is not a contender of any known
@@ -325,7 +330,7 @@ pub fn queue_number(name: &str) -> Option<u32> {
 /// A precondition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Guard {
-    // The order is part of the stored format: append only.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
     /// The lock at `path` is currently held with the fencing token `token`. That is, the first
     /// [contender](CONTENDER), or the first child if there is no contender, was created by transaction
     /// `token`.
@@ -335,14 +340,14 @@ pub enum Guard {
         /// The fencing token: the zxid that created the holder's contender node.
         token: Zxid,
     },
-    /// The node exists and its data was last set by exactly this transaction.
+    /// The node exists, and its data was last set by the transaction `zxid`.
     Modified {
         /// The path of the node.
         path: String,
         /// The expected mzxid.
         zxid: Zxid,
     },
-    /// The node exists and was created by exactly this transaction.
+    /// The node exists, and was created by the transaction `zxid`.
     Created {
         /// The path of the node.
         path: String,
@@ -363,8 +368,8 @@ impl Command {
         *out = encoded.expect("a command is always serializable");
     }
 
-    /// Returns the encoded command. The size is computed first, because a growing buffer would copy a large
-    /// value twice.
+    /// Returns the encoded command. The buffer is allocated at its final size, because growing it would copy
+    /// large node data a second time.
     pub fn encoded(&self) -> Bytes {
         let length = postcard::serialize_with_flavor(self, postcard::ser_flavors::Size::default());
         let mut bytes = Vec::with_capacity(length.expect("a command is always serializable"));

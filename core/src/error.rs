@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// Why a request was rejected. The kind determines what the caller can do next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum ErrorKind {
-    // The order is part of the stored format: append only.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
     /// The node does not exist.
     NoNode,
     /// The node exists already.
@@ -66,7 +66,8 @@ pub enum ErrorKind {
     OutcomeUnknown,
     /// The change log no longer contains the requested position. Read the current state, then watch again.
     WatchGap,
-    /// This member has not applied what the client has seen; retry, or try another member.
+    /// This member has not yet applied all transactions that the client has seen. Retry, or try another
+    /// member.
     MemberBehind,
     /// There is no leader or no quorum, and the request had no effect. Retry later.
     Unavailable,

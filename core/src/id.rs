@@ -29,7 +29,8 @@ impl SessionId {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct MemberId(pub u64);
 
-/// Counts how often a session has been attached to a connection. Commands from an older epoch are rejected.
+/// The number of times that a session has been attached to a connection. Commands that carry an older epoch
+/// come from a previous connection, and are rejected.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttachEpoch(pub u64);
 
@@ -85,7 +86,8 @@ fn date(days: i64) -> (i64, i64, i64) {
 pub struct Position {
     /// The zxid of the transaction.
     pub zxid: Zxid,
-    /// The index of the event within the transaction, from 0. `u32::MAX` is after all of its events.
+    /// The index of the event within the transaction, starting at 0. `u32::MAX` denotes the position after
+    /// the transaction's last event.
     pub ordinal: u32,
 }
 

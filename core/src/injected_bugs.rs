@@ -29,7 +29,7 @@ injected_bugs! {
     WatchesAfterReplies = "watches_after_replies",
     /// Each member expires the sessions whose heartbeats it has not received directly.
     ExpireByLocalClock = "expire_by_local_clock",
-    /// Commands of a session's older attachments still take effect.
+    /// Commands from a session's previous connections still take effect.
     OldEpochWrites = "old_epoch_writes",
     /// A leader acknowledges heartbeats without a quorum round.
     HeartbeatWithoutQuorum = "heartbeat_without_quorum",
@@ -40,10 +40,10 @@ injected_bugs! {
     ForgetsNewLeader = "forgets_new_leader",
     /// A leader that restarts within its term continues to lead in that term.
     RestartedLeaderKeepsTerm = "restarted_leader_keeps_term",
-    /// A membership change that a leader change interrupted is never completed, so the old voters still
-    /// count.
+    /// If a leader change interrupts a membership change, the membership change is never completed, so the
+    /// old voters still count towards the quorum.
     InterruptedChangeNotResumed = "interrupted_change_not_resumed",
-    /// A leader relies on openraft's read index to confirm its leadership.
+    /// A leader confirms its leadership with openraft's read index instead of Quorate's own quorum check.
     TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
     /// A leader ignores members of release 0.1.0 when it confirms its leadership.
     OldMembersIgnored = "old_members_ignored",
@@ -53,7 +53,7 @@ injected_bugs! {
     VersionsIgnored = "versions_ignored",
     /// Ephemeral nodes outlive their session.
     EphemeralsNotDeleted = "ephemerals_not_deleted",
-    /// A linearizable read does not wait for what was committed before it.
+    /// A linearizable read is served without waiting until all previously committed entries are applied.
     ReadsDoNotWait = "reads_do_not_wait",
     /// A re-elected leader reuses the expiry deadlines from its earlier term.
     OldDeadlines = "old_deadlines",
@@ -65,7 +65,7 @@ injected_bugs! {
     LastWriteForgotten = "last_write_forgotten",
     /// A session's write is applied even though the preceding write number is missing.
     WriteGapsAccepted = "write_gaps_accepted",
-    /// A new session gets the number of sessions as its id.
+    /// A new session's id is derived from the number of open sessions, so ids are reused.
     SessionIdsRepeat = "session_ids_repeat",
     /// Attaching a session to a new connection does not increment its epoch.
     AttachKeepsEpoch = "attach_keeps_epoch",
@@ -101,7 +101,8 @@ injected_bugs! {
     OneVoterConfirms = "one_voter_confirms",
     /// Each member applies entries with its own clock instead of the time in the entry header.
     TimeByMember = "time_by_member",
-    /// A deposed leader forwards its queued leader-only writes to the new leader.
+    /// A deposed leader forwards queued writes that only a leader may issue to the new leader, instead of
+    /// dropping them.
     UnfencedLeaderWrites = "unfenced_leader_writes",
     /// A peer connection that receives nothing stays open forever.
     NoPeerIdleTimeout = "no_peer_idle_timeout",

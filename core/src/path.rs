@@ -1,7 +1,7 @@
 //! Validates, splits and joins node paths.
 //!
-//! The path rules are ZooKeeper's (docs/semantics.md, "Paths"). ZooKeeper validates UTF-16 code units and
-//! rejects surrogates, so characters above U+FFFF are rejected here too.
+//! The path rules are ZooKeeper's (docs/semantics.md, "Paths"). ZooKeeper rejects UTF-16 surrogates, which
+//! Java uses to represent characters above U+FFFF. Those characters are therefore rejected here too.
 
 use crate::error::{Error, ErrorKind};
 
@@ -86,7 +86,7 @@ fn is_forbidden(character: char) -> bool {
 /// the root.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] without a slash or with a NUL character.
+/// [`ErrorKind::BadArguments`] if the path has no slash or contains a NUL character.
 pub fn split_last(path: &str) -> Result<(&str, &str), Error> {
     match last_slash(path) {
         Some(slash) if !path.contains('\0') => Ok((&path[..slash], &path[slash + 1..])),
@@ -115,8 +115,8 @@ pub fn join(parent: &str, name: &str) -> String {
     path
 }
 
-fn bad(path: &str, what: &str) -> Error {
-    Error::new(ErrorKind::BadArguments, format!("path {:?} {what}", excerpt(path)))
+fn bad(path: &str, problem: &str) -> Error {
+    Error::new(ErrorKind::BadArguments, format!("path {:?} {problem}", excerpt(path)))
 }
 
 /// Truncates a path to at most 200 bytes, for use in error messages.

@@ -36,7 +36,7 @@ pub fn diagnose(name: &str, contents: &[u8], label: &str) -> String {
             Some(first) if !first.ends_with(label) => {
                 format!("contains no {}, but a {}", label.to_lowercase(), first.to_lowercase())
             }
-            Some(_) => "is a damaged PEM file: copy it again".into(),
+            Some(_) => "is a damaged PEM file: copy the file again from its source".into(),
             None => format!("is not a PEM file: it has no -----BEGIN {label}----- line"),
         },
     }

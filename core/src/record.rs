@@ -27,7 +27,7 @@ pub struct Record {
     pub value: Bytes,
 }
 
-/// A put or delete that a checkpoint must apply to one key.
+/// A put or a delete of one key, which a checkpoint must write to storage.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordWrite {
     /// The key.
@@ -50,9 +50,11 @@ pub(crate) enum RecordId {
     Cluster,
 }
 
-/// The type tag of a cached reply in the digest. Replies are hashed individually, not as whole records.
+/// The tag byte that precedes a cached reply when it is hashed for the state digest. Each reply is hashed
+/// separately from its session's record.
 pub(crate) const ELEMENT_REPLY: u8 = 0x41;
-/// The type tag of a change in the digest. Changes are hashed individually, not as whole blocks.
+/// The tag byte that precedes a change when it is hashed for the state digest. Each change is hashed
+/// separately, rather than as part of its block.
 pub(crate) const ELEMENT_CHANGE: u8 = 0x42;
 
 impl RecordId {
@@ -138,9 +140,10 @@ pub(crate) fn part_count(length: usize) -> u16 {
     length.div_ceil(PART_BYTES).max(1).try_into().expect("request size limits keep values far below 3.7 GiB")
 }
 
-/// Hashes one element of the state. The digest is the wrapping sum of these hashes.
+/// Hashes one element of the state, such as a node or a cached reply. The state digest is the wrapping sum of
+/// all element hashes.
 pub(crate) fn element_hash(bytes: &[u8]) -> u128 {
-    // The fixed seed separates the digest from other uses of the hash. It is not a secret.
+    // The fixed seed makes these hashes differ from other uses of XXH3 on the same bytes. It is not a secret.
     xxh3_128_with_seed(bytes, 0x5155_4f52_4154_4531)
 }
 

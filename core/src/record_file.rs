@@ -1,4 +1,5 @@
-//! The format of files of sorted records: snapshots, the runs of large checkpoints, and the log in a backup.
+//! The file format for sorted records. It is used for snapshots, the sorted runs of large checkpoints, and
+//! the log entries in a backup.
 //!
 //! This file only encodes and decodes slices; its callers read and write the files. [`crate::record`]
 //! describes the records.
@@ -22,7 +23,8 @@ pub const HEADER: usize = 24;
 pub const CHUNK_HEADER: usize = 16;
 /// The size in bytes of the footer.
 pub const FOOTER: usize = 28;
-/// The maximum size of a chunk in bytes: the largest target size, plus headroom for one more record.
+/// The maximum size of a chunk in bytes. The writer completes a chunk at 1 MiB at the latest, and the extra
+/// 128 KiB allows for the record that crosses that size.
 pub const CHUNK_LIMIT: usize = (1 << 20) + (128 << 10);
 /// The version of the file format.
 pub const VERSION: u32 = 1;
@@ -37,7 +39,7 @@ const META_LIMIT: usize = 1 << 20;
 pub enum Kind {
     /// A complete state.
     Snapshot = 1,
-    /// Sorted changes of a checkpoint that is being written.
+    /// A sorted run of changed records, which is part of a checkpoint that is being written.
     Run = 2,
     /// Entries of the log, in a backup.
     Entries = 3,
@@ -78,7 +80,7 @@ pub fn meta_length(bytes: &[u8]) -> Result<usize, PieceError> {
     }
     let length = u32_at(bytes, 16) as usize;
     if length > META_LIMIT {
-        return damaged("the header's length is out of bounds");
+        return damaged("the file header is corrupt: its metadata length is out of bounds");
     }
     Ok(length)
 }
@@ -87,20 +89,20 @@ pub fn meta_length(bytes: &[u8]) -> Result<usize, PieceError> {
 pub fn decode_header(bytes: &[u8], kind: Kind) -> Result<&[u8], PieceError> {
     let length = meta_length(bytes)?;
     if bytes.len() != HEADER + length {
-        return damaged("the header is truncated");
+        return damaged("the file header is truncated");
     }
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&bytes[..20]);
     hasher.update(&bytes[HEADER..]);
     if hasher.finalize() != u32_at(bytes, 20) {
-        return damaged("the header's checksum does not match");
+        return damaged("the file header is corrupt: its checksum does not match");
     }
     match u32_at(bytes, 8) {
         VERSION => {}
         version => return Err(PieceError::Version(version)),
     }
     if bytes[12] != kind as u8 {
-        return damaged(format!("this is not a {kind:?} file"));
+        return damaged(format!("wrong kind of record file: expected a {kind:?} file"));
     }
     Ok(&bytes[HEADER..])
 }
@@ -183,11 +185,11 @@ impl PieceReader {
     /// Returns the total length of a chunk or footer, given its first [`CHUNK_HEADER`] bytes.
     pub fn piece_length(start: &[u8]) -> Result<usize, PieceError> {
         if start.len() < 4 {
-            return damaged("the file ends without its footer");
+            return damaged("the file is truncated: it ends without its footer");
         }
         match u32_at(start, 0) as usize {
             0 => Ok(FOOTER),
-            length if length > CHUNK_LIMIT => damaged("a chunk's length is out of bounds"),
+            length if length > CHUNK_LIMIT => damaged("a chunk is corrupt: its length is out of bounds"),
             length => Ok(CHUNK_HEADER + length),
         }
     }
@@ -205,10 +207,14 @@ impl PieceReader {
         }
         let crc = u32_at(&piece, 4);
         if chunk_crc(&piece) != crc {
-            return damaged("the chunk's checksum does not match");
+            return damaged("a chunk is corrupt: its checksum does not match");
         }
         if u64_at(&piece, 8) != self.chunks {
-            return damaged(format!("found chunk {}, expected chunk {}", u64_at(&piece, 8), self.chunks));
+            return damaged(format!(
+                "chunks are missing or out of order: found chunk {}, expected chunk {}",
+                u64_at(&piece, 8),
+                self.chunks
+            ));
         }
         self.chain.update(&crc.to_le_bytes());
         self.chunks += 1;
@@ -216,7 +222,7 @@ impl PieceReader {
         for record in records(&body) {
             let (key, _) = record?;
             if self.records > 0 && key <= self.last_key.as_slice() {
-                return damaged("the chunk's keys are not in order");
+                return damaged("a chunk is corrupt: its keys are not in order");
             }
             self.last_key.clear();
             self.last_key.extend_from_slice(key);
@@ -232,11 +238,11 @@ impl PieceReader {
 
     fn footer(&mut self, piece: &[u8]) -> Result<Piece, PieceError> {
         if crc32fast::hash(&piece[8..]) != u32_at(piece, 4) {
-            return damaged("the footer's checksum does not match");
+            return damaged("the footer is corrupt: its checksum does not match");
         }
         let totals = (u64_at(piece, 8), u64_at(piece, 16), u32_at(piece, 24));
         if totals != (self.chunks, self.records, self.chain.clone().finalize()) {
-            return damaged("the footer's totals do not match the preceding chunks");
+            return damaged("the file is corrupt: the footer's totals do not match the preceding chunks");
         }
         self.done = true;
         Ok(Piece::Footer)
@@ -263,7 +269,7 @@ pub fn records(body: &[u8]) -> impl Iterator<Item = Result<RecordSlices<'_>, Pie
 
 /// Appends a record.
 pub fn put_record(bytes: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
-    let key_length = u8::try_from(key.len()).expect("the core's keys are short");
+    let key_length = u8::try_from(key.len()).expect("record keys are shorter than 256 bytes");
     bytes.push(key_length);
     bytes.extend_from_slice(&value.map_or(TOMBSTONE, |value| value.len() as u32).to_le_bytes());
     bytes.extend_from_slice(key);
@@ -272,13 +278,13 @@ pub fn put_record(bytes: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
 
 fn take_record<'a>(rest: &mut &'a [u8]) -> Result<RecordSlices<'a>, PieceError> {
     if rest.len() < 5 {
-        return damaged("a record is truncated");
+        return damaged("a chunk is corrupt: its last record is truncated");
     }
     let key_end = 5 + rest[0] as usize;
     let length = u32_at(rest, 1);
     let value_end = key_end + if length == TOMBSTONE { 0 } else { length as usize };
     if rest.len() < value_end {
-        return damaged("a record is truncated");
+        return damaged("a chunk is corrupt: its last record is truncated");
     }
     let (record, behind) = rest.split_at(value_end);
     *rest = behind;
@@ -293,11 +299,11 @@ fn chunk_crc(chunk: &[u8]) -> u32 {
 }
 
 fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("four bytes"))
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("the slice has four bytes"))
 }
 
 fn u64_at(bytes: &[u8], offset: usize) -> u64 {
-    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"))
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("the slice has eight bytes"))
 }
 
 #[cfg(test)]
@@ -342,11 +348,11 @@ mod tests {
                 let mut bytes = bad[index].to_vec();
                 bytes[bit / 8] ^= 1 << (bit % 8);
                 bad[index] = bytes.into();
-                assert!(read(&bad).is_err(), "piece {index} bit {bit}");
+                assert!(read(&bad).is_err(), "flipping bit {bit} of piece {index} was not detected");
             }
             let mut bad = whole.clone();
             bad.remove(index);
-            assert!(read(&bad).is_err(), "without piece {index}");
+            assert!(read(&bad).is_err(), "removing piece {index} was not detected");
         }
         let mut bad = whole.clone();
         bad.swap(0, 1);
@@ -361,7 +367,7 @@ mod tests {
         for bit in 0..header.len() * 8 {
             let mut bad = header.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode_header(&bad, Kind::Run).is_err(), "bit {bit}");
+            assert!(decode_header(&bad, Kind::Run).is_err(), "flipping bit {bit} was not detected");
         }
     }
 }

@@ -57,7 +57,7 @@ impl WriteReply {
 /// The result of a successful write.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WriteResult {
-    // The order is part of the stored format: append only.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
     /// A node was created.
     Created {
         /// The full path, including the sequence number of a sequential node.
@@ -95,20 +95,21 @@ pub enum WriteResult {
 pub struct Attachment {
     /// The session id.
     pub session: SessionId,
-    /// The password. A client that knows it owns the session.
+    /// The session's password. Any client that knows it can take over the session.
     pub password: [u8; 16],
-    /// The negotiated timeout.
+    /// The negotiated session timeout in milliseconds.
     pub timeout_ms: u32,
     /// The session's epoch for this connection.
     pub epoch: AttachEpoch,
-    /// The session's last applied write. The unacknowledged replies up to this number are sent next.
+    /// The number of the session's last applied write. After a resume, the member resends the unacknowledged
+    /// replies up to this number.
     pub last_applied: WriteNumber,
 }
 
 /// The reply to a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadReply {
-    /// The last transaction this member had applied when it read.
+    /// The last transaction that the member had applied when it served the read.
     pub zxid: Zxid,
     /// The result of the read, or the error that rejected it.
     pub result: Result<ReadResult, Error>,

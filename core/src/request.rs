@@ -5,12 +5,12 @@ use crate::id::{Position, Zxid};
 /// How fresh a read must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Consistency {
-    /// Sees every write acknowledged anywhere before it was sent.
+    /// The read sees every write that any member acknowledged before the read was sent.
     #[default]
     Linearizable,
-    /// Sees the session's own writes, and never an older state than the session has already seen.
+    /// The read sees the session's own writes, and never an older state than the session has already seen.
     Session,
-    /// Sees at least this transaction.
+    /// The read sees at least the transaction with this zxid.
     AtLeast(Zxid),
 }
 
@@ -24,7 +24,7 @@ pub enum ReadRequest {
         /// If set, registers a one-shot data watch with this id.
         watch: Option<WatchId>,
     },
-    /// Reads the Stat. Can register a watch on a missing node too.
+    /// Reads a node's Stat. Can register a watch even if the node does not exist.
     Exists {
         /// The path of the node.
         path: String,
@@ -40,7 +40,7 @@ pub enum ReadRequest {
     List {
         /// The path of the parent.
         path: String,
-        /// If set, lists only the names that sort after this one.
+        /// If set, only children whose names sort after this name are listed.
         after: Option<String>,
         /// The maximum number of children to list; 0 means no limit.
         limit: u32,
@@ -65,7 +65,7 @@ pub enum ReadRequest {
     Multi(Vec<ReadRequest>),
     /// Returns the caller's identities.
     WhoAmI,
-    /// Later reads of this connection see everything committed before this.
+    /// Ensures that later reads on this connection see every write that was committed before the sync.
     Sync {
         /// A path that the reply echoes. The node need not exist.
         path: String,
@@ -110,14 +110,14 @@ pub struct WatchId(pub u64);
 /// The kind of a watch, which determines the events that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchKind {
-    /// Fires once, when the node's data changes or the node is deleted. Stored together with `Exists`
-    /// watches.
+    /// Fires once, when the node's data changes or the node is deleted. Data watches and `Exists` watches are
+    /// stored in the same list.
     Data,
     /// Fires once, when the node is created, changed or deleted.
     Exists,
     /// Fires once, when a child is created or deleted, or the node is deleted.
     Child,
-    /// Fires on every event of this node, of all four types.
+    /// Fires whenever the node is created, deleted or changed, or one of its children is created or deleted.
     Persistent,
     /// Fires on every creation, deletion and data change of this node and its descendants.
     Recursive,

@@ -1,9 +1,9 @@
 //! Deduplicates writes without a session: maps each request id to its reply, so that retries take effect
 //! once.
 //!
-//! The table has two limits. Ids older than a window of state time are rejected with `OutcomeUnknown`. When
-//! the table is full, new ids are rejected. `floor` only increases, so an evicted id is never mistaken for a
-//! new one, even if the window is extended.
+//! The table is limited in age and in size. An id older than the deduplication window is rejected with
+//! `OutcomeUnknown`, and new ids are rejected while the table is full. The start of the window (`floor`)
+//! never moves backwards, so an evicted id is never mistaken for a new one, even if the window is extended.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use crate::id::Timestamp;
 use crate::record::{RecordId, element_hash};
 use crate::tree::node::Mark;
 
-/// The bytes charged for an entry in addition to its reply.
+/// The estimated overhead of a table entry in bytes. It counts towards the table's size limit, in addition to
+/// the reply.
 const ENTRY_BYTES: u64 = 64;
 
 /// The cached reply to one write.
@@ -29,7 +30,7 @@ pub(crate) struct CachedRequest {
 pub(crate) struct RequestTable {
     entries: BTreeMap<RequestId, CachedRequest>,
     bytes: u64,
-    /// Ids issued before this time are outside the window, and may have been evicted.
+    /// The start of the deduplication window. Request ids issued before this time may have been evicted.
     pub floor: Timestamp,
 }
 
@@ -65,7 +66,8 @@ impl RequestTable {
         self.entries.insert(id, CachedRequest { reply, mark });
     }
 
-    /// Removes and returns the oldest entry if it was issued before the floor.
+    /// Removes and returns the oldest entry if its id was issued before the start of the deduplication
+    /// window.
     pub fn evict(&mut self) -> Option<(RequestId, CachedRequest)> {
         let (oldest, _) = self.entries.first_key_value()?;
         if oldest.issued >= self.floor {

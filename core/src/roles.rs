@@ -47,7 +47,7 @@ impl FromStr for Line {
         let Some((letters, path)) = line.split_once(' ').filter(|(letters, _)| !letters.contains(':')) else {
             return parse(line).map(Line::Holder);
         };
-        let bad = |why: String| Error::new(ErrorKind::BadArguments, format!("{line:?}: {why}"));
+        let bad = |problem: String| Error::new(ErrorKind::BadArguments, format!("{line:?}: {problem}"));
         let path = path.trim();
         path::validate(path).map_err(|error| bad(error.detail))?;
         Ok(Line::Allows { permissions: letters.parse().map_err(bad)?, path: path.into() })
@@ -94,7 +94,8 @@ pub fn check(path: &str, data: &[u8]) -> Result<(), Error> {
     Ok(())
 }
 
-/// A built-in role for cluster administration. Each role includes the permissions of the preceding ones.
+/// A built-in role for cluster administration. Each role includes the permissions of all less privileged
+/// roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// May view the members and their status.
@@ -124,8 +125,8 @@ impl Role {
     }
 }
 
-/// The subtrees that only the role `admin` may write: roles, and links, which determine the hosts that
-/// members connect to.
+/// The subtrees that only the role `admin` may write: the roles themselves, and the links to other clusters.
+/// Links are restricted because they determine which hosts the members connect to.
 const ADMIN_ONLY: [&str; 2] = [ROOT, LINKS];
 
 /// Returns whether only the role `admin` may write this node.

@@ -13,13 +13,15 @@ use crate::record::{ELEMENT_REPLY, RecordId, element_hash};
 use crate::reply::WriteReply;
 use crate::tree::node::{Mark, Slot};
 
-/// The maximum number of cached replies per session. Beyond it the oldest are dropped, even if
-/// unacknowledged. Members apply backpressure before a session reaches this limit ([`Session::is_reply_cache_full`]).
+/// The maximum number of cached replies per session. Above this limit the oldest replies are dropped, even if
+/// they are unacknowledged. Members apply backpressure before a session reaches the limit
+/// ([`Session::is_reply_cache_full`]).
 const REPLIES_MAX: usize = 64 << 10;
-/// The maximum estimated size in bytes of a session's cached replies. A connection's queue must be able to
-/// hold all of them when the session resumes.
+/// The maximum estimated size in bytes of a session's cached replies. When the session resumes, all of them
+/// may be resent at once, so they must fit in the connection's send queue.
 const REPLY_WEIGHT_MAX: usize = 32 << 20;
-/// The bytes charged for each result in a reply, because a decoded result is larger than its encoding.
+/// The estimated size in bytes of one decoded result in a reply. It is added to the reply's encoded size,
+/// because a decoded result takes more memory than its encoding.
 const RESULT_WEIGHT: usize = 128;
 
 /// The size in bytes of the fixed part of a session's record.
@@ -42,7 +44,7 @@ pub(crate) struct Session {
     reply_weight: usize,
     /// The sum of the cached replies' hashes.
     reply_hash: u128,
-    /// The digest contribution of the fixed fields.
+    /// The hash of the session's fixed-size fields, which is part of the state digest.
     head_hash: u128,
     /// The ephemeral nodes that the session owns.
     pub ephemerals: BTreeSet<Slot>,
@@ -123,8 +125,9 @@ impl Session {
             .filter(move |(number, _)| *number > after)
     }
 
-    /// Returns whether the client must acknowledge replies before its next write. The threshold leaves
-    /// headroom for writes that are already in flight.
+    /// Returns whether the reply cache is so full that the client must acknowledge replies before its next
+    /// write. The threshold is below the cache's hard limits, to leave space for the replies to writes that
+    /// are already in flight.
     pub fn is_reply_cache_full(&self, acknowledged: WriteNumber) -> bool {
         let is_reply_cache_full =
             |count, weight| count > REPLIES_MAX - REPLIES_MAX / 8 || weight > REPLY_WEIGHT_MAX / 2;
@@ -156,8 +159,8 @@ impl Session {
         true
     }
 
-    /// Advances `last_applied` and caches the write's reply, which has `results` results. Evicts the oldest
-    /// replies if the cache exceeds its limits, but always keeps the newest.
+    /// Advances `last_applied` and caches the write's reply. `results` is the number of results in the reply.
+    /// Evicts the oldest replies if the cache exceeds its limits, but always keeps the newest.
     pub fn applied(
         &mut self,
         id: SessionId,
@@ -240,7 +243,8 @@ fn reply_element(id: SessionId, number: WriteNumber, reply: &[u8], scratch: &mut
     element_hash(scratch)
 }
 
-/// Writes the prefix of a reply's digest element to `scratch`, and returns the prefix's length.
+/// Writes the bytes that precede a cached reply when it is hashed for the digest to `scratch`, and returns
+/// their length.
 fn start_element(id: SessionId, number: WriteNumber, scratch: &mut Vec<u8>) -> usize {
     let mut head = [0; 17];
     head[0] = ELEMENT_REPLY;

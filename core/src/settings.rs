@@ -1,4 +1,5 @@
-//! Settings that all members share, because apply uses them. Only a command changes them.
+//! The replicated settings. They affect how commands are applied, so all members must have the same values,
+//! and only a command in the Raft log can change them.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +7,8 @@ use serde::{Deserialize, Serialize};
 /// field: add new settings to the [cluster record](crate::cluster) instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Unused. [`State::cluster_version`](crate::state::State::cluster_version) has the version in force.
+    /// Unused, but part of the stored format.
+    /// [`State::cluster_version`](crate::state::State::cluster_version) returns the current cluster version.
     pub rules_version: u32,
     /// The size limit of the change log in bytes. A watch that resumes from an evicted position gets
     /// `WatchGap`.
@@ -15,7 +17,8 @@ pub struct Settings {
     pub change_value_bytes: u32,
     /// The size limit in bytes of the table of request ids and their replies. A full table rejects new ids.
     pub request_table_bytes: u64,
-    /// How long a request id is retained for deduplication, in milliseconds of state time.
+    /// How long a request id is retained for deduplication, in milliseconds, measured by the timestamps of
+    /// log entries.
     pub request_window_ms: i64,
     /// Whether hard quotas are enforced.
     pub enforce_quota: bool,
@@ -37,8 +40,8 @@ impl Default for Settings {
 /// One change of a setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Setting {
-    // The order is part of the stored format: append only.
-    /// Sets the unused [`Settings::rules_version`], if it is higher.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
+    /// Sets the unused [`Settings::rules_version`], if the new value is higher than the current one.
     RulesVersion(u32),
     /// Sets [`Settings::change_log_bytes`].
     ChangeLogBytes(u64),

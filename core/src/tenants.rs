@@ -1,7 +1,8 @@
 //! Quotas that extend ZooKeeper's: limits on the sessions, watches and writes per second in a subtree.
 //!
-//! They are stored in `/zookeeper/quota/PATH/quorate_limits`, next to ZooKeeper's quotas for nodes and bytes
-//! ([`crate::state`]). For each resource, the deepest path that limits it applies.
+//! The limits are stored in `/zookeeper/quota/PATH/quorate_limits`, next to ZooKeeper's quotas for nodes and
+//! bytes ([`crate::state`]). If nested subtrees limit the same resource, the limit of the innermost subtree
+//! applies.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,8 +63,8 @@ impl fmt::Display for Limits {
     }
 }
 
-/// Finds the deepest tenant at or above `path` for which `has` returns a value. Returns the tenant's path and
-/// that value.
+/// Finds the nearest entry of `tenants`, at `path` or one of its ancestors, for which `has` returns a value.
+/// Returns the entry's path and that value.
 pub fn deepest<'a, V, T>(
     tenants: &'a BTreeMap<String, V>,
     path: &str,
@@ -79,10 +80,10 @@ pub fn deepest<'a, V, T>(
     })
 }
 
-/// Returns the `QuotaExceeded` error for a tenant's limit on the resource `what`.
-pub fn exceeded(path: &str, max: u64, what: &str) -> Error {
+/// Returns the `QuotaExceeded` error for a tenant's limit on the given `resource`.
+pub fn exceeded(path: &str, max: u64, resource: &str) -> Error {
     let path = crate::path::excerpt(path);
-    Error::new(ErrorKind::QuotaExceeded, format!("the quota of {path} allows {max} {what}"))
+    Error::new(ErrorKind::QuotaExceeded, format!("the quota of {path} allows {max} {resource}"))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ pub enum TextError {
         byte: u8,
     },
     /// The file starts like UTF-16, but is not valid UTF-16.
-    #[error("invalid UTF-16: save the file as UTF-8")]
+    #[error("the file looks like UTF-16, but is not valid UTF-16: save the file as UTF-8")]
     BrokenUtf16,
     /// The file starts with a UTF-32 byte-order mark.
     #[error("UTF-32 is not supported: save the file as UTF-8")]
@@ -38,8 +38,8 @@ pub fn decode(bytes: &[u8]) -> Result<String, TextError> {
     Ok(normalize_line_endings(text))
 }
 
-/// Decodes like [`decode`], but falls back to Latin-1. For file formats that specify Latin-1 but are often
-/// saved as UTF-8.
+/// Decodes like [`decode`], but falls back to Latin-1 if the file is not valid UTF-8. Use it for file formats
+/// that specify Latin-1 but are often saved as UTF-8.
 ///
 /// # Errors
 /// The same as [`decode`], except that invalid UTF-8 is not an error.

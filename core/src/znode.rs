@@ -1,4 +1,4 @@
-//! What clients see of a znode: [`Stat`] and [`CreateMode`]. tree/ stores the nodes.
+//! The client-visible properties of a znode: [`Stat`] and [`CreateMode`]. The `tree` module stores the nodes.
 
 use serde::{Deserialize, Serialize};
 
@@ -56,13 +56,13 @@ impl CreateMode {
 pub struct Stat {
     /// The transaction that created the node.
     pub czxid: Zxid,
-    /// The transaction that last set its data.
+    /// The transaction that last set the node's data.
     pub mzxid: Zxid,
     /// The transaction that last created or deleted a child. Initially equal to `czxid`.
     pub pzxid: Zxid,
-    /// When it was created.
+    /// When the node was created.
     pub ctime: Timestamp,
-    /// When its data was last set.
+    /// When the node's data was last set.
     pub mtime: Timestamp,
     /// The data version: how many times the data was set. It skips −1 when it wraps around.
     pub version: i32,

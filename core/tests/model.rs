@@ -53,7 +53,8 @@ fn copy_password(model: &mut Model, applied: &Applied) {
     if let CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::SessionOpened(attachment)), .. }) =
         &applied.outcome
     {
-        let session = model.sessions.get_mut(&attachment.session.0).expect("the model opened it too");
+        let session =
+            model.sessions.get_mut(&attachment.session.0).expect("the model has opened the same session");
         session.password = attachment.password;
     }
 }
@@ -175,7 +176,7 @@ fn compare_sessions(state: &State, model: &Model) {
         let owned = model.nodes.iter().filter(|(_, node)| node.kind == naive::Kind::Ephemeral(*id));
         let owned: Vec<String> = owned.map(|(path, _)| path.clone()).collect();
         ephemerals += owned.len() as u64;
-        let view = state.session(SessionId(*id)).expect("listed above");
+        let view = state.session(SessionId(*id)).expect("every listed session exists");
         assert_eq!(view.ephemerals as usize, owned.len());
         assert_eq!((view.epoch.0, view.last_applied.0), (session.epoch, session.last_applied));
         assert_eq!((view.member.0, view.timeout_ms), (session.member, session.timeout_ms));
@@ -257,7 +258,8 @@ fn records(state: &State) -> Records {
     records.into_iter().collect()
 }
 
-/// Applies steps to both a state and the model. The model also resolves each step's session and node.
+/// A test harness that applies each step to both a real state and the model. The model is also used to pick
+/// the session and the node that a step refers to.
 struct Harness {
     model: Model,
     clock: i64,
@@ -318,7 +320,7 @@ proptest! {
             let (mut clock, count) = (harness.clock, harness.count + 1);
             let command = resolve(step, &mut clock, count, &harness.model);
             let Some((applied, _)) = harness.apply(step, &mut one) else { continue };
-            let (header, command) = command.expect("the step resolves as it did for the first state");
+            let (header, command) = command.expect("the step has already produced a command for the first state");
             prop_assert_eq!(applied, other.apply(&header, &command));
             prop_assert_eq!(one.digest(), other.digest());
         }
@@ -336,7 +338,7 @@ proptest! {
                 prop_assert_eq!(one.digest(), other.digest());
             }
             let Some((applied, _)) = harness.apply(step, &mut one) else { continue };
-            let (header, command) = command.expect("the step resolves as it did for the first state");
+            let (header, command) = command.expect("the step has already produced a command for the first state");
             prop_assert_eq!(applied, other.apply(&header, &command));
         }
         compare(&other, &harness.model);

@@ -214,7 +214,7 @@ fn writes_for_a_replaced_registration_are_rejected() {
         world.service(&orders).expect("service exists").entry("a").expect("instance exists").clone();
     assert_eq!(
         current.version, outdated.version,
-        "equal versions, so that only the guard can detect the replacement"
+        "the old and new nodes must have equal versions, so that only the czxid guard can detect the replacement"
     );
     // Late writes based on the old registration: a health check result, an update, a re-registration with a
     // higher generation, and a deregistration.
@@ -239,7 +239,8 @@ fn writes_for_a_replaced_registration_are_rejected() {
         assert_eq!(world.write_in(session, write.clone()), Err(ErrorKind::GuardFailed), "{write:?}");
         assert_eq!(world.service(&orders).expect("service exists").entry("a"), Some(&current));
     }
-    // An outdated write to the same registration fails with BadVersion instead of GuardFailed.
+    // If the instance was updated rather than replaced, an outdated write fails with BadVersion, not
+    // GuardFailed.
     let change = registration::change(&orders, &current, &Instance { weight: 2, ..new.clone() });
     world.write(change.expect("valid change")).expect("change the instance");
     assert_eq!(world.write(registration::deregister(&orders, &current)), Err(ErrorKind::BadVersion));
@@ -362,7 +363,7 @@ fn the_catalog_tracks_policies_invalid_nodes_and_deleted_services() {
     assert_eq!((service.entries().len(), service.unreadable()), (1, 2));
     assert_eq!(service.version(), world.state.zxid());
     world.assert_matches_loaded_catalog();
-    // Data too large for the change log is read from the node instead.
+    // The change log omits large data, so the catalog has to get this instance's data by reading its node.
     let mut large = instance("large");
     large.metadata.insert("notes".into(), "x".repeat(10_000));
     world.register(&orders, &large, None).expect("register");
@@ -372,13 +373,16 @@ fn the_catalog_tracks_policies_invalid_nodes_and_deleted_services() {
     world.write(all).expect("delete the service");
     assert!(world.service(&orders).is_none());
     world.assert_matches_loaded_catalog();
-    // A client that knew a version of the deleted service must get a gap error, not "unchanged".
+    // A client that requests a version of the deleted service must get `WatchGap`, rather than a reply that
+    // nothing has changed.
     for catalog in [&world.live_catalog, &world.load()] {
         for version in [last, world.state.zxid()] {
             let gap = catalog.service_at(&orders, version).expect_err("the version is not retained");
             assert_eq!(gap.kind, ErrorKind::WatchGap);
         }
-        assert!(catalog.service_at(&name("never"), Zxid(0)).expect("version 0 has no gap").is_none());
+        assert!(
+            catalog.service_at(&name("never"), Zxid(0)).expect("requesting version 0 never fails").is_none()
+        );
     }
 }
 
@@ -406,7 +410,7 @@ fn traffic_fails_over_to_linked_clusters() {
     write(&mut world, format!("{}/imports", orders.path()), b"");
     write(&mut world, orders.import_path("west"), &import(&["a", "c"], 9).encode());
     write(&mut world, orders.import_path("north"), &import(&["a"], 9).encode());
-    assert_eq!(serving(&world), "a b", "the local instances suffice");
+    assert_eq!(serving(&world), "a b", "imported instances are not used while the local ones are healthy");
     let service = world.service(&orders).expect("service exists");
     assert_eq!(service.entries().len(), 5);
     assert_eq!(service.entry("a.west").expect("instance exists").path(&orders), orders.import_path("west"));
@@ -423,7 +427,7 @@ fn traffic_fails_over_to_linked_clusters() {
     }
     assert_eq!(serving(&world), "a.west c.west", "failover follows the policy's order");
     write(&mut world, format!("{}/stale", orders.import_path("west")), b"");
-    assert_eq!(serving(&world), "a.north", "a stale cluster is the last resort");
+    assert_eq!(serving(&world), "a.north", "instances of an unreachable cluster are used last");
     let set = |path, import: Import| Operation::SetData { path, data: Some(import.encode()), version: -1 };
     world.write(set(orders.import_path("west"), import(&["c"], 12))).expect("set the data");
     world.assert_matches_loaded_catalog();
@@ -451,7 +455,7 @@ fn traffic_fails_over_to_linked_clusters() {
 #[test]
 fn writes_to_the_service_node_do_not_evict_old_versions() {
     let mut world = World::new();
-    let name = ServiceName::new("", "orders").expect("a name");
+    let name = ServiceName::new("", "orders").expect("the service name is valid");
     let create = |world: &mut World, path: String, data: Option<bytes::Bytes>| {
         let mode = CreateMode::Persistent;
         world
@@ -463,7 +467,11 @@ fn writes_to_the_service_node_do_not_evict_old_versions() {
         create(&mut world, path[..end].into(), None);
     }
     create(&mut world, path.clone(), None);
-    create(&mut world, name.instance_path("a").rsplit_once('/').expect("a parent").0.into(), None);
+    create(
+        &mut world,
+        name.instance_path("a").rsplit_once('/').expect("the path has a parent").0.into(),
+        None,
+    );
     create(&mut world, name.instance_path("a"), Some(Instance::new("a", "10.0.0.1", 80).encode()));
     let first = world.service(&name).expect("service exists").version();
     create(&mut world, name.instance_path("b"), Some(Instance::new("b", "10.0.0.2", 80).encode()));

@@ -31,8 +31,8 @@ const LENGTH: usize = 200;
 enum Action {
     /// Applies this many commands.
     Commands(usize),
-    /// Registers a watch that starts at the current position, or at the very first one if `from_start` is
-    /// set.
+    /// Registers a watch that starts at the current position, or at the beginning of the history if
+    /// `from_start` is set.
     Watch {
         path: &'static str,
         kind: WatchKind,
@@ -153,12 +153,12 @@ impl Harness {
         }) = outcome
         {
             let session = self.model.sessions.get_mut(&attachment.session.0);
-            session.expect("the model opened it too").password = attachment.password;
+            session.expect("the model has opened the same session").password = attachment.password;
         }
     }
 
-    /// Empties the change log. The model has no change log, so it applies two no-op transactions to keep its
-    /// zxid in step.
+    /// Empties the change log, which takes two transactions. The model has no change log, so it applies two
+    /// no-op transactions to keep its zxid equal to the state's.
     fn clear_change_log(&mut self) {
         let header = quorate_core::command::EntryHeader::default();
         let set = |setting| Command {
@@ -346,8 +346,8 @@ proptest! {
     }
 }
 
-/// The change log is evicted in blocks. From any position it returns all later changes, or a gap error if
-/// some were evicted.
+/// The change log is evicted in whole blocks. Reading from any position must return all later changes, or
+/// `WatchGap` if some of them were evicted.
 #[test]
 fn the_change_log_replays_from_any_position_or_reports_a_gap() {
     let mut state = State::new();
@@ -385,11 +385,11 @@ fn the_change_log_replays_from_any_position_or_reports_a_gap() {
     assert!(gaps > 300 && replays > 100, "{gaps} gaps, {replays} replays");
     assert_eq!(state.counts().changes, replays - 1, "every retained change can be replayed");
     let end = Position::after(state.zxid());
-    assert_eq!(state.changes_since(end).expect("the last position has no gap").count(), 0);
+    assert_eq!(state.changes_since(end).expect("reading from the newest position never fails").count(), 0);
 }
 
-/// The smallest case that a single position per connection would get wrong: one change triggers two watches,
-/// and the connection drops between the two events.
+/// Shows why clients track a resume position per watch rather than per connection: one change triggers two
+/// watches, and the connection drops between the two events.
 #[test]
 fn each_watch_needs_its_own_resume_position() {
     let mut state = State::new();

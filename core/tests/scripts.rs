@@ -67,7 +67,12 @@ fn scripts_produce_their_expected_output() {
             failures.push(format!("{}:{difference}", file.display()));
         }
     }
-    assert!(failures.is_empty(), "{} scripts differ\n\n{}", failures.len(), failures.join("\n\n"));
+    assert!(
+        failures.is_empty(),
+        "{} scripts did not produce their expected output\n\n{}",
+        failures.len(),
+        failures.join("\n\n")
+    );
 }
 
 #[test]
@@ -77,7 +82,10 @@ fn a_restart_after_every_command_changes_nothing() {
         let played = script.play(&mut World::new(Restarts::AfterEveryCommand));
         let steady = script.play(&mut World::new(Restarts::Never));
         if let Some(difference) = steady.difference(&played) {
-            panic!("{}: with restarts:{difference}", file.display());
+            panic!(
+                "{}: the output differs when the state is reloaded after every command:{difference}",
+                file.display()
+            );
         }
     }
 }
@@ -87,7 +95,10 @@ fn every_heading_of_the_semantics_has_a_test() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let mut covered: BTreeSet<String> = files().iter().flat_map(|file| load(file).headings()).collect();
     for (heading, test) in TESTED_ELSEWHERE {
-        assert!(root.join(test).exists(), "{heading}: {test} does not exist");
+        assert!(
+            root.join(test).exists(),
+            "{test}, which should cover the heading {heading:?}, does not exist"
+        );
         covered.insert(heading.to_owned());
     }
     let missing: Vec<_> = headings().difference(&covered).cloned().collect();

@@ -1,7 +1,7 @@
 //! Finds the faulty members of a cluster, and one root cause for each.
 //!
-//! One fault has many symptoms: a hung disk also stalls replication, and makes the member stale. The checks run from
-//! causes to symptoms, and the first that applies is reported.
+//! One fault has many symptoms: a hung disk also stalls replication, and makes the member serve stale data.
+//! Root causes are therefore checked before symptoms, and only the first check that fails is reported.
 
 use std::collections::BTreeMap;
 
@@ -10,16 +10,19 @@ use super::paths;
 use super::view::{ClusterView, MemberView};
 use crate::human::duration;
 
-/// A log write that is outstanding for this long is a fault.
+/// The time in milliseconds after which an unfinished log write is reported as a stalled disk.
 pub const DISK_STALL_MS: u64 = 2_000;
-/// Commits, replication or a member's writes that make no progress for this long are a fault.
+/// The time in milliseconds without progress after which commits, replication or a member's writes are
+/// reported as stalled.
 pub const STALL_MS: u64 = 3_000;
-/// A member is lagging if the oldest entry that it lacks is at least this old.
+/// The replication lag in milliseconds from which a member is reported as lagging. The lag is the age of the
+/// oldest log entry that the member lacks.
 const LAG_MS_MAX: u64 = 5_000;
-/// If the lag in time is not measured, a member is lagging if it lacks more entries than this.
+/// The number of missing log entries above which a member is reported as lagging. Used only if the leader
+/// does not report the lag in milliseconds.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 
-/// Returns the fault of each member that has one. `leader` is set only if it has a quorum.
+/// Returns the fault of each faulty member, by member id. `leader` is `None` unless a leader has a quorum.
 pub(super) fn of_members(view: &ClusterView, leader: Option<u64>) -> BTreeMap<u64, Finding> {
     let mut of_paths = paths::faults(view, leader);
     let leading = leader.and_then(|leader| view.member(leader));
@@ -48,16 +51,17 @@ fn unreachable(view: &ClusterView, member: &MemberView) -> Option<Finding> {
         return None;
     }
     let id = member.id;
-    let why = match member.timed_out {
-        true => "it is frozen, powered off or cut off",
-        false => "it is down or cut off",
+    let likely_cause = match member.timed_out {
+        true => "the member is frozen, powered off or cut off from the network",
+        false => "the member is down or cut off from the network",
     };
-    let mut what = format!("member {id} does not respond at {} or {}: {why}", member.client, member.peer);
+    let mut what =
+        format!("member {id} does not respond at {} or {}: {likely_cause}", member.client, member.peer);
     if !member.last_problems.is_empty() {
-        what.push_str(&format!(" (its last report: {})", member.last_problems.join("; ")));
+        what.push_str(&format!(" (problems in its last report: {})", member.last_problems.join("; ")));
     }
     let remedy = format!(
-        "check the member's host, network and log, and start it; if its disk is lost, run quorate cluster replace {id} NEW_ID …"
+        "check the member's host, network and log, and start the member if it is down; if its disk is lost, run quorate cluster replace {id} NEW_ID …"
     );
     Some(Finding::new(Severity::Warning, Cause::Unreachable, what, remedy))
 }
@@ -73,7 +77,8 @@ fn disk(member: &MemberView) -> Option<Finding> {
 
 fn commits(member: &MemberView, leader: Option<u64>) -> Option<Finding> {
     let stalled = Some(member.diagnostics()?.commit_stalled_ms).filter(|stalled| *stalled >= STALL_MS)?;
-    let what = format!("member {} leads, but has committed nothing for {}", member.id, duration(stalled));
+    let what =
+        format!("member {} is the leader, but has committed nothing for {}", member.id, duration(stalled));
     let remedy = "check the disks of the voters, and the network between them";
     (leader == Some(member.id)).then(|| Finding::new(Severity::Critical, Cause::CommitStalled, what, remedy))
 }
@@ -88,17 +93,18 @@ fn replication(member: &MemberView, leader: &MemberView) -> Option<Finding> {
 }
 
 fn stale(member: &MemberView, has_quorum: bool, leader: Option<&MemberView>) -> Option<Finding> {
-    // Without a quorum every member is stale, and the finding about the quorum covers that.
+    // Without a quorum every member is stale. The `NoQuorum` finding already reports that, so skip this
+    // check.
     if !has_quorum || !member.is_stale() {
         return None;
     }
     let reason = member.diagnostics().map(|own| &own.stale_reason).filter(|reason| !reason.is_empty());
     let reason = reason.map_or(String::new(), |reason| format!(" ({reason})"));
     let what =
-        format!("member {} does not follow the leader: it serves stale data or none{reason}", member.id);
-    let at = leader.map_or(String::new(), |leader| format!(" at {}", leader.peer));
+        format!("member {} does not follow the leader: it serves stale data or no data{reason}", member.id);
+    let at_leader_address = leader.map_or(String::new(), |leader| format!(" at {}", leader.peer));
     let remedy = format!(
-        "check the member's log, and that it can reach the leader{at} and is reachable at {}",
+        "check the member's log, and verify that the member can reach the leader{at_leader_address} and is reachable at {}",
         member.peer
     );
     Some(Finding::new(Severity::Critical, Cause::Stale, what, remedy))
@@ -113,8 +119,13 @@ fn writes(member: &MemberView, leader: &MemberView) -> Option<Finding> {
     {
         return None;
     }
-    let verb = if member.id == leader.id { "complete writes" } else { "forward writes to the leader" };
-    let what = format!("member {} cannot {verb}: none has completed for {}", member.id, duration(stalled));
+    let stalled_action =
+        if member.id == leader.id { "complete writes" } else { "forward writes to the leader" };
+    let what = format!(
+        "member {} cannot {stalled_action}: no write has completed for {}",
+        member.id,
+        duration(stalled)
+    );
     let remedy = format!("check the member's log, and its network path to the leader at {}", leader.peer);
     Some(Finding::new(Severity::Critical, Cause::WritesStalled, what, remedy))
 }
@@ -123,13 +134,14 @@ fn lag(view: &ClusterView, member: &MemberView, leader: Option<&MemberView>) -> 
     let newest = view.reports().map(|report| report.applied_index).max()?;
     let entries = newest - member.report.as_ref()?.applied_index;
     let measured = leader.filter(|leader| leader.diagnostics().is_some());
-    let behind = match measured.map(|leader| leader.peer(member.id).replication_lag_ms) {
+    let lag_amount = match measured.map(|leader| leader.peer(member.id).replication_lag_ms) {
         Some(lag_ms) if lag_ms >= LAG_MS_MAX => format!("at least {}", duration(lag_ms)),
-        // Reports are not taken at the same instant, so a count of entries is only the fallback.
+        // Members report their applied index at different times, so the entry count is imprecise. Use it only
+        // if the leader does not report the lag in milliseconds.
         None if entries > LAG_ENTRIES_MAX => format!("{entries} log entries"),
         _ => return None,
     };
-    let what = format!("member {} is {behind} behind", member.id);
+    let what = format!("member {} is {lag_amount} behind", member.id);
     let remedy =
         "check whether the member's disk, host or network is too slow; a new member needs time to catch up";
     Some(Finding::new(Severity::Warning, Cause::ReplicationLag, what, remedy))

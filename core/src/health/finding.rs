@@ -18,9 +18,9 @@ pub enum Severity {
 pub enum Cause {
     /// No leader has a quorum.
     NoQuorum,
-    /// There are two voters, so neither can fail.
+    /// The cluster has only two voters, so the failure of either one stops writes.
     TwoVoters,
-    /// The leader has entries outstanding, and commits none.
+    /// The leader has uncommitted entries, but its commit index does not advance.
     CommitStalled,
     /// A member does not respond.
     Unreachable,
@@ -32,7 +32,7 @@ pub enum Cause {
     LowBandwidth,
     /// A write to a member's log does not complete.
     DiskStalled,
-    /// A member lacks entries, and acknowledges no data.
+    /// Replication to a member makes no progress, although the member is missing log entries.
     ReplicationStalled,
     /// A member makes progress, but is far behind.
     ReplicationLag,
@@ -44,7 +44,7 @@ pub enum Cause {
     Removed,
     /// Some aspect of a member's health could not be checked.
     Unknown,
-    /// A member reports a problem of its own, such as a full disk.
+    /// A member reports a local problem, such as a full disk.
     MemberProblem,
     /// A member's disk is nearly full.
     DiskSpace,
@@ -56,7 +56,7 @@ pub enum Cause {
     Clock,
     /// Members hold different data.
     DataDiffers,
-    /// A member has no vote.
+    /// A member is an observer (a Raft learner), not a voter.
     Observer,
     /// An upgrade is not finished.
     Upgrade,
@@ -66,7 +66,7 @@ pub enum Cause {
     Link,
     /// Every client has administrative access to the cluster.
     OpenAdministration,
-    /// One of a client's endpoints does not lead to this cluster.
+    /// One of the endpoints that a client is configured with is unreachable, or belongs to another cluster.
     Endpoint,
 }
 

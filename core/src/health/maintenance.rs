@@ -9,14 +9,15 @@ use crate::id::Timestamp;
 
 /// The smallest clock skew that is reported, in milliseconds.
 pub const CLOCK_SKEW_MS: u64 = 2_000;
-/// Renewal of a certificate is overdue this close to its expiry.
+/// How long before its expiry a certificate is reported as due for renewal, in milliseconds.
 const CERTIFICATE_MS: i64 = 14 * 24 * 3_600_000;
-/// A backup that has not advanced for this long has stalled.
+/// The time in milliseconds without new data after which a backup is reported as stalled.
 const BACKUP_MS: i64 = 3_600_000;
-/// A member that uses more than this percentage of its open file limit is reported.
+/// The percentage of its open file limit above which a member gets a warning.
 const FILES_PERCENT: u64 = 85;
 
-/// Adds the findings about one member, other than its `fault`.
+/// Adds the maintenance findings for one member. `fault` is the member's fault, which the caller reports
+/// itself.
 pub(super) fn of_member(
     view: &ClusterView,
     member: &MemberView,
@@ -25,7 +26,8 @@ pub(super) fn of_member(
 ) {
     let id = member.id;
     if let Some(report) = &member.report {
-        // With a stalled disk, the member's self-reported problems would duplicate the fault.
+        // If the fault is a stalled disk, skip the problems that the member reports: they describe the same
+        // fault.
         if fault.is_none_or(|fault| fault.cause != Cause::DiskStalled) {
             findings.extend(report.problems.iter().map(|problem| {
                 Finding::new(
@@ -42,8 +44,9 @@ pub(super) fn of_member(
         findings.extend(unknown(view, member));
     }
     if let Some(ahead) = member.clock_ahead_ms.filter(|ahead| ahead.unsigned_abs() >= CLOCK_SKEW_MS) {
-        let side = if ahead > 0 { "ahead" } else { "behind" };
-        let what = format!("the clock of member {id} is {} {side}", duration(ahead.unsigned_abs()));
+        let ahead_or_behind = if ahead > 0 { "ahead" } else { "behind" };
+        let what =
+            format!("the clock of member {id} is {} {ahead_or_behind}", duration(ahead.unsigned_abs()));
         findings.push(Finding::new(
             Severity::Warning,
             Cause::Clock,
@@ -52,12 +55,13 @@ pub(super) fn of_member(
         ));
     }
     if !member.is_voter {
-        let remedy =
-            format!("this is expected for an observer; to make it a voter, run quorate cluster promote {id}");
+        let remedy = format!(
+            "no action is needed if this is intended; to make the member a voter, run quorate cluster promote {id}"
+        );
         findings.push(Finding::new(
             Severity::Note,
             Cause::Observer,
-            format!("member {id} has no vote"),
+            format!("member {id} is an observer, not a voter"),
             remedy,
         ));
     }
@@ -74,18 +78,25 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
             true => format!(
                 "the linked cluster {name} is unreachable: its instances are used only if no others are available"
             ),
-            false => format!("the link {name} has a problem"),
+            false => format!("the link to cluster {name} reports a problem"),
         };
-        let remedy =
-            if link.problem.is_empty() { format!("quorate link show {name}") } else { link.problem.clone() };
+        let remedy = if link.problem.is_empty() {
+            format!("run quorate link show {name}")
+        } else {
+            link.problem.clone()
+        };
         findings.push(Finding::new(Severity::Warning, Cause::Link, what, remedy));
     }
     let contacting =
         view.members.iter().filter_map(MemberView::diagnostics).flat_map(|own| &own.removed_running);
     for id in contacting.copied().filter(|id| view.member(*id).is_none()).collect::<BTreeSet<u64>>() {
         let what = format!("member {id} was removed from the cluster, but is still running");
-        let removed =
-            Finding::new(Severity::Note, Cause::Removed, what, "stop it, and delete its data directory");
+        let removed = Finding::new(
+            Severity::Note,
+            Cause::Removed,
+            what,
+            "stop the removed member, and delete its data directory",
+        );
         findings.push(Finding { member: Some(id), ..removed });
     }
     if let Some(open) =
@@ -100,7 +111,7 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
 /// Reports what could not be checked on a member that has no known fault.
 fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
     let id = member.id;
-    let directly = format!(
+    let check_directly = format!(
         "run quorate cluster check with the reader role from a host that can reach {}",
         member.client
     );
@@ -108,30 +119,32 @@ fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
         None if member.responds.is_none() => (
             Severity::Warning,
             format!("the state of member {id} is unknown: it was not checked yet"),
-            "check again".into(),
+            "run the health check again in a few seconds".into(),
         ),
         None => (
             Severity::Warning,
             format!("the state of member {id} is unknown: it is running, but sent no report"),
-            directly,
+            check_directly,
         ),
         Some(Report { is_partial: true, release, .. }) => (
             Severity::Warning,
             format!(
                 "the state of member {id} is unknown: release {release} does not report it to other members"
             ),
-            format!("finish the upgrade, or {directly}"),
+            format!("finish the upgrade, or {check_directly}"),
         ),
         Some(Report { diagnostics: None, release, .. }) => (
             Severity::Note,
             format!(
-                "whether the disk or network of member {id} stalls is unknown: release {release} does not measure it"
+                "cannot check member {id} for disk or network stalls: release {release} does not measure them"
             ),
             "upgrade the member; see docs/upgrade.md".into(),
         ),
         Some(_) if view.digests.get(&id) == Some(&None) => (
             Severity::Note,
-            format!("whether member {id} holds the same data is unknown: it sent no digest in time"),
+            format!(
+                "cannot compare the data of member {id} with that of the other members: it sent no digest in time"
+            ),
             "run quorate cluster digest, which has a longer timeout".into(),
         ),
         Some(_) => return None,
@@ -143,9 +156,9 @@ fn resources(report: &Report, now: Timestamp, findings: &mut Vec<Finding>) {
     if let Some(expiry) =
         report.certificate_expiry.filter(|expiry| expiry.0.saturating_sub(now.0) < CERTIFICATE_MS)
     {
-        let (severity, word) =
+        let (severity, expired_or_expires) =
             if expiry <= now { (Severity::Critical, "expired") } else { (Severity::Warning, "expires") };
-        let what = format!("its certificate {word} at {}", expiry.in_utc());
+        let what = format!("its certificate {expired_or_expires} at {}", expiry.in_utc());
         let remedy = "replace the certificate's files; the member reloads them";
         findings.push(Finding::new(severity, Cause::Certificate, what, remedy));
     }
@@ -154,18 +167,20 @@ fn resources(report: &Report, now: Timestamp, findings: &mut Vec<Finding>) {
         && report.problems.is_empty()
     {
         let what = format!(
-            "its disk has {} left; below {}, writes that add data are rejected",
+            "its disk has only {} free; writes that add data are rejected once less than {} is free",
             size(free),
             size(reserve)
         );
-        let remedy = "free space on the disk of data_dir, or enlarge it";
+        let remedy = "free up space on the disk that holds data_dir, or enlarge the disk";
         findings.push(Finding::new(Severity::Warning, Cause::DiskSpace, what, remedy));
     }
     if let Some([open, limit]) = report.files
         && open.saturating_mul(100) > limit.saturating_mul(FILES_PERCENT)
     {
-        let what = format!("it has {open} of {limit} files open, and each client connection needs one");
-        let remedy = "raise LimitNOFILE in the systemd unit, or ulimit -n";
+        let what = format!(
+            "the member uses {open} of its {limit} file descriptors, and each client connection needs one"
+        );
+        let remedy = "raise the open file limit: set LimitNOFILE in the systemd unit, or use ulimit -n";
         findings.push(Finding::new(Severity::Warning, Cause::OpenFiles, what, remedy));
     }
 }
@@ -208,21 +223,26 @@ fn releases(view: &ClusterView) -> Option<Finding> {
     }
     let supported = view.members.iter().map(|member| Some(member.report.as_ref()?.cluster_version_max));
     let supported = supported.min().flatten().filter(|supported| *supported > view.cluster_version)?;
-    let what =
-        format!("the cluster version is {}, and all members support {supported}", view.cluster_version);
+    let what = format!(
+        "the cluster version is {}, but all members support version {supported}",
+        view.cluster_version
+    );
     Some(Finding::new(
         Severity::Note,
         Cause::Upgrade,
         what,
-        "once you no longer need to roll back, run quorate cluster upgrade",
+        "once you no longer need to roll back to the previous release, run quorate cluster upgrade",
     ))
 }
 
 fn backups(view: &ClusterView, findings: &mut Vec<Finding>) {
     for backup in view.backups.iter().filter(|backup| view.now.0.saturating_sub(backup.time.0) >= BACKUP_MS) {
         let name = &backup.name;
-        let what =
-            format!("the backup {name} in {} has no data after {}", backup.location, backup.time.in_utc());
+        let what = format!(
+            "the backup {name} in {} is out of date: it has no data after {}",
+            backup.location,
+            backup.time.in_utc()
+        );
         let remedy = format!(
             "find out why `quorate backup run` has stopped; if that was intended, unregister the backup with \
              `quorate delete /quorate/backups/{name}`"

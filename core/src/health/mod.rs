@@ -1,7 +1,8 @@
 //! Evaluates the health of a cluster, for `quorate cluster check`, the console, metrics and alerts.
 //!
-//! Healthy means that writes commit and that one more voter can fail. What could not be checked is a finding too.
-//! This module measures nothing: the caller collects a [`ClusterView`].
+//! A cluster is healthy if writes commit and it can tolerate the failure of one more voter. A check that
+//! could not be completed is reported as a finding too. This module measures nothing: the caller collects a
+//! [`ClusterView`].
 //!
 //! - [`view`]: the input; [`finding`]: the output;
 //! - [`quorum`]: the leader, and how many voters can fail;
@@ -97,7 +98,7 @@ pub fn evaluate(view: &ClusterView) -> Evaluation {
         for finding in &mut findings[first..] {
             finding.member = Some(member.id);
             if !member.is_voter {
-                // No quorum depends on an observer.
+                // An observer does not count towards the quorum, so its findings are warnings at worst.
                 finding.severity = finding.severity.max(Severity::Warning);
             }
         }
@@ -107,7 +108,7 @@ pub fn evaluate(view: &ClusterView) -> Evaluation {
     Evaluation { findings, leader: quorum.leader, spare_voters, states }
 }
 
-/// Makes a voter's fault critical if no further voter can fail.
+/// Raises the severity of a voter's fault to critical if the cluster cannot tolerate another voter failure.
 fn escalate(mut fault: Finding, member: &MemberView, quorum: &Quorum, spare_voters: i32) -> Finding {
     let has_quorum = quorum.leader.is_some();
     if member.is_voter && (spare_voters <= 0 || !has_quorum) {
@@ -129,13 +130,15 @@ fn state(member: &MemberView, fault: Option<&Finding>) -> Option<MemberState> {
     })
 }
 
-/// Returns the evaluation for a removed reporter, whose membership is too outdated to evaluate the cluster.
+/// Returns the evaluation for a view that was collected by a removed member. Such a member's membership is
+/// outdated, so the only finding is that the member was removed.
 fn at_removed_member(view: &ClusterView) -> Evaluation {
     let id = view.reporter;
     let what = format!(
         "member {id} was removed from the cluster, but is still running; it cannot report the cluster's state"
     );
-    let remedy = "stop it, delete its data directory, and check the cluster at another member";
+    let remedy =
+        "stop the removed member, delete its data directory, and run the health check against another member";
     let finding =
         Finding { member: Some(id), ..Finding::new(Severity::Critical, Cause::Removed, what, remedy) };
     let states = view.members.iter().filter_map(|member| Some((member.id, state(member, None)?)));

@@ -1,17 +1,18 @@
-//! Attributes faults of network paths to members.
+//! Decides which member to blame when the network path between two members is faulty.
 //!
-//! A fault of one machine shows on all its paths, and both ends of a path report it. So each faulty path is attributed
-//! to the end that has more of them.
+//! A network fault on one machine affects all paths to and from that machine, and both ends of each path
+//! report it. Each faulty path is therefore attributed to the end that has faulty paths to more members.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Cause, Finding, Severity, name_members};
 use super::view::{ClusterView, MemberView, Path};
 
-/// Until a member has run for this long, its peers' reports may still describe the time when it was down.
+/// The grace period in milliseconds after a member starts. During this period, reports that the member is
+/// unreachable are ignored, because they may date from before it started.
 const STARTUP_MS: u64 = 5_000;
 
-/// A path that does not work, as measured by `from`.
+/// A faulty network path between two members, as measured by the member `from`.
 #[derive(Clone, Copy, Debug)]
 struct Faulty {
     from: u64,
@@ -20,7 +21,7 @@ struct Faulty {
 }
 
 impl Faulty {
-    /// Returns the other end, if `member` is one of the two.
+    /// Returns the member at the other end of the path, or `None` if `member` is at neither end.
     fn other_end(self, member: u64) -> Option<u64> {
         [(self.from, self.to), (self.to, self.from)]
             .into_iter()
@@ -35,7 +36,8 @@ pub(super) fn faults(view: &ClusterView, leader: Option<u64>) -> BTreeMap<u64, F
     let rank = |id: u64| {
         let others: BTreeSet<u64> = faulty.iter().filter_map(|faulty| faulty.other_end(id)).collect();
         let member = view.member(id);
-        // On a tie, prefer the member that the cluster can do without.
+        // If both ends have equally many faulty paths, blame the less important member: an observer, then a
+        // stale member, then a follower.
         let is_observer = member.is_some_and(|member| !member.is_voter);
         (others.len(), is_observer, member.is_some_and(MemberView::is_stale), Some(id) != leader, id)
     };
@@ -70,35 +72,37 @@ fn describe(member: &MemberView, faulty: &[Faulty], leader: Option<u64>) -> Find
     let others = |is_selected: &dyn Fn(&Faulty) -> bool| -> BTreeSet<u64> {
         faulty.iter().filter(|faulty| is_selected(faulty)).filter_map(|faulty| faulty.other_end(id)).collect()
     };
-    let all = name_members(others(&|_| true));
+    let other_members = name_members(others(&|_| true));
     let has = |path| faulty.iter().any(|faulty| faulty.path == path);
-    // A slow path can also make smaller requests time out, so that measurement decides.
+    // Check for low bandwidth first, because a slow path can also cause the timeouts that indicate the other
+    // faults.
     let (cause, what, remedy) = if has(Path::Slow) {
-        let what = format!("member {id} has very low bandwidth to {all}");
-        let remedy =
-            "check its network for congestion, packet loss and rate limits; with jumbo frames, check the MTU";
+        let what = format!("member {id} has very low bandwidth to {other_members}");
+        let remedy = "check the member's network for congestion, packet loss and rate limits; with jumbo frames, check the MTU";
         (Cause::LowBandwidth, what, remedy.to_owned())
     } else if has(Path::DropsLargePackets) {
-        let what = format!("large packets are dropped between member {id} and {all}");
-        let remedy = "check the MTU of its interfaces, switches and tunnels; extremely low bandwidth has the same effect";
+        let what = format!("large packets are dropped between member {id} and {other_members}");
+        let remedy = "check the MTU of the network interfaces, switches and tunnels between these members; extremely low bandwidth can also cause this finding";
         (Cause::LargePacketsDropped, what, remedy.to_owned())
     } else {
         let (outbound, inbound) = (others(&|faulty| faulty.from == id), others(&|faulty| faulty.to == id));
-        let cut = if inbound.is_empty() {
-            format!("cannot reach {all}")
+        let connectivity_problem = if inbound.is_empty() {
+            format!("cannot reach {other_members}")
         } else if outbound.is_empty() {
-            format!("cannot be reached by {all}")
+            format!("cannot be reached by {other_members}")
         } else {
-            format!("is cut off from {all}")
+            format!("is cut off from {other_members}")
         };
         let what = match member.is_stale() && leader.is_some() {
             true => {
-                format!("member {id} does not follow the leader: it {cut}, and serves stale data or none")
+                format!(
+                    "member {id} does not follow the leader: it {connectivity_problem}, and serves stale data or no data"
+                )
             }
-            false => format!("member {id} {cut}"),
+            false => format!("member {id} {connectivity_problem}"),
         };
         let remedy = format!(
-            "check the network and firewalls in both directions; its peer address is {}",
+            "check the network and firewalls in both directions; the member's peer address is {}",
             member.peer
         );
         (Cause::Partitioned, what, remedy)

@@ -35,14 +35,15 @@ impl Quorum {
         if up < needed {
             findings.push(critical(
                 format!("there is no quorum: {up} of {voters} voters respond, {needed} are required; writes are unavailable"),
-                "start the members below; if their disks are lost for good: quorated recover",
+                "start the unreachable members; if their disks are permanently lost, use quorated recover",
             ));
             if view.members.iter().all(|member| member.id == view.reporter || !view.is_up(member)) {
                 let id = view.reporter;
-                let what =
-                    format!("member {id} reaches no other member: it is cut off, or they are all down");
+                let what = format!(
+                    "member {id} cannot reach any other member: either it is cut off from the network, or all others are down"
+                );
                 let remedy =
-                    "check the cluster at another member: the others may have a quorum without this one";
+                    "run the health check against another member: the other members may still have a quorum";
                 let cut_off = Finding::new(Severity::Critical, Cause::Partitioned, what, remedy);
                 findings.push(Finding { member: Some(id), ..cut_off });
             }
@@ -53,7 +54,7 @@ impl Quorum {
             ));
         } else if voters == 2 && up == 2 {
             let what = "there are only 2 voters: if either fails, writes stop";
-            let remedy = "add a third voter: quorate cluster add, then quorate cluster promote";
+            let remedy = "add a third voter: run quorate cluster add, then quorate cluster promote";
             findings.push(Finding::new(Severity::Warning, Cause::TwoVoters, what, remedy));
         }
         findings

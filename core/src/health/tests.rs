@@ -1,4 +1,4 @@
-//! Each fault of a cluster gives one finding, with the right member and cause.
+//! Tests that each fault of a cluster produces one finding, with the right member and cause.
 
 use super::view::{Backup, Diagnostics, Link, Path, Peer, Report};
 use super::*;
@@ -39,7 +39,7 @@ fn peer(view: &mut ClusterView, from: u64, to: u64) -> &mut Peer {
     diagnostics(view, from).peers.entry(to).or_default()
 }
 
-/// Sets all paths from and to a member.
+/// Sets the state of all network paths from and to member `id` to `path`.
 fn set_paths(view: &mut ClusterView, id: u64, path: Path) {
     let others = view.members.iter().filter(|other| other.id != id && other.report.is_some());
     for other in others.map(|other| other.id).collect::<Vec<_>>() {
@@ -108,7 +108,7 @@ fn a_cut_off_former_leader_is_stale_and_does_not_lead() {
     let mut view = cluster(3);
     set_paths(&mut view, 1, Path::Unreachable);
     report(&mut view, 1).reaches_leader = Some(false);
-    assert_eq!(evaluate(&view).leader, None, "before the election");
+    assert_eq!(evaluate(&view).leader, None, "there is no leader until a new one is elected");
     for id in [2, 3] {
         (report(&mut view, id).term, report(&mut view, id).leader) = (5, Some(2));
     }

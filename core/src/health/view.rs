@@ -1,19 +1,19 @@
-//! The input of an evaluation: the cluster as one member, the reporter, has collected it.
+//! The input of a health evaluation: the status of all members, collected by one member (the reporter).
 
 use std::collections::BTreeMap;
 
 use crate::id::Timestamp;
 
-/// A cluster at one moment.
+/// The status of a cluster at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterView {
     /// The cluster's time.
     pub now: Timestamp,
     /// The member that collected the view.
     pub reporter: u64,
-    /// Whether the newest known membership excludes the reporter.
+    /// Whether the member that collected the view is missing from the newest known membership.
     pub reporter_is_removed: bool,
-    /// The members of the reporter's membership, in id order.
+    /// The members of the cluster, as known to the member that collected the view, in id order.
     pub members: Vec<MemberView>,
     /// The cluster version in force.
     pub cluster_version: u32,
@@ -21,11 +21,12 @@ pub struct ClusterView {
     pub backups: Vec<Backup>,
     /// Links to other clusters.
     pub links: Vec<Link>,
-    /// The members' digests at one log index, by member; `None` for a member that sent none. Empty if not compared.
+    /// Each member's state digest at one common log index, by member id; `None` for a member that sent no
+    /// digest. The map is empty if digests were not compared.
     pub digests: BTreeMap<u64, Option<Vec<u8>>>,
 }
 
-/// The reporter's view of one member.
+/// The status of one member, as seen by the member that collected the [`ClusterView`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberView {
     /// The member's id.
@@ -40,9 +41,10 @@ pub struct MemberView {
     pub clock_ahead_ms: Option<i64>,
     /// Whether the member responded; `None` if it has not been contacted yet.
     pub responds: Option<bool>,
-    /// If it did not respond: whether the request timed out, as opposed to failing.
+    /// Whether the status request to the member timed out, rather than failed with an error. Meaningful only
+    /// if the member did not respond.
     pub timed_out: bool,
-    /// If it did not respond: the problems in its last response.
+    /// The problems that an unresponsive member reported the last time that it did respond.
     pub last_problems: Vec<String>,
     /// The member's status report. A member that rejects the request counts as responding, but has no report.
     pub report: Option<Report>,
@@ -59,44 +61,48 @@ pub struct Report {
     pub leader: Option<u64>,
     /// The index of the last log entry that the member has applied.
     pub applied_index: u64,
-    /// Whether the fields below are missing, because its release does not send them to peers.
+    /// Whether the report contains only the release, term, leader and applied index. Older releases do not
+    /// send the other fields to peers.
     pub is_partial: bool,
     /// The member's uptime in milliseconds.
     pub uptime_ms: u64,
-    /// The newest cluster version that it supports.
+    /// The newest cluster version that the member supports.
     pub cluster_version_max: u32,
-    /// Whether it reaches a leader with a quorum; `None` if it does not report that.
+    /// Whether the member can reach a leader that has a quorum; `None` if the member does not report this.
     pub reaches_leader: Option<bool>,
     /// Whether the member grants administrative access to every client.
     pub is_open: bool,
     /// Descriptions of the problems that the member has detected in itself.
     pub problems: Vec<String>,
-    /// When its certificate expires.
+    /// When the member's certificate expires.
     pub certificate_expiry: Option<Timestamp>,
     /// The free bytes on the member's disk, and the configured reserve in bytes.
     pub disk: Option<[u64; 2]>,
-    /// The number of open files, and the limit.
+    /// The number of files that the member has open, and its open file limit.
     pub files: Option<[u64; 2]>,
     /// The member's disk and network measurements; `None` before release 0.3.0.
     pub diagnostics: Option<Diagnostics>,
 }
 
-/// What a member measures. A duration is 0 while there is progress, or nothing to do.
+/// A member's measurements of its disk, its writes and its peers. Each stall duration is 0 while the activity
+/// makes progress or is idle.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnostics {
-    /// Why it does not serve current data; empty if it does.
+    /// Why the member does not serve current data; empty if it does.
     pub stale_reason: String,
-    /// How long a write to its log has been outstanding.
+    /// How long a write to the member's log has been outstanding, in milliseconds.
     pub disk_stalled_ms: u64,
-    /// On the leader: how long entries have been outstanding without a commit.
+    /// How long the leader has had uncommitted entries without committing any, in milliseconds. Set only by
+    /// the leader.
     pub commit_stalled_ms: u64,
-    /// How long its own writes have been waiting without any completing.
+    /// How long writes submitted at this member have been waiting without any of them completing, in
+    /// milliseconds.
     pub writes_stalled_ms: u64,
-    /// Whether proposals have been queuing for seconds.
+    /// Whether the member is so busy that proposals have been waiting in its queue for seconds.
     pub has_backlog: bool,
-    /// The other members, by id.
+    /// This member's measurements of each other member, by member id.
     pub peers: BTreeMap<u64, Peer>,
-    /// Removed members that still contact it.
+    /// The ids of removed members that still contact this member.
     pub removed_running: Vec<u64>,
 }
 
@@ -105,9 +111,10 @@ pub struct Diagnostics {
 pub struct Peer {
     /// The state of the round-trip network path to the peer; `None` if not measured yet.
     pub path: Option<Path>,
-    /// On the leader: how long it has lacked entries without acknowledging any data.
+    /// How long the peer has been missing log entries without acknowledging any data, in milliseconds. Set
+    /// only by the leader.
     pub replication_stalled_ms: u64,
-    /// On the leader: the age of the oldest entry that it lacks.
+    /// The age in milliseconds of the oldest log entry that the peer is missing. Set only by the leader.
     pub replication_lag_ms: u64,
 }
 
@@ -116,9 +123,9 @@ pub struct Peer {
 pub enum Path {
     /// Requests of all sizes succeed.
     Ok,
-    /// Small requests fail.
+    /// Even small requests fail.
     Unreachable,
-    /// Small requests succeed, but those that fill a packet time out.
+    /// Small requests succeed, but requests large enough to fill a network packet time out.
     DropsLargePackets,
     /// A bulk transfer takes too long.
     Slow,
@@ -159,7 +166,8 @@ impl ClusterView {
         self.members.iter().filter_map(|member| member.report.as_ref())
     }
 
-    /// Returns false if a member has failed to respond, and no other member reaches it either.
+    /// Returns whether a member is considered up. It is down only if it did not respond to the status request
+    /// and no other member can reach it.
     pub(super) fn is_up(&self, member: &MemberView) -> bool {
         let mut paths = self.members.iter().filter_map(|other| other.peer(member.id).path);
         member.responds != Some(false) || paths.any(|path| path != Path::Unreachable)

@@ -39,7 +39,8 @@ struct Tracked {
     history: VecDeque<(Arc<Service>, Zxid)>,
     /// Whether the service's node exists.
     exists: bool,
-    /// The nodes that cannot be decoded: instance ids, and the link names of imports prefixed with a dot.
+    /// The nodes whose data cannot be decoded, each with the zxid of its last change. The key is the instance
+    /// id, or `.<link>` for an import.
     unreadable: BTreeMap<String, Zxid>,
     /// The state of each import, by link name.
     imports: BTreeMap<String, ImportState>,
@@ -99,7 +100,8 @@ impl Catalog {
                 pending.exists = Some(true);
             }
             RegistryPath::Instances(name) | RegistryPath::Links(name) => {
-                // The creation of this node also changed the pzxid of the service's node.
+                // Creating this node also set the pzxid of the service's node, so its czxid counts towards
+                // the service's version.
                 self.pending(name, stat.pzxid.max(stat.czxid));
             }
             RegistryPath::Import(name, link) => {
@@ -148,8 +150,9 @@ impl Catalog {
         self.advance(stat.mzxid);
     }
 
-    /// Records that transaction `zxid` wrote the node's data, when the written value is not available. A
-    /// later read of the node may return a newer value, or find it deleted.
+    /// Records that transaction `zxid` set a node's data, for a change that does not include the data.
+    /// Reading the node afterwards is not enough to learn `zxid`, because the node may have been changed
+    /// again or deleted.
     pub fn touch(&mut self, path: &str, zxid: Zxid) {
         // Only the data of instances, policies and imports is part of a service.
         if let RegistryPath::Instance(name, _) | RegistryPath::Policy(name) | RegistryPath::Import(name, _) =
@@ -205,9 +208,10 @@ impl Catalog {
         let Some(tracked) = self.services.get(name) else {
             return match zxid {
                 Zxid(0) => Ok(None),
-                _ => {
-                    Err(Error::new(ErrorKind::WatchGap, format!("version {zxid} of {name} is not retained")))
-                }
+                _ => Err(Error::new(
+                    ErrorKind::WatchGap,
+                    format!("version {zxid} of service {name} is not retained"),
+                )),
             };
         };
         if tracked.current.version() <= zxid {
@@ -219,7 +223,7 @@ impl Catalog {
             None => Err(Error::new(
                 ErrorKind::WatchGap,
                 format!(
-                    "version {zxid} of {name} is no longer retained; the current version is {}",
+                    "version {zxid} of service {name} is no longer retained; the current version is {}",
                     tracked.current.version()
                 ),
             )),
@@ -324,8 +328,8 @@ impl Tracked {
             let since = known.and_then(|known| known.stale_since);
             let stale_since = match (stale.remove(&link), &import) {
                 (Some(marked_since), _) => marked_since,
-                // The import has a `stale` child, but the catalog has not seen its creation, so the time may
-                // be unknown.
+                // The import has a `stale` child, but the catalog did not see that child being created. Use
+                // timestamp 0 if the creation time is unknown.
                 (None, Some(Some((_, true)))) => since.or(Some(Timestamp(0))),
                 (None, Some(Some((_, false)))) => None,
                 (None, _) => since,

@@ -1,4 +1,4 @@
-//! Configuration values: named values in the tree, with their last revisions.
+//! Configuration values: named values that are stored in the tree together with their most recent revisions.
 //!
 //! ```text
 //!   /quorate/config/<name>                  the current value; its version is the revision − 1
@@ -27,7 +27,8 @@ pub const ROOT: &str = "/quorate/config";
 pub const PARENTS: [&str; 2] = ["/quorate", ROOT];
 /// The number of revisions retained for each value.
 pub const REVISIONS: u32 = 32;
-/// The maximum size of a value in bytes. It is small because the value's history is stored too.
+/// The maximum size of a configuration value in bytes. The limit is low because up to [`REVISIONS`] revisions
+/// of each value are stored too.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of times that one [`mirror`] transaction increments a value's version.
 const MIRROR_SETS_MAX: i32 = 5_000;
@@ -55,12 +56,13 @@ pub fn parse_revision(child_name: &str) -> Option<u32> {
     child_name.parse().ok()
 }
 
-/// Returns the current revision of a value whose node has this version.
+/// Returns a configuration value's current revision, given the version of the value's node.
 pub fn revision_of(version: i32) -> u32 {
     (version as u32).wrapping_add(1)
 }
 
-/// Returns the version of a value's node at this revision, or `None` for revision 0: the value does not exist.
+/// Returns the version that a value's node has at `revision`. Returns `None` for revision 0, which means that
+/// the value does not exist.
 pub fn version_of(revision: u32) -> Option<i32> {
     revision.checked_sub(1).map(|version| i32::try_from(version).unwrap_or(i32::MAX))
 }
@@ -78,7 +80,8 @@ pub fn put<'a>(
 ) -> Result<(u32, Vec<MultiOperation>), Error> {
     let path = path(name)?;
     if value.len() > VALUE_BYTES_MAX {
-        let detail = format!("bytes of value: {}, at most {VALUE_BYTES_MAX}", value.len());
+        let detail =
+            format!("the value has {} bytes, but at most {VALUE_BYTES_MAX} are allowed", value.len());
         return Err(Error::new(ErrorKind::TooLarge, detail));
     }
     let revision = current.map_or(0, revision_of) + 1;
@@ -95,7 +98,7 @@ pub fn put<'a>(
     Ok((revision, operations))
 }
 
-/// One transaction of mirroring a value.
+/// One of the transactions that copy a configuration value from a linked cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub struct MirrorStep {
     /// The operations of the transaction.
@@ -104,10 +107,12 @@ pub struct MirrorStep {
     pub is_last: bool,
 }
 
-/// Builds the next transaction that makes a value a read-only copy of one in another cluster. `revisions` lists
-/// the source's revisions, oldest first. `current` and `children` describe the local node, as for [`put`].
+/// Builds the next transaction that updates the local, read-only copy of a value from another cluster.
+/// `revisions` lists the source's revisions, oldest first. `current` and `children` describe the local node,
+/// as for [`put`].
 ///
-/// The revision is derived from the node's version, so the copy must be set as many times as the source was.
+/// A value's revision is derived from its node's version, and each write increments that version by one. To
+/// reach the source's revision, the copy must therefore be written as many times as the source was.
 ///
 /// # Errors
 /// The same as [`path()`].
@@ -125,7 +130,8 @@ pub fn mirror<'a>(
     let version = match current {
         Some(version) if version <= target => version,
         _ => {
-            // The copy is ahead if the source was restored from a backup. Versions only grow, so recreate it.
+            // The local copy is missing, or is ahead of a source that was restored from a backup. A node's
+            // version cannot decrease, so a copy that is ahead is deleted and created again.
             if current.is_some() {
                 operations = remove(name, current, std::mem::take(&mut stored))?;
             }
@@ -135,7 +141,8 @@ pub fn mirror<'a>(
     };
     let next = target.min(version.saturating_add(MIRROR_SETS_MAX));
     for step in version..next {
-        // Readers see only the last write of a transaction, so the others need no data.
+        // Readers see only the last write of a transaction. The earlier writes just increment the version,
+        // and need no data.
         let data = (step + 1 == next).then(|| value.clone());
         operations.push(MultiOperation::SetData { path: path.clone(), data, version: -1 });
     }

@@ -17,7 +17,7 @@ use crate::id::{SessionId, Zxid};
 /// The latest state of a service, as received from a linked cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Import {
-    // The order is part of the stored format; a change of shape is a new format version.
+    // The order of the fields is part of the stored format. Any change to them requires a new format version.
     /// The id of the exporting cluster. Its zxids are not comparable with those of other clusters.
     pub cluster: u128,
     /// The service's version in the exporting cluster.
@@ -29,7 +29,7 @@ pub struct Import {
 /// An instance of a linked cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Imported {
-    // The order is part of the stored format.
+    // The order of the fields is part of the stored format.
     /// The instance as registered in the exporting cluster.
     pub instance: Instance,
     /// The zxid of the registration in the exporting cluster.
@@ -44,7 +44,7 @@ impl Imported {
         let mut instance = self.instance;
         instance.id = format!("{}.{link}", instance.id);
         instance.cluster = link.into();
-        // The exporting cluster runs the health checks and enforces the drain window.
+        // Drop the health check and the drain deadline, because the exporting cluster enforces both.
         instance.check = None;
         if let Mode::Draining { window_ms } = &mut instance.mode {
             *window_ms = 0;

@@ -35,7 +35,7 @@ const UNCHECKED: &str = "has not passed a check yet";
 /// One instance of a service, as stored in its znode's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
-    // The order is part of the stored format; a change of shape is a new format version.
+    // The order of the fields is part of the stored format. Any change to them requires a new format version.
     /// The instance id: a DNS label that is unique within the service.
     pub id: String,
     /// An IP address or host name, without a port.
@@ -52,7 +52,8 @@ pub struct Instance {
     pub metadata: BTreeMap<String, String>,
     /// The version of the instance's software. Traffic splits select instances by it.
     pub version: String,
-    /// The generation of the registration. A higher generation immediately replaces a lower one.
+    /// The generation of the registration. Registering the same instance id with a higher generation
+    /// immediately replaces the existing registration.
     pub generation: u64,
     /// The health, as determined by health checks or reported by the instance.
     pub health: Health,
@@ -64,8 +65,8 @@ pub struct Instance {
     pub load: Option<u32>,
     /// The cluster that the instance belongs to; empty means the cluster in which it is registered.
     pub cluster: String,
-    /// The failover priority. Lower values are preferred; higher ones are used when too few of those are
-    /// available.
+    /// The failover priority. Instances with a lower value are preferred. Instances with a higher value are
+    /// used only when too few preferred instances are available.
     pub priority: u32,
     /// The health check that the cluster runs against the instance, if any.
     pub check: Option<Check>,
@@ -85,7 +86,7 @@ pub struct Locality {
 /// The health of an instance.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Health {
-    // The order is part of the stored format.
+    // The order of the variants is part of the stored format.
     /// The instance is healthy.
     #[default]
     Passing,
@@ -98,14 +99,15 @@ pub enum Health {
 /// The operating mode of an instance, as set by its operator.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Mode {
-    // The order is part of the stored format.
+    // The order of the variants is part of the stored format.
     /// The instance receives traffic if its health allows.
     #[default]
     Serving,
     /// The instance receives no new requests. If it does not deregister within the window, the cluster
     /// removes it.
     Draining {
-        /// The drain window in milliseconds, from when the leader sees the drain; 0 means no deadline.
+        /// How long the instance may drain before it is removed, in milliseconds. The time starts when the
+        /// leader notices the drain. 0 means no deadline.
         window_ms: u32,
     },
     /// The instance receives no traffic until the operator changes its mode.
@@ -149,7 +151,7 @@ pub struct Check {
 /// The kind of probe that a health check uses.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CheckKind {
-    // The order is part of the stored format: append only.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
     /// Passes if a TCP connection can be opened.
     Tcp,
     /// Passes if an HTTP GET returns 2xx. Status 429 is a warning.
@@ -252,7 +254,8 @@ impl Instance {
         check_count("instance.metadata", self.metadata.len(), METADATA_ENTRIES_MAX)?;
         let bytes: usize = self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
         if bytes > METADATA_BYTES_MAX {
-            let detail = format!("bytes of instance.metadata: {bytes}, at most {METADATA_BYTES_MAX}");
+            let detail =
+                format!("instance.metadata has {bytes} bytes, but at most {METADATA_BYTES_MAX} are allowed");
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
         for (key, value) in &self.metadata {
@@ -286,9 +289,9 @@ impl Instance {
         named("main").or_else(|| named(&self.protocol)).or_else(|| self.ports.values().next().copied())
     }
 
-    /// Returns `address:port`, with brackets around an IPv6 address. Clients connect to it, and the ring
-    /// hashes it. IP addresses are normalised as gRPC and Envoy do, so that they map keys to the same
-    /// instances.
+    /// Returns `address:port`, with brackets around an IPv6 address. Clients connect to this endpoint, and
+    /// the hash ring uses it as the instance's key. IP addresses are normalised as in gRPC and Envoy, so that
+    /// those clients build the same ring.
     pub fn endpoint(&self, port: &str) -> String {
         let port = self.port(port).unwrap_or(0);
         match self.address.parse::<IpAddr>() {
@@ -389,11 +392,11 @@ mod tests {
             instance.metadata.insert("blob".into(), "x".repeat(1 << 20));
         });
         assert_eq!(large.kind, ErrorKind::TooLarge);
-        assert_eq!(large.detail, "bytes of instance.metadata: 1048580, at most 16384");
+        assert_eq!(large.detail, "instance.metadata has 1048580 bytes, but at most 16384 are allowed");
         let many = rejected(|instance| {
             instance.metadata = (0..65).map(|key| (key.to_string(), String::new())).collect();
         });
-        assert_eq!(many.detail, "instance.metadata: 65 entries, at most 64");
+        assert_eq!(many.detail, "instance.metadata has 65 entries, but at most 64 are allowed");
         rejected(|instance| instance.id = "../x".into());
         rejected(|instance| instance.address = "10.0.0.1:80".into());
         rejected(|instance| instance.ports = BTreeMap::from([("x".into(), 0)]));

@@ -1,4 +1,4 @@
-//! Converts names to paths in the tree, and back.
+//! Converts between service and instance names and the paths of their nodes in the tree.
 
 use std::fmt;
 use std::str::FromStr;
@@ -130,7 +130,7 @@ pub enum RegistryPath<'a> {
     Instances(ServiceName),
     /// An instance with a valid id.
     Instance(ServiceName, &'a str),
-    /// A policy.
+    /// The node that stores a service's traffic policy.
     Policy(ServiceName),
     /// The parent of a service's imports, or of its exports.
     Links(ServiceName),

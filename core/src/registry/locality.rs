@@ -1,16 +1,17 @@
 //! Locality-aware routing: orders a service's instances into failover tiers, nearest first.
 //!
-//! Instances are grouped by cluster, then by priority, then by zone. A group serves alone while at least half
-//! of it is available; otherwise traffic spills over to the next group. Instances of unreachable linked
-//! clusters come last. The SDK and all frontends share this logic, so that they compute the same owners for
-//! keys.
+//! Instances are grouped by cluster, then by priority, then by zone. A group receives all traffic while at
+//! least half of its instances are available; otherwise traffic spills over to the next group. Instances of
+//! unreachable linked clusters come last. The SDK and all frontends share this logic, so that they compute
+//! the same owners for keys.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::{Entry, Policy, Service, Status};
 
-/// The share of a group, in thousandths, that must be available for it to serve without spilling over.
+/// The share of a group's instances, in thousandths, that must be available. Below this share, traffic spills
+/// over to the next group.
 const ENOUGH_PERMILLE: usize = 500;
 
 /// The location of a caller.
@@ -77,7 +78,8 @@ fn rank(entry: &Entry, policy: &Policy, locale: &Locale) -> Rank {
     (rank_of_cluster(entry, policy, &locale.cluster), instance.priority, zone)
 }
 
-/// Returns the sort key of an instance's cluster for a caller in the cluster `own`. Stale clusters sort last.
+/// Returns the sort key of an instance's cluster, for a caller in the cluster `own`. Unreachable linked
+/// clusters sort last.
 pub(super) fn rank_of_cluster(entry: &Entry, policy: &Policy, own: &str) -> (bool, usize) {
     (entry.is_stale, rank_in(&policy.failover_clusters, own, &entry.instance.cluster))
 }
@@ -100,8 +102,9 @@ mod tests {
         Entry { instance, registered, changed, version: 0, owner, is_stale: false }
     }
 
-    /// Returns the tiers for one instance per entry of `zones`, each tier as its concatenated zone names. A
-    /// trailing `!` marks an unavailable instance.
+    /// Creates one instance in each of `zones`, and returns the failover tiers for a caller in `zone`. Each
+    /// tier is written as its instances' zone names, concatenated. A trailing `!` in `zones` marks an
+    /// unavailable instance.
     fn tiers_of(zones: &[&str], policy: &Policy, zone: &str) -> Vec<String> {
         let all = zones.iter().enumerate().map(|(number, zone)| {
             let mut instance = Instance::new(format!("i-{number}"), "10.0.0.1", 80);

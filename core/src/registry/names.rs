@@ -76,21 +76,25 @@ pub fn check_range(field: &str, value: u64, min: u64, max: u64) -> Result<(), Er
 pub fn check_count(field: &str, count: usize, max: usize) -> Result<(), Error> {
     match count <= max {
         true => Ok(()),
-        false => Err(Error::new(ErrorKind::TooLarge, format!("{field}: {count} entries, at most {max}"))),
+        false => Err(Error::new(
+            ErrorKind::TooLarge,
+            format!("{field} has {count} entries, but at most {max} are allowed"),
+        )),
     }
 }
 
 fn check_bytes(field: &str, text: &str, max: usize) -> Result<(), Error> {
     match text.len() <= max {
         true => Ok(()),
-        false => {
-            Err(Error::new(ErrorKind::TooLarge, format!("bytes of {field}: {}, at most {max}", text.len())))
-        }
+        false => Err(Error::new(
+            ErrorKind::TooLarge,
+            format!("{field} has {} bytes, but at most {max} are allowed", text.len()),
+        )),
     }
 }
 
-pub(super) fn bad(field: &str, what: &str) -> Error {
-    Error::new(ErrorKind::BadArguments, format!("{field} {what}"))
+pub(super) fn bad(field: &str, problem: &str) -> Error {
+    Error::new(ErrorKind::BadArguments, format!("{field} {problem}"))
 }
 
 /// Truncates untrusted text for use in an error message.

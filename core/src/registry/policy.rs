@@ -14,8 +14,9 @@ use crate::ring::{RingSize, Sizing};
 pub const SPLIT_MAX: usize = 32;
 /// The maximum number of zones or clusters in a failover list.
 pub const FAILOVER_MAX: usize = 32;
-/// The upper limit for [`Policy::ring_points_min`]. Every member builds a ring of that size even for a single
-/// instance, so larger rings are allowed only for services with many instances.
+/// The upper limit for [`Policy::ring_points_min`]. Every member builds a ring with at least that many
+/// points, even for a service with one instance. The limit ensures that only a service with many instances
+/// can have a larger ring.
 pub const RING_POINTS_MIN_MAX: u64 = 1 << 17;
 /// The maximum weight of a target in a traffic split.
 pub const SPLIT_WEIGHT_MAX: u32 = 1_000_000;
@@ -23,7 +24,7 @@ pub const SPLIT_WEIGHT_MAX: u32 = 1_000_000;
 /// The traffic policy that clients apply when they call a service.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {
-    // The order is part of the stored format; a change of shape is a new format version.
+    // The order of the fields is part of the stored format. Any change to them requires a new format version.
     /// The load-balancing algorithm.
     pub balancing: Balancing,
     /// The name of the port to call; empty means each instance's main port.
@@ -52,15 +53,16 @@ pub struct Policy {
     pub failover_clusters: Vec<String>,
     /// The settings for ejecting failing instances (outlier detection).
     pub outlier: Outlier,
-    /// The panic threshold, in thousandths. If a smaller share of the instances is usable, health is ignored,
-    /// because checks that fail everywhere at once are probably faulty themselves.
+    /// The panic threshold, in thousandths. If the share of usable instances falls below it, unhealthy
+    /// instances receive traffic too. When most health checks fail at once, the checks themselves are
+    /// probably at fault.
     pub panic_permille: u32,
 }
 
 /// A load-balancing algorithm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Balancing {
-    // The order is part of the stored format: append only.
+    // The order of the variants is part of the stored format. Add new variants only at the end.
     /// Picks the instances in rotation.
     #[default]
     RoundRobin,
@@ -259,7 +261,7 @@ mod tests {
     #[test]
     fn the_minimum_ring_size_of_a_policy_is_bounded() {
         let policy = |min, max| Policy { ring_points_min: min, ring_points_max: max, ..Policy::default() };
-        // Envoy's default, gRPC's cap, and the largest allowed sizes.
+        // Valid sizes: Envoy's default, gRPC's maximum, and the largest that a policy allows.
         for (min, max) in [(1024, RING_POINTS_MAX), (4096, 4096), (RING_POINTS_MIN_MAX, RING_POINTS_MAX)] {
             policy(min, max).validate().expect("the sizes are valid");
         }

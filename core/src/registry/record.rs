@@ -1,7 +1,7 @@
 //! Encodes instances and policies: a format version, then postcard (docs/formats.md).
 //!
-//! Equal records have equal bytes, because maps are sorted. Any client with WRITE permission can store
-//! arbitrary bytes in the node, so decoding validates the record.
+//! Equal records have equal encodings, because maps are sorted. Decoding also validates the record, because
+//! any client with WRITE permission can store arbitrary bytes in the node.
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -74,8 +74,10 @@ fn encode(record: &impl Serialize) -> Bytes {
     postcard::to_extend(record, vec![FORMAT]).expect("a record is always serializable").into()
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8], what: &str, bytes_max: usize) -> Result<T, Error> {
-    let rejected = |why: &str| Err(Error::new(ErrorKind::MarshallingError, format!("{what} record {why}")));
+fn decode<T: DeserializeOwned>(bytes: &[u8], record_kind: &str, bytes_max: usize) -> Result<T, Error> {
+    let rejected = |problem: &str| {
+        Err(Error::new(ErrorKind::MarshallingError, format!("the {record_kind} record {problem}")))
+    };
     match bytes {
         [] => rejected("is empty"),
         bytes if bytes.len() > bytes_max => rejected("is too large"),
@@ -83,7 +85,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8], what: &str, bytes_max: usize) -> Re
             Ok((record, [])) => Ok(record),
             _ => rejected("cannot be decoded"),
         },
-        [format, ..] => rejected(&format!("has the unknown format {format}")),
+        [format, ..] => rejected(&format!("has the unsupported format version {format}")),
     }
 }
 
@@ -113,7 +115,7 @@ mod tests {
     fn the_encoding_matches_the_documented_bytes() {
         let encoded = Instance::new("a", "::1", 80).encode();
         let expected = [
-            1, // the format
+            1, // format version
             1, b'a', 3, b':', b':', b'1', // id, address
             1, 4, b'm', b'a', b'i', b'n', 80, // ports
             0, 1, // protocol, weight

@@ -1,9 +1,12 @@
 //! Builds the write that registers an instance.
 //!
-//! A registration creates the instance's node. If the node exists, a higher generation replaces it, its owner
-//! updates it, and any other caller is rejected. Each write is conditional on the existing node's czxid and
-//! version, so the loser of a race gets `GuardFailed` or `BadVersion` and retries. The version alone is not
-//! enough, because a replacing registration starts at version 0 again.
+//! A registration creates the instance's node. If the node already exists, a registration with a higher
+//! generation replaces it, a registration by the same owner updates it, and any other registration is
+//! rejected.
+//!
+//! Each write is conditional on the existing node's czxid and version, so the loser of a race gets
+//! `GuardFailed` or `BadVersion` and retries. The version alone is not enough, because a replaced node starts
+//! at version 0 again.
 
 use super::service::Entry;
 use super::{Instance, ServiceName};
@@ -30,17 +33,17 @@ pub fn register(
         return Ok(Operation::Create(creation(service, instance, session)));
     };
     let owner = session.unwrap_or_default();
-    let (mine, theirs) = (instance.generation, existing.instance.generation);
-    if mine > theirs {
+    let (new_generation, existing_generation) = (instance.generation, existing.instance.generation);
+    if new_generation > existing_generation {
         return replace(service, instance, session, existing);
     }
-    if mine == theirs && owner == existing.owner {
+    if new_generation == existing_generation && owner == existing.owner {
         return change(service, existing, instance);
     }
     Err(Error::new(
         ErrorKind::NodeExists,
         format!(
-            "instance {} of {service} is registered with generation {theirs}; \
+            "instance {} of {service} is registered with generation {existing_generation}; \
              use a higher generation to replace it",
             instance.id
         ),

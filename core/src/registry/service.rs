@@ -15,7 +15,7 @@ use crate::ring::{Member, Placement, Ring};
 pub struct Entry {
     /// The instance's record.
     pub instance: Instance,
-    /// The transaction that registered it.
+    /// The transaction that registered the instance.
     pub registered: Zxid,
     /// The transaction that last changed the record.
     pub changed: Zxid,
@@ -65,7 +65,8 @@ pub struct Service {
     /// The number of instance or import nodes whose data cannot be decoded.
     unreadable: u32,
     ring: OnceLock<Arc<ServiceRing>>,
-    /// The ring that also includes draining instances; `None` if no instance is draining.
+    /// The hash ring with the draining instances added back, used to find a key's previous owner. `None` if
+    /// no instance is draining.
     owning: OnceLock<Option<Arc<Ring>>>,
     /// The ring of an earlier version, from which this version's ring is built incrementally.
     base: Option<Arc<ServiceRing>>,
@@ -78,8 +79,8 @@ pub struct ServiceRing {
     pub ring: Arc<Ring>,
     /// The instances, in the order of the ring's members.
     pub entries: Vec<Arc<Entry>>,
-    /// Whether too few instances are usable, so that the ring includes all that are neither draining nor in
-    /// maintenance.
+    /// Whether the service is in panic mode: too few instances are usable, so the ring also includes
+    /// unhealthy instances. Instances that are draining or in maintenance are still excluded.
     pub is_panicking: bool,
 }
 
@@ -161,10 +162,10 @@ impl Service {
     }
 
     /// Returns the instances that may receive new requests, and whether the service is in panic mode. In
-    /// panic mode too few instances are usable, so all that are neither draining nor in maintenance are
-    /// returned.
+    /// panic mode too few instances are usable, so unhealthy instances are returned too, unless they are
+    /// draining or in maintenance.
     ///
-    /// Instances of linked clusters are included only while too few nearer ones are usable.
+    /// Instances of linked clusters are included only while nearer clusters have too few usable instances.
     pub fn serving(&self) -> (Vec<Arc<Entry>>, bool) {
         let policy = self.policy();
         let (farthest, is_panicking) = self.failover_limit(&policy);
@@ -175,19 +176,20 @@ impl Service {
         (self.entries.iter().filter(serves).cloned().collect(), is_panicking)
     }
 
-    /// Returns the instances in all clusters that may receive requests, for a caller that cannot reach the
-    /// nearer ones.
+    /// Returns the instances that may receive requests, from all clusters. Use it for a caller that cannot
+    /// reach the instances that [`Service::serving`] returns.
     pub fn candidates(&self) -> Vec<Arc<Entry>> {
         let is_panicking = self.failover_limit(&self.policy()).1;
         self.entries.iter().filter(|entry| may_serve(entry, is_panicking)).cloned().collect()
     }
 
-    /// Returns the rank of the farthest cluster that serves (`None` if all do), and whether the service is in
-    /// panic mode.
+    /// Returns the rank of the farthest cluster that receives traffic (`None` if all clusters do), and
+    /// whether the service is in panic mode.
     fn failover_limit(&self, policy: &Policy) -> (Option<ClusterRank>, bool) {
         let permille = u64::from(policy.panic_permille);
-        // Count the usable and the eligible instances of each cluster. Instances that are draining or in
-        // maintenance are not unhealthy, so they count as neither.
+        // For each cluster, count the usable instances, and the instances that are usable or critical.
+        // Instances that are draining or in maintenance were taken out of service on purpose, so neither
+        // count includes them.
         let mut clusters: BTreeMap<ClusterRank, (u64, u64)> = BTreeMap::new();
         for entry in self.entries.iter() {
             let status = entry.instance.status();
@@ -239,8 +241,8 @@ impl Service {
         ServiceRing { ring, entries, is_panicking }
     }
 
-    /// Returns the draining instance that still owns `hash`. The new owner must wait until that instance is
-    /// gone. `None` means that the new owner may start.
+    /// Returns the draining instance that still owns the key hash `hash`, if any. The key's new owner must
+    /// wait until that instance has deregistered. `None` means that the new owner may take over the key.
     pub fn handing_over(&self, hash: u64) -> Option<&Arc<Entry>> {
         let owning = self.owning.get_or_init(|| self.build_owning()).as_ref()?;
         let owner = owning.owner(hash)?;

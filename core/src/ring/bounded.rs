@@ -1,24 +1,25 @@
 //! Consistent hashing with bounded loads (Mirrokni, Thorup & Zadimoghaddam 2016), on top of any placement.
 //!
-//! With m keys on n members, no member gets more than ⌈c·m/n⌉ keys (by weight: ⌈c·m·w/W⌉). A key whose owner
-//! is full goes to the next member at that hash.
+//! With m keys, n members and a load factor c, no member gets more than ⌈c·m/n⌉ keys. With weights, a member
+//! of weight w out of a total of W gets at most ⌈c·m·w/W⌉. If a key's owner is at capacity, the key goes to
+//! the next member in the key's failover order.
 
 use super::Placement;
 
-/// The load factor c in thousandths: a member's maximum load relative to the mean. At least 1000.
+/// The load factor in thousandths: the maximum load of a member relative to the mean load. At least 1000.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slack(u32);
 
 impl Default for Slack {
-    /// Allows 25 % above the mean.
+    /// Returns a load factor that allows a member 25 % more than the mean load.
     fn default() -> Slack {
         Slack(1250)
     }
 }
 
 impl Slack {
-    /// Creates a load factor from thousandths. Values below 1000 are raised to 1000, because not all keys
-    /// would fit otherwise.
+    /// Creates a load factor from thousandths. Values below 1000 are raised to 1000, because otherwise the
+    /// members' total capacity would be less than the number of keys.
     pub fn permille(permille: u32) -> Slack {
         Slack(permille.max(1000))
     }

@@ -1,5 +1,5 @@
-//! The consistent ring of gRFC A42: sorted points, each owned by a member. The first point at or after a hash
-//! owns it.
+//! The consistent hash ring of gRFC A42: a sorted list of points, each of which belongs to a member. A hash
+//! is owned by the member of the first point at or after that hash.
 //!
 //! ```text
 //!   hashes   h0 ≤ h1 ≤ h2 ≤ … ≤ hn      one array, so that a search touches few cache lines
@@ -10,7 +10,7 @@
 //!
 //! Invariants:
 //! - [`Ring::update`] returns exactly what [`Ring::new`] returns for the same members;
-//! - points with the same hash are in the order of their members.
+//! - points with the same hash are ordered by member index.
 
 use std::fmt::Write;
 use std::sync::Arc;
@@ -188,7 +188,8 @@ impl Ring {
         let bits = hashes.len().max(2).ilog2() - 1;
         let shift = 64 - bits;
         let mut buckets = vec![0u32; (1 << bits) + 1];
-        // Count each point in the following bucket, then take prefix sums to get each bucket's start offset.
+        // Compute where each bucket starts in `hashes`: count the points of bucket i in `buckets[i + 1]`,
+        // then take prefix sums.
         for hash in &hashes {
             buckets[hash.checked_shr(shift).unwrap_or(0) as usize + 1] += 1;
         }
@@ -241,8 +242,8 @@ fn weights(members: &[Member]) -> Vec<u32> {
     members.iter().map(|member| member.weight).collect()
 }
 
-/// Appends a member's points. Point n is the hash of `{key}_{n}`, so raising a member's point count keeps its
-/// existing points.
+/// Appends a member's points. Point n is the hash of `{key}_{n}`. A point does not depend on the point count,
+/// so raising the count leaves the existing points in place.
 fn push_points(points: &mut Vec<Point>, key: &str, numbers: std::ops::Range<u32>, member: u32) {
     let mut text = String::with_capacity(key.len() + 11);
     text.push_str(key);

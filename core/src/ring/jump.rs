@@ -1,7 +1,8 @@
-//! Jump consistent hashing (Lamping & Veach 2014): needs no memory, but numbered members.
+//! Jump consistent hashing (Lamping & Veach 2014). It needs no lookup table, but requires consecutively
+//! numbered members.
 //!
-//! Members are numbered in their order. If a member is added or removed at the end, only the keys that must
-//! move do. If one is removed in the middle, all later members get new numbers. Weights are ignored.
+//! Members are numbered in id order. Adding or removing the last member moves the minimum number of keys.
+//! Removing any other member renumbers all later members, which moves many more keys. Weights are ignored.
 
 use std::sync::Arc;
 

@@ -1,7 +1,8 @@
-//! Maglev hashing (Eisenbud et al. 2016): a table whose slots the members choose in turn.
+//! Maglev hashing (Eisenbud et al. 2016): a lookup table that the members fill by taking turns to claim a
+//! slot.
 //!
-//! A lookup costs one memory access. A change of members moves slightly more keys than necessary. A member
-//! of twice the weight chooses twice as often.
+//! A lookup costs one memory access. A membership change moves slightly more keys than necessary. Members
+//! claim slots in proportion to their weights.
 
 use std::sync::Arc;
 
@@ -9,9 +10,9 @@ use xxhash_rust::xxh64::xxh64;
 
 use super::{Member, Placement, Visited, sorted};
 
-/// The table size for up to about 650 members. The permutations require a prime.
+/// The table size for up to about 650 members. Maglev requires the size to be prime.
 const SLOTS_SMALL: u64 = 65_537;
-/// The table size for more members: 100 slots each for 6,500 members.
+/// The table size for more than about 650 members. It gives 6,500 members 100 slots each.
 const SLOTS_LARGE: u64 = 655_373;
 
 /// A Maglev table. Immutable: share it behind an `Arc`.

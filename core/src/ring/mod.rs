@@ -116,7 +116,7 @@ impl Algorithm {
         }
     }
 
-    /// Builds a placement; `sizing` matters to the ring only.
+    /// Builds a placement with this algorithm. Only [`Algorithm::Ring`] uses `sizing`.
     pub fn build(self, members: impl IntoIterator<Item = Member>, sizing: Sizing) -> Box<dyn Placement> {
         match self {
             Algorithm::Ring => Box::new(Ring::new(members, sizing)),
@@ -127,7 +127,7 @@ impl Algorithm {
     }
 }
 
-/// A bit set of the members that a walk has already returned.
+/// A bit set of the members that [`Placement::walk`] has already returned.
 #[derive(Debug)]
 struct Visited {
     words: Vec<u64>,

@@ -10,7 +10,8 @@ use super::Placement;
 pub struct Spread {
     /// The number of keys of each member, in member order.
     pub keys: Vec<u64>,
-    /// The highest ratio of a member's keys to its fair share by weight; 0 if there are no keys.
+    /// The load of the most overloaded member: its number of keys, divided by the number that its weight
+    /// entitles it to. 0 if there are no keys.
     pub peak_to_mean: f64,
 }
 

@@ -4,7 +4,8 @@ use std::fmt::Write;
 
 use super::{Placement, Ring};
 
-/// Bounds the number of arcs drawn. In a larger ring, arcs too thin to see are merged into their neighbours.
+/// The approximate maximum number of arcs drawn. If a ring has more points, arcs that are too thin to see are
+/// merged into their neighbours.
 const ARCS_MAX: usize = 2000;
 /// The maximum number of members listed in the legend.
 const NAMED_MAX: usize = 40;

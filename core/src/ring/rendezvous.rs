@@ -28,7 +28,8 @@ impl Rendezvous {
 
     fn score(&self, member: usize, hash: u64) -> f64 {
         let mixed = mix(hash ^ self.seeds[member]);
-        // Take 53 bits and add one half, to keep the value away from 0.
+        // Map the top 53 bits to a number between 0 and 1. Adding 0.5 excludes 0, whose logarithm is
+        // undefined.
         let unit = ((mixed >> 11) as f64 + 0.5) / (1u64 << 53) as f64;
         -f64::from(self.members[member].weight) / natural_logarithm(unit)
     }

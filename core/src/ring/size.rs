@@ -1,21 +1,23 @@
 //! Computes how many points each member of a ring gets, with gRFC A42's arithmetic.
 //!
-//! A42 makes a ring of at least `min` points in which the lightest member has a whole number of points,
-//! unless that exceeds `max`. With a fixed `min`, the points of every member change with the number of
-//! members, and keys move between members that stay. [`Sizing::Stable`] chooses `min` so that a member's
-//! points depend on its own weight only. A new member then takes keys, and no others move. (With unequal
-//! weights, rounding can change a member by one point.)
+//! A42 builds a ring of at least `min` points, scaled so that the member with the lowest weight gets a whole
+//! number of points. The ring is capped at `max` points. With a fixed `min`, every member's point count
+//! changes when a member joins or leaves, so keys also move between the unchanged members.
+//!
+//! [`Sizing::Stable`] avoids this by choosing `min` so that a member's point count depends only on its own
+//! weight. The only keys that move are then those that a new member takes over. (With unequal weights,
+//! rounding can change a member's count by one point.)
 
 /// The target number of points for a member of average weight. The points per unit of weight are then rounded
 /// up to a power of two.
 pub const POINTS: u64 = 256;
 /// The hard limit on the number of points in a ring, as in Envoy.
 pub const RING_POINTS_MAX: u64 = 8 << 20;
-/// The default limit on the number of points in a ring, which takes 12 MiB of memory.
+/// The default limit on the number of points in a ring. A ring of this size takes 12 MiB of memory.
 pub const RING_POINTS_DEFAULT: u64 = 1 << 20;
 
-/// The two ring size parameters of gRFC A42. With the same members in the same order, they determine the
-/// ring.
+/// The two ring size parameters of gRFC A42. Together with the ordered list of members, they fully determine
+/// the ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RingSize {
     /// The minimum number of points (`min_ring_size`).
@@ -54,9 +56,9 @@ impl Sizing {
 }
 
 impl RingSize {
-    /// Returns parameters that give the lightest member `weight × unit` points, where `unit` is a power of
-    /// two that gives members at least [`POINTS`] on average. `unit` changes only when the average weight
-    /// crosses a power of two.
+    /// Returns size parameters that give each member about `weight × unit` points. `unit` is the smallest
+    /// power of two for which the average member gets at least [`POINTS`] points. `unit` therefore changes
+    /// only when the members' average weight crosses a power of two.
     fn stable(weights: &[u32], max: u64) -> RingSize {
         let max = max.clamp(1, RING_POINTS_MAX);
         let total: u64 = weights.iter().map(|weight| u64::from(*weight)).sum();
@@ -64,8 +66,8 @@ impl RingSize {
         let target = (POINTS * weights.len() as u64).div_ceil(total.max(1));
         let unit = target.next_power_of_two();
         let lightest_points = (u64::from(*lightest) * unit) as f64;
-        // gRFC A42 rounds the lightest member's points up. Subtracting half a point yields the intended
-        // integer despite floating-point error.
+        // gRFC A42 rounds up the point count of the member with the lowest weight. Aim half a point below the
+        // intended count, so that floating-point error cannot make it round up to the next integer.
         let min = (lightest_points - 0.5) * (total as f64 / f64::from(*lightest));
         RingSize { min: (min.round() as u64).clamp(1, max), max }
     }
@@ -85,7 +87,8 @@ impl RingSize {
         let points = weights.iter().map(|weight| {
             target += scale * (f64::from(*weight) / total);
             let before = reached;
-            // A42 counts up while `reached < target`.
+            // gRFC A42 adds points one at a time while `reached < target`, which is the same as rounding
+            // `target` up.
             reached = reached.max(target.ceil() as u64);
             (reached - before) as u32
         });
@@ -108,11 +111,12 @@ mod tests {
                 if u64::from(expected) * members as u64 > RING_POINTS_MAX {
                     continue;
                 }
-                // A power of two is exact; otherwise rounding may change a member's count by one.
+                // A point count that is a power of two is met exactly. Any other count may be off by one, due
+                // to rounding.
                 let slack = u32::from(!expected.is_power_of_two());
                 assert!(
                     points.iter().all(|points| points.abs_diff(expected) <= slack),
-                    "{members} of {weight}: {points:?}"
+                    "{members} members of weight {weight} got these point counts: {points:?}"
                 );
             }
         }

@@ -25,12 +25,14 @@ impl State {
     /// the node's ACL.
     fn roles_permit_path(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
         !self.cluster.cluster_version.supports_roles() || self.access.permits(path, requested, identities)
-            // An admin who has restricted `/` must still be able to edit the roles to undo that.
+            // Admins always have access to the role nodes. Otherwise an admin who restricted `/` could not
+            // undo that.
             || roles::is_admin_only(path) && self.has_role(identities, Role::Admin)
     }
 
-    /// Returns whether roles let these identities read `path`. Only operators may read the roles themselves,
-    /// which can contain password hashes. Apply does not use this check.
+    /// Returns whether roles let these identities read `path`. Only operators may read the role definitions,
+    /// which can contain password hashes. The check is for reads only, and is not used when applying
+    /// commands.
     pub fn roles_permit_read(&self, path: &str, identities: &[Identity]) -> bool {
         !self.hides_role(path, identities) && self.roles_permit_path(path, Permissions::READ, identities)
     }
@@ -55,7 +57,7 @@ impl State {
     /// Checks that roles grant these identities one of the `requested` permissions on a path.
     ///
     /// # Errors
-    /// `NoAuth`, with the path.
+    /// `NoAuth`, naming the path, if the roles grant none of the permissions.
     pub fn check_role_permissions(
         &self,
         path: &str,

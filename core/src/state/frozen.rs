@@ -41,23 +41,27 @@ pub(super) struct Frozen {
     blocks_deleted: Range<u64>,
     /// Change blocks that are yet to be emitted.
     blocks: Range<u64>,
-    /// The length of the last block at the freeze. The live block may have grown since.
+    /// The length in bytes of the last change block when the view was frozen. The live block may have grown
+    /// since.
     tail_length: usize,
     blocks_saved: BTreeMap<u64, Block>,
-    /// The dirty block ranges at the freeze, to be restored if the view is abandoned.
+    /// The dirty and stored change block numbers when the view was frozen. They are restored if the view is
+    /// abandoned.
     blocks_dirty: (u64, Range<u64>),
     /// The remaining parts of a record that did not fit in the previous chunk.
     pending: VecDeque<RecordWrite>,
 }
 
-/// A record's value at the freeze; `None` if the record did not exist.
+/// A record's value at the time when the view was frozen; `None` if the record did not exist.
 type Saved<Value> = Option<Value>;
 type SavedNode = Saved<Box<[u8]>>;
 
-/// The ids and saved values of dirty records that carry the view's [`Mark`] until they are emitted.
+/// The frozen view's dirty records of one kind, with the old values that were saved for them. Each live
+/// record carries the view's [`Mark`] until the view has emitted it.
 #[derive(Debug)]
 pub(super) struct Marked<Id, Value> {
-    /// The record ids, each with the number of parts that may already be stored.
+    /// The record ids. Each is paired with the number of parts that storage may hold for the record, so that
+    /// unused parts can be deleted.
     ids: Vec<(Id, u16)>,
     emitted: usize,
     saved: BTreeMap<Id, Saved<Value>>,
@@ -68,14 +72,14 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
         Marked { ids, emitted: 0, saved: BTreeMap::new() }
     }
 
-    /// Saves the old value of a record that is about to change. The caller has checked by its mark that it
-    /// was not emitted yet.
+    /// Saves the old value of a record that is about to change. The caller must have checked the record's
+    /// [`Mark`] to ensure that the view has not emitted the record yet.
     pub fn save(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
         self.saved.entry(id).or_insert_with(value);
     }
 
-    /// Returns the next record to emit: its id, the number of parts that may be stored, and its saved value,
-    /// if any.
+    /// Returns the next record to emit: its id, the number of parts that storage may hold for it, and its
+    /// saved old value, if any.
     fn next(&mut self) -> Option<(Id, u16, Option<Saved<Value>>)> {
         let (id, parts) = self.ids.get(self.emitted)?.clone();
         self.emitted += 1;
@@ -84,7 +88,8 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
     }
 }
 
-/// Like [`Marked`], but for nodes: a bit set suffices, because a node's record always has exactly one part.
+/// The frozen view's dirty nodes, with the old values that were saved for them. Unlike [`Marked`], it stores
+/// no part counts, because a node's record always has exactly one part.
 #[derive(Debug)]
 pub(super) struct Nodes {
     ids: SlotSet,
@@ -106,11 +111,12 @@ impl Nodes {
     }
 }
 
-/// The ids and saved values of dirty records that carry no [`Mark`]. There are few, so they are looked up by
-/// id.
+/// The frozen view's dirty records of a kind that has no [`Mark`], with the old values that were saved for
+/// them. Such records are rare, so a lookup by id is cheap enough to find out whether the view needs one.
 #[derive(Debug)]
 pub(super) struct Unmarked<Id, Value> {
-    /// The record ids, each with the number of parts that may already be stored.
+    /// The record ids. Each is paired with the number of parts that storage may hold for the record, so that
+    /// unused parts can be deleted.
     ids: BTreeMap<Id, u16>,
     emitted: Option<Id>,
     saved: BTreeMap<Id, Saved<Value>>,
@@ -179,13 +185,13 @@ impl State {
         self.journal.mark = self.journal.mark.other();
     }
 
-    /// Returns the digest of the state at the freeze, or `None` if there is no frozen view.
+    /// Returns the digest that the state had when the view was frozen, or `None` if there is no frozen view.
     pub fn frozen_digest(&self) -> Option<Digest> {
         self.journal.frozen.as_ref().map(|frozen| Digest(frozen.digest))
     }
 
-    /// Returns the next records of the frozen view: about `max_bytes` in total, and at least one. An empty
-    /// result means that the view has been fully read and is dropped.
+    /// Returns the next records of the frozen view: at least one record, and about `max_bytes` bytes in
+    /// total. An empty result means that the view has been fully read, and has been dropped.
     pub fn frozen_chunk(&mut self, max_bytes: usize) -> Vec<RecordWrite> {
         let Some(mut frozen) = self.journal.frozen.take() else { return Vec::new() };
         let (mut chunk, mut bytes) = (Vec::new(), 0);
@@ -289,8 +295,8 @@ impl State {
         true
     }
 
-    /// Clears the view's mark on a node that is emitted from the live state, so that later changes do not
-    /// save its old value.
+    /// Marks a node as clean when the frozen view emits it from the live state. The view no longer needs the
+    /// node, so later changes do not have to save its old value.
     fn clean_node(&mut self, slot: Slot) {
         let generation = self.journal.mark;
         let node = self.tree.node_mut(slot);
@@ -348,7 +354,8 @@ impl Frozen {
             self.pending.push_back(RecordWrite { key: record.key, value: Some(record.value) });
             emitted += 1;
         }
-        // Delete the parts that are no longer used. A deleted record always emits at least one deletion.
+        // Delete the stored parts beyond the record's new length. For a deleted record, always delete at
+        // least the first part.
         let stored = if emitted == 0 { parts_stored.max(1) } else { parts_stored };
         for part in emitted..stored {
             self.pending.push_back(RecordWrite { key: id.key(part), value: None });

@@ -1,7 +1,7 @@
 //! Applies the cluster's internal commands: node expiry, settings, upgrades and the published membership.
 //!
-//! Each command carries the state that it was based on, so it is a no-op if that state has changed or the
-//! command was already applied.
+//! Each command includes the values that the leader based it on. The command is a no-op if those values have
+//! changed in the meantime, or if it was already applied.
 
 use bytes::Bytes;
 
@@ -13,8 +13,8 @@ use crate::reply::WriteResult;
 use crate::settings::Setting;
 use crate::tree::node::Kind;
 
-/// Parses the hexadecimal `version=…` line of a published membership. A membership without a version is never
-/// considered outdated.
+/// Parses the hexadecimal `version=…` line of the membership text in `/zookeeper/config`. Returns `None` if
+/// there is no such line; such a membership is never considered outdated.
 pub fn published_version(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("version="))?;
@@ -64,7 +64,8 @@ impl State {
     pub(super) fn update_cluster_record(&mut self, operation: &Operation) -> bool {
         match *operation {
             Operation::Upgrade { cluster_version, cluster, .. } => {
-                // A version above `NEWEST_VERSION` stops the member before the entry is applied.
+                // The member stops before it applies an upgrade above `NEWEST_VERSION`, so the upper bound is
+                // only a safeguard.
                 if ClusterVersion(cluster_version) > self.cluster.cluster_version
                     && ClusterVersion(cluster_version) <= cluster_version::NEWEST_VERSION
                 {
@@ -86,16 +87,18 @@ impl State {
         }
     }
 
-    /// Returns whether `/zookeeper/config` already holds this text or a newer version. A former leader's
-    /// outdated proposal may still be committed.
+    /// Returns whether `/zookeeper/config` already holds this text or a newer membership version. The version
+    /// is compared because a former leader's outdated proposal can still be committed, and must not overwrite
+    /// a newer one.
     pub(super) fn is_published(&self, text: &Bytes) -> bool {
         let published = self.tree.data_ref(CONFIG).unwrap_or_default();
         let versions = (published_version(text), published_version(published));
         published == &text[..] || matches!(versions, (Some(new), Some(known)) if new < known)
     }
 
-    /// Clears the published membership for a restore. The new cluster's versions are not comparable with the
-    /// old cluster's, and it may reuse the old member ids.
+    /// Clears `/zookeeper/config` when restoring a snapshot into a new cluster. The old membership must not
+    /// remain: its version is not comparable with the new cluster's versions, and the new cluster may reuse
+    /// its member ids.
     pub(super) fn clear_published_members(&mut self) {
         self.touch_node(CONFIG);
         self.touch_data(CONFIG, None);

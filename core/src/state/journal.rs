@@ -29,8 +29,8 @@ use crate::tree::slab::SlotSet;
 #[derive(Debug)]
 pub(super) struct Journal {
     pub digest: u128,
-    /// The current generation's mark for dirty nodes, sessions and request ids. The frozen view uses the
-    /// other mark.
+    /// The mark for nodes, sessions and request ids that were modified since the last freeze. Records that
+    /// the frozen view has yet to emit carry the opposite mark.
     pub mark: Mark,
     pub dirty: Dirty,
     pub frozen: Option<Box<Frozen>>,
@@ -40,12 +40,13 @@ pub(super) struct Journal {
     settings_hash: u128,
     cluster_hash: u128,
     pub scratch: Vec<u8>,
-    /// A buffer that transactions reuse, to avoid allocating.
+    /// A buffer for the ACL ids of a transaction's changes. It is reused to avoid an allocation per
+    /// transaction.
     pub change_acls: Vec<[AclId; 2]>,
 }
 
-/// The records to write at the next checkpoint. A count is the number of parts already stored, which may have
-/// to be deleted.
+/// The records to write at the next checkpoint. Each `u16` is the number of parts that storage already holds
+/// for the record. The checkpoint deletes the parts that are no longer needed.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
     pub nodes: SlotSet,
@@ -77,7 +78,7 @@ impl Default for Journal {
 }
 
 impl Mark {
-    /// Returns the other generation's mark.
+    /// Returns the opposite dirty mark: `Odd` for `Even`, and `Even` otherwise.
     pub(super) fn other(self) -> Mark {
         if self == Mark::Even { Mark::Odd } else { Mark::Even }
     }
@@ -107,7 +108,8 @@ impl State {
         Digest(self.journal.digest)
     }
 
-    /// Must be called before a node is created, modified or deleted.
+    /// Updates the digest, the dirty set and the frozen view for a node. Must be called before the node is
+    /// created, modified or deleted.
     pub(super) fn touch_node(&mut self, slot: Slot) {
         let node = self.tree.node(slot);
         let mark = node.mark();
@@ -142,7 +144,8 @@ impl State {
         node.set_mark(mark);
     }
 
-    /// Must be called before a node's data is set to `data`. Tracks the separate record for large data.
+    /// Marks a node's separate data record as dirty if its old or new data is too large to be stored inline.
+    /// Must be called before the node's data is set to `data`.
     pub(super) fn touch_data(&mut self, slot: Slot, data: Option<&[u8]>) {
         let node = self.tree.node(slot);
         let was_large = !node.is_vacant() && node.data_storage() == DataStorage::Large;
@@ -228,7 +231,8 @@ impl State {
         self.requests.insert(id.clone(), encoded.into(), self.journal.mark);
     }
 
-    /// Evicts the oldest request id if it is outside the window. Returns whether one was evicted.
+    /// Evicts the oldest request id if it is older than the deduplication window. Returns whether an id was
+    /// evicted.
     pub(super) fn evict_oldest_request(&mut self) -> bool {
         let Some((id, entry)) = self.requests.evict() else { return false };
         let hash = request_element(&id, &entry.reply, &mut self.journal.scratch);
@@ -244,8 +248,8 @@ impl State {
         true
     }
 
-    /// Appends a change to the change log. The log is also trimmed during a large transaction, but only at
-    /// block boundaries, so the resulting blocks are the same as with one trim at the end.
+    /// Appends a change to the change log. To bound memory during a large transaction, the log is trimmed
+    /// whenever a block is full. This leaves the same blocks as trimming once at the end of the transaction.
     pub(super) fn log_change(&mut self, change: &Change, acls: [AclId; 2]) {
         if self.changes.is_at_block_end() {
             self.trim_change_log();
@@ -306,7 +310,7 @@ impl State {
         }
     }
 
-    /// Updates the digest. Must be called after the settings change.
+    /// Updates the settings' hash in the digest. Must be called after the settings change.
     pub(super) fn rehash_settings(&mut self) {
         let scratch = &mut self.journal.scratch;
         scratch.clear();
@@ -318,7 +322,7 @@ impl State {
         self.journal.add(hash);
     }
 
-    /// Updates the digest. Must be called after the cluster record changes.
+    /// Updates the cluster record's hash in the digest. Must be called after the cluster record changes.
     pub(super) fn rehash_cluster(&mut self) {
         let hash = self.cluster.encode().map_or(0, |value| cluster_element(&value));
         let old = std::mem::replace(&mut self.journal.cluster_hash, hash);

@@ -1,7 +1,8 @@
 //! Rebuilds and validates a state from its records.
 //!
 //! Records arrive in key order, so the parts of a record are consecutive and ACLs precede the nodes that use
-//! them. Nodes arrive in slot order, children often before their parents, so they are linked last.
+//! them. Nodes arrive in slot order, so a child can arrive before its parent. Nodes are therefore linked to
+//! their parents only after all records are loaded.
 
 use bytes::Bytes;
 
@@ -93,7 +94,7 @@ impl StateLoader {
                 return Ok(());
             }
             Some(partial) if *partial.key >= *key => {
-                return Err(LoadError::Inconsistent("the keys are not in order"));
+                return Err(LoadError::Inconsistent("the record keys are not in ascending order"));
             }
             _ => {}
         }
@@ -119,7 +120,7 @@ impl StateLoader {
             state.changes = ChangeLog::starting_at(self.blocks_end, state.changes.floor);
         }
         if state.changes.numbers().end != self.blocks_end {
-            return Err(LoadError::Inconsistent("change blocks are missing"));
+            return Err(LoadError::Inconsistent("blocks of the change log are missing"));
         }
         state.tree.link_all().map_err(LoadError::Inconsistent)?;
         let reserved = [(ROOT, "/"), (ZOOKEEPER, "/zookeeper"), (QUOTA, "/zookeeper/quota")];
@@ -150,7 +151,9 @@ impl StateLoader {
         state.ephemerals = ephemerals.len() as u64;
         for (slot, owner) in ephemerals {
             let session = state.sessions.get_mut(&owner);
-            let session = session.ok_or(LoadError::Inconsistent("an ephemeral node has no session"))?;
+            let session = session.ok_or(LoadError::Inconsistent(
+                "an ephemeral node belongs to a session that does not exist",
+            ))?;
             session.ephemerals.insert(slot);
         }
         state.reload_roles();
@@ -175,7 +178,7 @@ impl StateLoader {
             RecordId::Acl(acl) => {
                 let list: Vec<AclEntry> = from_postcard(&value, "ACL record")?;
                 if acl > ID_LOADED_MAX || !self.state.acls.load(acl, list) {
-                    return Err(LoadError::Inconsistent("duplicate ACL, or ACL id out of range"));
+                    return Err(LoadError::Inconsistent("an ACL is stored twice, or its id is out of range"));
                 }
                 Ok(())
             }

@@ -67,7 +67,8 @@ const ZOOKEEPER: Slot = 1;
 const QUOTA: Slot = 2;
 /// The slot of `/zookeeper/config`.
 const CONFIG: Slot = 3;
-/// The maximum number of expired request ids evicted per command, which bounds the latency of apply.
+/// The maximum number of expired request ids that are evicted per command. The limit bounds the time to apply
+/// one command.
 const EVICTIONS_PER_APPLY_MAX: usize = 64;
 
 /// The complete replicated state, held in memory.
@@ -113,8 +114,8 @@ impl State {
         State::with_index_seed(0)
     }
 
-    /// Like [`State::new`], with a hash seed for the in-memory name index. The seed has no observable effect;
-    /// a random one prevents hash-flooding attacks.
+    /// Like [`State::new`], with a hash seed for the in-memory name index. The seed does not affect any
+    /// result. A random seed prevents hash-flooding attacks.
     pub fn with_index_seed(seed: u64) -> State {
         let mut state = State::empty(seed);
         state.journal.start();
@@ -213,7 +214,7 @@ impl State {
         &self.cluster
     }
 
-    /// Returns the cluster version, which determines the behaviour of apply.
+    /// Returns the cluster version, which determines how commands are applied.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.cluster.cluster_version
     }
@@ -225,14 +226,18 @@ impl State {
     pub fn changes_since(&self, position: Position) -> Result<impl Iterator<Item = Change> + '_, Error> {
         if position < self.changes.floor {
             let floor = self.changes.floor;
-            let detail = format!("only changes after position {}.{} are retained", floor.zxid, floor.ordinal);
+            let detail = format!(
+                "cannot replay from the requested position: only changes after position {}.{} are retained",
+                floor.zxid, floor.ordinal
+            );
             return Err(Error::new(ErrorKind::WatchGap, detail));
         }
         Ok(self.changes.since(position, &self.acls))
     }
 
-    /// Pages backwards through the change log. Returns the first position of the newest block that ends
-    /// before `position`, and that block's changes whose paths match the predicate, oldest first.
+    /// Pages backwards through the change log. Finds the newest block that ends before `position`. Returns
+    /// the position of the block's first change, and the block's changes whose paths satisfy `matches_path`,
+    /// oldest first.
     pub fn changes_before(
         &self,
         position: Position,
@@ -286,8 +291,8 @@ impl State {
         }
     }
 
-    /// Applies a write with a request id at most once within the deduplication window. `Err` is the outcome
-    /// of a command that was not executed.
+    /// Applies a write with a request id at most once within the deduplication window. Returns `Err` with the
+    /// outcome to report if the write was not executed, for example because it is a retry.
     fn apply_request(
         &mut self,
         header: &EntryHeader,
@@ -414,5 +419,5 @@ impl State {
 
 /// Decodes a cached reply, which is known to be valid.
 fn decode_reply(bytes: &[u8]) -> WriteReply {
-    postcard::from_bytes(bytes).expect("the state holds replies that it encoded or checked at load")
+    postcard::from_bytes(bytes).expect("cached replies are always validly encoded")
 }

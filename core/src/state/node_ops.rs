@@ -21,14 +21,17 @@ use crate::roles::{self, Role};
 use crate::tree::node::{Kind, Slot};
 
 /// The maximum number of ephemeral nodes per session; further creates are rejected with
-/// [`ErrorKind::TooLarge`]. When the session ends, one uninterruptible transaction deletes all of them.
+/// [`ErrorKind::TooLarge`]. The limit bounds the time to close a session, which deletes all its ephemeral
+/// nodes in one transaction.
 pub const EPHEMERALS_MAX: usize = 100_000;
 
 /// The maximum total path length in bytes of the nodes in one recursive delete; a larger delete is rejected
-/// with [`ErrorKind::TooLarge`]. Each node becomes a change, and all changes are in memory at once.
+/// with [`ErrorKind::TooLarge`]. The limit bounds memory use, because the transaction holds a change with the
+/// full path of every deleted node.
 const DELETE_PATH_BYTES_MAX: usize = 64 << 20;
 
-/// In name order, contenders with negative sequence numbers sort before this string, and all others after it.
+/// A name that separates lock contenders by the sign of their sequence number. Names with a negative number
+/// (`lock--…`) sort before it, and all other contenders sort after it.
 const FIRST_POSITIVE: &str = "lock-/";
 
 /// The exclusive upper limit of a TTL: 2^40 ms, about 34 years.
@@ -37,7 +40,8 @@ const TTL_END_MS: i64 = 1 << 40;
 /// Cached results of ACL checks for one caller, by ACL and requested permissions.
 pub(super) type AclCache = BTreeMap<(AclId, Permissions), bool>;
 
-/// The number of ACL entries from which a cache lookup is cheaper than evaluating the ACL again.
+/// The minimum number of entries for which an ACL's check results are cached. A shorter ACL is faster to
+/// evaluate again.
 const ACL_CACHE_ENTRIES_MIN: usize = 8;
 
 impl State {
@@ -70,8 +74,8 @@ impl State {
         if path == "/" || self.tree.child(parent, path::last_name(path)).is_some() {
             return Err(at(ErrorKind::NodeExists, path));
         }
-        // A role may restrict this node but not its parent. Callers that create missing parents need
-        // `NodeExists` first.
+        // Check the roles only after checking whether the node exists. Clients that create a path's ancestors
+        // one by one expect `NodeExists` for an existing ancestor, even if a role restricts it.
         self.check_role_permissions(path, Permissions::CREATE, transaction.identities)?;
         if matches!(self.tree.node(parent).kind(), Kind::Ephemeral(_)) {
             return Err(at(ErrorKind::NoChildrenForEphemerals, path));
@@ -256,7 +260,8 @@ impl State {
             .or_else(|| self.tree.children(lock, None).next())
     }
 
-    /// Returns the node at `path`, or a `NoNode` error that names the path from the request.
+    /// Returns the node at `path`. If it does not exist, returns a `NoNode` error that names `requested`, the
+    /// path in the client's request.
     pub(super) fn find(&self, path: &str, requested: &str) -> Result<Slot, Error> {
         self.tree.lookup(path).ok_or_else(|| at(ErrorKind::NoNode, requested))
     }

@@ -1,8 +1,8 @@
 //! Subtree quotas, by ZooKeeper's convention.
 //!
 //! `/zookeeper/quota/<path>/zookeeper_limits` holds the limits of `<path>`, and its sibling `zookeeper_stats`
-//! holds the usage. Usage updates do not change the version, fire a watch or take a zxid. The deepest quota
-//! above a node applies. Only hard limits reject writes.
+//! holds the usage. Updating the usage does not change the stats node's version, fire a watch or take a zxid.
+//! If several ancestors of a node have a quota, the nearest one applies. Only hard limits reject writes.
 
 use super::transaction::Transaction;
 use super::{QUOTA, State};
@@ -14,8 +14,9 @@ use crate::tree::node::Slot;
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
 
-/// Once a transaction has counted this many nodes to initialise stats nodes, creating another one is rejected
-/// with [`ErrorKind::TooLarge`]. The first stats node may count a subtree of any size.
+/// Limits how many nodes one transaction may traverse. Creating a `zookeeper_stats` node counts all nodes in
+/// the quota's subtree. Once a transaction has counted this many nodes, creating another stats node in it
+/// fails with [`ErrorKind::TooLarge`]. The first stats node may count a subtree of any size.
 const COUNTED_MAX: u64 = 100_000;
 
 /// The parsed contents of a limits or stats node; −1 means no limit.
@@ -66,8 +67,8 @@ impl State {
         path.strip_prefix(QUOTA_ROOT).filter(|path| !path.is_empty()).unwrap_or("/").into()
     }
 
-    /// Returns (usage, hard limit) for the nodes and for the bytes of the subtree at `path`, if it has a
-    /// ZooKeeper quota.
+    /// Returns two (usage, hard limit) pairs for the subtree at `path`: one for its node count, and one for
+    /// its data bytes. Returns `None` if the subtree has no ZooKeeper quota.
     pub(super) fn quota_usage(&self, path: &str) -> Option<[(Option<u64>, Option<u64>); 2]> {
         let quota_path = format!("{QUOTA_ROOT}{}", path.trim_end_matches('/'));
         let limits = self.amounts(self.tree.lookup(&format!("{quota_path}/{LIMITS}"))?);
@@ -97,7 +98,8 @@ impl State {
         }
     }
 
-    /// Rejects the creation of a stats node if the transaction has already counted [`COUNTED_MAX`] nodes.
+    /// Rejects the creation of a `zookeeper_stats` node if the transaction has already traversed
+    /// [`COUNTED_MAX`] nodes to initialise other stats nodes.
     pub(super) fn check_quota_fill(&self, transaction: &Transaction<'_>, path: &str) -> Result<(), Error> {
         if transaction.counted >= COUNTED_MAX && stats_subtree(path).is_some() {
             let detail =
@@ -135,7 +137,7 @@ impl State {
         self.write_data(transaction, stats, Some(text.as_bytes()));
     }
 
-    /// Returns the deepest quota at or above `path`.
+    /// Returns the quota that applies to `path`: its own, or that of its nearest ancestor with a quota.
     fn quota_of(&self, path: &str) -> Option<Quota> {
         if self.tree.children_count(QUOTA) == 0 {
             return None;

@@ -17,12 +17,13 @@ use crate::tree::node::Slot;
 /// The maximum size of a response in bytes, so that it fits within clients' message size limit. A read is
 /// rejected as soon as it exceeds this, before the whole response is built.
 pub const RESPONSE_BYTES_MAX: usize = 32 << 20;
-/// The estimated bytes per child in a response, excluding its name and data: with and without its Stat.
+/// The estimated size in bytes of one child in a listing, excluding its name and data. The first value is for
+/// a listing with Stats, and the second for one without.
 const CHILD_BYTES: [usize; 2] = [64, 16];
 
-/// The maximum bytes of data in one page of a paginated list; the page then ends early with `more` set, but
-/// always has at least one child. A list without a limit is not paginated, and is rejected if it is too
-/// large.
+/// The maximum size in bytes of the node data in one page of a paginated list. A page that reaches this size
+/// ends early with `more` set, but always has at least one child. A list request without a `limit` is not
+/// paginated, and is rejected if it exceeds [`RESPONSE_BYTES_MAX`].
 const PAGE_DATA_BYTES: usize = 1 << 20;
 
 impl State {
@@ -114,7 +115,8 @@ impl State {
         }
     }
 
-    /// Finds the node at a path that is not validated (docs/semantics.md, "Order of path checks").
+    /// Finds the node at `path` and checks the caller's permissions on it. The path's syntax is not validated
+    /// (docs/semantics.md, "Order of path checks").
     ///
     /// # Errors
     /// `NoAuth` if the caller has none of the `requested` permissions.
@@ -206,8 +208,9 @@ impl ResponseBudget {
             Some(left) => self.bytes = left,
             None => {
                 self.is_exceeded = true;
-                let detail =
-                    format!("the response exceeds {RESPONSE_BYTES_MAX} bytes; paginate with limit and after");
+                let detail = format!(
+                    "the response exceeds {RESPONSE_BYTES_MAX} bytes; request smaller pages with the `limit` and `after` parameters"
+                );
                 return Err(Error::new(ErrorKind::TooLarge, detail));
             }
         }
@@ -243,7 +246,10 @@ mod tests {
             watch: None,
         };
         assert!(read(&list).is_ok());
-        assert!(read(&ReadRequest::Multi(vec![list.clone(); 90])).is_ok(), "90 × 2,000 × 168 bytes");
+        assert!(
+            read(&ReadRequest::Multi(vec![list.clone(); 90])).is_ok(),
+            "90 listings of 2,000 children at 168 bytes each fit in one response"
+        );
         let rejected =
             read(&ReadRequest::Multi(vec![list; 10_000])).expect_err("the response would take gigabytes");
         assert_eq!(rejected.kind, ErrorKind::TooLarge);

@@ -16,7 +16,8 @@ pub(super) const RECORDS_VERSION: u8 = 1;
 const META_BYTES: usize = 1 + 6 * 8 + 4;
 
 /// Appends the value of a node's record. Returns false, appending nothing, if the slot is vacant. The fields
-/// have fixed widths instead of varints, because every write encodes nodes several times for the digest.
+/// have fixed widths, which are faster to encode than varints. Speed matters because every write encodes
+/// nodes several times to update the digest.
 pub(super) fn encode_node(tree: &Tree, slot: Slot, out: &mut Vec<u8>) -> bool {
     let Some(node) = tree.get(slot) else { return false };
     let (kind, extra) = node.kind_fields();

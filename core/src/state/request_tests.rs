@@ -41,7 +41,7 @@ fn rejection(outcome: CommandOutcome) -> ErrorKind {
 fn a_retry_gets_the_cached_reply_and_takes_no_zxid() {
     let mut state = State::new();
     let CommandOutcome::Reply(first) = call(&mut state, START, START, 1) else {
-        panic!("a new id is applied")
+        panic!("a write with a new request id must be applied")
     };
     let zxid = state.zxid();
     assert_eq!(call(&mut state, START + 5, START, 1), CommandOutcome::Repeat(first));
@@ -103,7 +103,7 @@ fn a_full_table_rejects_new_ids_until_old_ones_leave_the_window() {
     while let CommandOutcome::Reply(_) = call(&mut state, START, START, accepted) {
         accepted += 1;
     }
-    assert!((3..10).contains(&accepted), "{accepted} entries in 500 bytes");
+    assert!((3..10).contains(&accepted), "a table of 500 bytes accepted {accepted} request ids");
     let (zxid, counts) = (state.zxid(), state.counts());
     assert_eq!(rejection(call(&mut state, START, START, 200)), ErrorKind::Overloaded);
     assert_eq!((state.zxid(), state.counts()), (zxid, counts));

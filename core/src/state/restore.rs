@@ -1,8 +1,8 @@
 //! Converts a snapshot's state into the initial state of a new cluster.
 //!
-//! Clients of the old cluster must never mistake the new cluster for it. So sessions, their ephemeral nodes
-//! and cached replies are dropped, resumed watches get `WatchGap`, and the zxid jumps far beyond any value
-//! that the old cluster can have reached since the snapshot.
+//! Clients of the old cluster must never mistake the new cluster for the old one. Therefore sessions, their
+//! ephemeral nodes and cached replies are dropped, and resumed watches get `WatchGap`. The zxid also jumps
+//! far beyond any value that the old cluster can have reached since the snapshot.
 
 use std::collections::BTreeMap;
 
@@ -14,16 +14,17 @@ use crate::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::request_table::RequestTable;
 
-/// How far the zxid jumps on restore: twelve days of writes at one million per second.
+/// The amount added to the zxid on restore, so that the new cluster does not reuse zxids that the old cluster
+/// issued after the snapshot. It covers twelve days at one million writes per second.
 const ZXID_JUMP: u64 = 1 << 40;
 
 /// The maximum number of ancestor cluster ids that a restored cluster retains; the oldest are dropped.
 const ANCESTORS_MAX: usize = 16;
 
 impl State {
-    /// Returns the initial state of the new cluster `id`: the same tree, ACLs and settings, without sessions
-    /// or other client state. `old` is the id of the source cluster, used if the snapshot does not contain it
-    /// (cluster version 1).
+    /// Returns the initial state of the new cluster `id`: the snapshot's tree, ACLs and settings, without
+    /// sessions or other client state. `old` is the id of the source cluster. It is used only for snapshots
+    /// of cluster version 1, which do not contain the id.
     ///
     /// # Errors
     /// [`LoadError`] only if the state is internally inconsistent.
@@ -41,8 +42,9 @@ impl State {
         self.settings.change_log_bytes = bytes_max;
         self.changes = ChangeLog::starting_at(0, Position::after(self.zxid));
         self.clear_published_members();
-        // The outcome of the old cluster's requests is lost, so their retries must get `OutcomeUnknown`
-        // instead of being applied.
+        // The new cluster cannot know which requests the old cluster applied. Start the deduplication window
+        // after the snapshot's time, so that retries of earlier requests get `OutcomeUnknown` instead of
+        // being applied again.
         self.requests = RequestTable::with_floor(Timestamp(self.time.0.saturating_add(1)));
         let old = if self.cluster.id == 0 { old } else { self.cluster.id };
         let mut ancestors = std::mem::take(&mut self.cluster.ancestors);

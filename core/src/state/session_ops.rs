@@ -47,7 +47,8 @@ impl State {
     }
 
     /// Applies a session's write in order, at most once, and only if it comes from the session's latest
-    /// connection. `Err` is the outcome of a command that was not executed.
+    /// connection. Returns `Err` with the outcome to report if the write was not executed, for example
+    /// because it is a retry.
     pub(super) fn apply_numbered(
         &mut self,
         header: &EntryHeader,
@@ -124,8 +125,8 @@ impl State {
         Ok(WriteResult::Attached(attachment(id, session)))
     }
 
-    /// Returns whether this close is an outdated expiry: the session has already ended, or has reconnected
-    /// since.
+    /// Returns whether a close command is an outdated expiry: the session has already ended, or has
+    /// reconnected since the leader decided to expire it.
     pub(super) fn is_outdated_close(&self, id: SessionId, reason: CloseReason) -> bool {
         match reason {
             CloseReason::Expired { epoch } => {
@@ -160,7 +161,7 @@ impl State {
         let Some(session) = self.sessions.get(&id) else {
             return Err(expired());
         };
-        // Delete in path order, so that watchers see the events in a meaningful order.
+        // Delete the ephemeral nodes in path order, so that watchers receive the events sorted by path.
         let slots = session.ephemerals.iter().copied();
         let mut to_delete: Vec<_> = slots.map(|slot| (self.tree.path(slot), slot)).collect();
         to_delete.sort_unstable();
@@ -217,8 +218,8 @@ fn expired() -> Error {
     Error::new(ErrorKind::SessionExpired, "the session does not exist or its password is another")
 }
 
-/// Derives a session's password from the entry's entropy. Hashing in the id gives each session of one log
-/// entry a different password.
+/// Derives a session's password from the random bytes in the log entry's header. The session id is hashed in
+/// too, so that sessions opened by the same log entry get different passwords.
 fn password(entropy: &[u8; 16], id: SessionId) -> [u8; 16] {
     let hash = Sha256::new().chain_update(entropy).chain_update(id.0.to_be_bytes()).finalize();
     let mut password = [0; 16];

@@ -114,8 +114,8 @@ fn multi(random: &mut Random) -> Operation {
     Operation::Multi(operations.collect())
 }
 
-/// A test fixture that applies the same random commands to a state and to a twin, which tests periodically
-/// reload from records.
+/// A test fixture that applies the same random commands to two states, `state` and `twin`. Tests periodically
+/// replace `twin` with a copy that is reloaded from records.
 struct World {
     state: State,
     twin: State,
@@ -140,7 +140,7 @@ impl World {
         let command = self.command();
         let applied = self.state.apply(&header, &command);
         assert_eq!(applied, self.twin.apply(&header, &command), "the twin's result differs for {command:?}");
-        assert_eq!(self.state.digest(), self.twin.digest(), "after {command:?}");
+        assert_eq!(self.state.digest(), self.twin.digest(), "the digests differ after {command:?}");
         applied
     }
 
@@ -425,7 +425,10 @@ fn damaged_records_are_rejected_and_never_panic() {
                 // If the damaged records still load, the digest must reveal the difference.
                 Ok(state) => {
                     let is_same = all(&state) == records;
-                    assert!(is_same || state.digest() != digest, "record {damaged}, damage {kind}");
+                    assert!(
+                        is_same || state.digest() != digest,
+                        "damage of kind {kind} to record {damaged} was not detected"
+                    );
                 }
             }
         }

@@ -98,7 +98,7 @@ impl State {
         !self.tenants.sessions.is_empty()
     }
 
-    /// Rebuilds the tenant table from the quota nodes.
+    /// Rebuilds the per-subtree limits and session counts from the quota nodes.
     pub(super) fn reload_tenants(&mut self) {
         let mut tenants = Tenants::new();
         for slot in self.tree.descendants(QUOTA) {

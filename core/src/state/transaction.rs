@@ -34,13 +34,13 @@ pub(super) struct Transaction<'a> {
     pub changes: Vec<Change>,
     /// For each change, the ACL ids of the node and of its parent.
     pub change_acls: Vec<[AclId; 2]>,
-    /// ACLs that nodes no longer use. They are released at commit, after the change log has taken its
-    /// references.
+    /// The ids of ACLs that the transaction removed from nodes. Their reference counts are decremented only
+    /// at commit, after the changes are logged, because the change log may still need these ACLs.
     pub released_acls: Vec<AclId>,
     /// The undo log. Only a multi has one.
     pub undo: Option<Vec<Undo>>,
     pub ended_session: Option<SessionId>,
-    /// The number of nodes counted so far to initialise quota stats nodes.
+    /// The number of nodes that the transaction has traversed to compute the initial usage of new quotas.
     pub counted: u64,
 }
 
@@ -166,7 +166,8 @@ impl State {
                     node.creates = node.creates.wrapping_sub(1);
                 }
                 Undo::Removed { removed, parent, parent_pzxid } => {
-                    // The node's ACL has not been released yet, so just cancel the pending release.
+                    // Deleting the node only scheduled the release of its ACL for commit time, so cancel that
+                    // release.
                     transaction.released_acls.pop();
                     let (kind, slot) = (removed.kind(), removed.slot);
                     self.tree.restore(removed);

@@ -1,4 +1,4 @@
-//! The types that apply and the state's accessors return, other than replies.
+//! The types that [`State::apply`](super::State::apply) and the state's accessors return, other than replies.
 
 use crate::acl::Identity;
 use crate::change::Change;
@@ -114,7 +114,7 @@ pub struct Counts {
     pub changes: u64,
     /// The number of request ids retained for deduplication.
     pub request_ids: u64,
-    /// The size in bytes of those request ids and their cached replies.
+    /// The total size in bytes of the retained request ids and their cached replies.
     pub request_table_bytes: u64,
 }
 

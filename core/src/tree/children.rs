@@ -7,9 +7,11 @@ use super::many_children::{ManyChildren, ManyWalk};
 use super::node::Slot;
 use super::slab::Slab;
 
-/// The maximum number of children in a small list.
+/// The maximum number of children that are stored in a single sorted vector. Longer lists use
+/// [`ManyChildren`].
 const SMALL_MAX: usize = 512;
-/// The handle bit that indicates a single child. The other bits are then the child's slot.
+/// The bit in a child list handle that indicates a node with exactly one child. The handle's other bits then
+/// hold that child's slot.
 const SINGLE: u32 = 1 << 31;
 
 /// The child lists of all nodes.
@@ -41,7 +43,7 @@ fn open(handle: u32) -> Handle {
 }
 
 impl Children {
-    /// Returns the number of children for a handle.
+    /// Returns the number of children in the child list `handle`.
     pub fn count(&self, handle: u32) -> u32 {
         match open(handle) {
             Handle::None => 0,

@@ -1,8 +1,9 @@
 //! Finds a child by its parent and name: a hash table that grows one bucket at a time.
 //!
-//! This is linear hashing: each insertion splits at most one bucket, so no insertion has to rehash the whole
-//! tree. Chains run through [`super::node::Node::next`]. Their order depends on history, but only exact
-//! lookups use them.
+//! The table uses linear hashing: each insertion splits at most one bucket, so no insertion has to rehash the
+//! whole table. The nodes of a bucket are chained through [`super::node::Node::next`]. Their order depends on
+//! past insertions and can differ between members. That is harmless, because chains are only searched for an
+//! exact name.
 
 use std::hint::black_box;
 
@@ -14,17 +15,19 @@ use super::slab::Slab;
 /// The number of bucket heads per allocation: the table grows by 16 KiB at a time.
 const BLOCK: usize = 4096;
 const MASK_FIRST: u32 = 15;
-/// The number of buckets whose nodes are prefetched together before they are split. It divides the bucket
-/// count of every round.
+/// The number of buckets whose nodes are prefetched together before the buckets are split. The bucket count
+/// at the start of each round of splits is a multiple of this number.
 const PREFETCH_BUCKETS: usize = MASK_FIRST as usize + 1;
 
 /// A hash table from (parent, name) to slot.
 #[derive(Debug)]
 pub(crate) struct NameIndex {
     heads: Vec<Box<[Slot]>>,
-    /// Buckets below this have been split in this round.
+    /// The next bucket to split. All lower buckets have already been split in the current round of linear
+    /// hashing.
     split: u32,
-    /// The number of buckets at the start of this round, minus one.
+    /// The hash mask for buckets that have not been split yet: the bucket count at the start of the current
+    /// round, minus one.
     mask: u32,
     count: u32,
     seed: u64,
@@ -68,7 +71,8 @@ impl NameIndex {
         is_new
     }
 
-    /// Returns the first slot in the bucket for (`parent`, `name`), and the name's tag.
+    /// Returns the first slot in the bucket for (`parent`, `name`), and the one-byte hash tag that a matching
+    /// node has.
     pub fn bucket_of(&self, parent: Slot, name: &[u8]) -> (Slot, u8) {
         let hash = self.hash(parent, name);
         (*self.head(self.bucket(hash)), tag(hash))
@@ -194,7 +198,7 @@ mod tests {
 
     #[test]
     fn every_name_is_found_through_growth_and_removal() {
-        // The preallocated table fills up halfway through the second case, and then has to grow.
+        // The second table is preallocated for about half of the names, so it has to grow too.
         grow_and_shrink(NameIndex::new(5));
         grow_and_shrink(NameIndex::with_capacity(5, 9_001));
     }

@@ -9,8 +9,8 @@ use super::{Large, ROOT, Tree};
 use crate::codec::{DecodeError, Reader};
 use crate::id::{SessionId, Timestamp, Zxid};
 
-/// The highest slot accepted when loading, because linking iterates over all slots up to the highest one in
-/// use.
+/// The highest slot accepted when loading. Linking the nodes iterates over every slot up to the highest one
+/// in use, so a corrupt slot number could otherwise make loading very slow.
 const SLOT_LOADED_MAX: Slot = 1 << 28;
 
 impl Tree {
@@ -92,7 +92,7 @@ impl Tree {
         if !self.large_expected.is_empty() {
             return Err("a node's data is missing");
         }
-        let count = u32::try_from(self.count).map_err(|_| "there are more nodes than slots")?;
+        let count = u32::try_from(self.count).map_err(|_| "the number of nodes exceeds 2^32 - 1")?;
         self.index = NameIndex::with_capacity(self.index.seed(), count);
         for slot in 0..self.slab.length() {
             let Some(node) = self.slab.get(slot) else { continue };

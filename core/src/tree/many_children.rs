@@ -1,9 +1,10 @@
 //! Large lists of children in name order: sorted chunks, searched by short keys.
 //!
-//! To compare a name, the search must load the node and then its name: two cache misses, twenty times for a
-//! million names. So each chunk keeps four bytes of each name beside the slots (a *hint*: the bytes after the
-//! chunk's common prefix), and the list keeps eight bytes of each chunk's first name. Names are loaded only
-//! where these are equal.
+//! Comparing a child's name requires loading the node and then its name, which costs two cache misses. A
+//! binary search among a million names needs twenty comparisons. To avoid most of these loads, each chunk
+//! stores a *hint* for each name: the four bytes after the chunk's common prefix. The list also stores a
+//! *head* for each chunk: eight bytes of the chunk's first name. Full names are loaded only when hints or
+//! heads are equal.
 //!
 //! Invariants: no chunk is empty; all names in a chunk share their first `Chunk::prefix` bytes, and all names
 //! in the list share their first `ManyChildren::prefix` bytes; hints and heads match the names.
@@ -150,8 +151,8 @@ impl ManyChildren {
         }
     }
 
-    /// Returns the index of the chunk that holds or would hold `name`: the last one whose first name is not
-    /// greater.
+    /// Returns the index of the chunk that holds or would hold `name`: the last chunk whose first name does
+    /// not sort after `name`.
     fn chunk_of(&self, slab: &Slab, name: &[u8]) -> usize {
         let Some(first) = self.chunks[0].slots.first() else { return 0 };
         let start = &slab[*first].name_bytes()[..self.prefix];
@@ -173,8 +174,8 @@ impl ManyChildren {
         }
     }
 
-    /// Returns the length of the common prefix of the first and last names, which all names between them
-    /// share.
+    /// Returns the length of the prefix that all names in the list share. The list is sorted, so it is enough
+    /// to compare the first and last names.
     fn common_prefix_length(&self, slab: &Slab) -> usize {
         let first = self.chunks.first().and_then(|chunk| chunk.slots.first());
         let last = self.chunks.last().and_then(|chunk| chunk.slots.last());

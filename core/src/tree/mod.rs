@@ -34,13 +34,14 @@ pub(crate) const ROOT: Slot = 0;
 pub(crate) struct Large {
     /// The data, in its own allocation.
     pub data: Bytes,
-    /// The XXH3-128 hash of the data. The node's record contains it instead of the data, so that a metadata
-    /// change does not rehash the data.
+    /// The XXH3-128 hash of the data. The node's record contains this hash instead of the data, so that the
+    /// data is not hashed again when only the node's metadata changes.
     pub hash: u128,
 }
 
 impl Large {
-    /// Copies `data`, because a command's value may be a slice of a much larger buffer.
+    /// Creates the entry from a copy of `data`. Sharing `data` instead could keep the command's much larger
+    /// buffer in memory.
     pub fn new(data: &[u8]) -> Large {
         Large { data: Bytes::copy_from_slice(data), hash: xxh3_128(data) }
     }
@@ -84,7 +85,7 @@ pub(crate) struct Tree {
     children: Children,
     index: NameIndex,
     large: BTreeMap<Slot, Large>,
-    /// TTL and container nodes.
+    /// The slots of all TTL and container nodes.
     expirable: BTreeSet<Slot>,
     count: u64,
     data_bytes: u64,
@@ -318,7 +319,10 @@ impl Tree {
     pub fn restore(&mut self, removed: Removed) {
         let Removed { slot, mut node, large } = removed;
         let taken = self.slab.take(slot);
-        debug_assert!(taken, "undo runs backwards, so the slot is vacant again");
+        debug_assert!(
+            taken,
+            "changes are undone in reverse order, so the removed node's slot must be vacant"
+        );
         node.children = 0;
         if matches!(node.kind(), Kind::Container | Kind::Ttl(_)) {
             self.expirable.insert(slot);

@@ -30,14 +30,15 @@ pub(crate) enum Kind {
     Ttl(i64),
 }
 
-/// The dirty mark of a record: whether a checkpoint must write it, and in which generation it was modified.
+/// The dirty mark of a record: whether a checkpoint must write the record, and in which generation it was
+/// modified. Each freeze of the state starts a new generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// Unchanged since a checkpoint wrote it.
     Clean,
-    /// Modified in an even generation.
+    /// Modified in an even-numbered generation. Each freeze of the state starts a new generation.
     Even,
-    /// Modified in an odd generation.
+    /// Modified in an odd-numbered generation. Each freeze of the state starts a new generation.
     Odd,
 }
 
@@ -59,7 +60,7 @@ pub(crate) enum DataStorage {
     Null = 0,
     /// The data follows the name in the same allocation.
     Inline = 1,
-    /// In the tree's table of large data.
+    /// The data is stored separately, in the tree's table of large data.
     Large = 2,
 }
 
@@ -82,11 +83,11 @@ pub(crate) struct Node {
     /// The number of children ever created, which is the next sequence number.
     pub creates: i32,
     pub parent: Slot,
-    /// The interned ACL.
+    /// The id of the node's ACL in the ACL table.
     pub acl: u32,
     /// The handle of the node's child list (see children.rs).
     pub children: u32,
-    /// The next node in the same bucket of index.rs.
+    /// The next node in the same hash bucket of the name index (see index.rs).
     pub next: Slot,
     name_length: u16,
     /// One byte of the name's hash, which lets a lookup skip most mismatches without loading the name.
@@ -141,7 +142,8 @@ impl Node {
         text.extend_from_slice(name.as_bytes());
         text.extend_from_slice(data.unwrap_or_default());
         self.text = text.into_boxed_slice();
-        self.name_length = u16::try_from(name.len()).expect("names are bounded by the path's limit");
+        self.name_length =
+            u16::try_from(name.len()).expect("a name is no longer than the maximum path length");
         let storage = if data.is_some() { DATA_INLINE } else { DATA_NULL };
         self.flags = (self.flags & (MARK_MASK | TOUCHED)) | storage | bits;
     }
@@ -184,7 +186,7 @@ impl Node {
 
     /// Returns the node's name.
     pub fn name(&self) -> &str {
-        std::str::from_utf8(self.name_bytes()).expect("names come from strings")
+        std::str::from_utf8(self.name_bytes()).expect("node names are always valid UTF-8")
     }
 
     /// Returns where the node's data is stored.

@@ -11,7 +11,8 @@ use super::{ROOT, Tree};
 
 /// The number of nodes below which prefetching is skipped, because the tree fits in the CPU caches.
 const NODES_MIN: u64 = 1 << 15;
-/// The number of paths prefetched in one batch. A larger batch would evict its own cache lines.
+/// The number of paths prefetched in one batch. With a larger batch, later loads would evict earlier ones
+/// from the CPU cache.
 const BATCH_SIZE: usize = 512;
 
 /// The size of a cache line in bytes.
@@ -45,9 +46,9 @@ impl Tree {
         }
     }
 
-    /// Advances all lookups by one level. Each loop loads what the next one needs, and its iterations are
-    /// independent, so their cache misses overlap. Names are not compared, because a wrong match only costs
-    /// time.
+    /// Advances all lookups by one path segment. Each loop loads the memory that the next loop needs. The
+    /// iterations of a loop are independent, so their cache misses overlap. Names are not compared, because a
+    /// wrong match only prefetches the wrong node.
     fn descend(&self, walkers: &mut [Walker<'_>]) {
         for walker in &mut *walkers {
             let (name, rest) = walker.rest.split_once('/').unwrap_or((walker.rest, ""));

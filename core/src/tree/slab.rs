@@ -1,7 +1,7 @@
 //! Stores the nodes in chunks that never move. A new node gets the lowest free slot.
 //!
-//! Records are keyed by slot, so the choice of a slot is part of the state. It depends only on which slots
-//! are taken, so a state that was loaded again chooses the same ones.
+//! Records are keyed by slot, so all members must choose the same slot for a new node. The choice depends
+//! only on which slots are occupied, so it does not change when a state is reloaded from its records.
 
 use std::ops::{Index, IndexMut};
 
@@ -13,7 +13,8 @@ const CHUNK: usize = 512;
 /// The storage for all node slots, occupied or vacant.
 #[derive(Debug)]
 pub(crate) struct Slab {
-    /// `None` for a chunk in which no slot has been allocated yet. Loaded slots may be sparse.
+    /// The chunks of nodes. An entry is `None` until one of its slots is allocated, because the slots of a
+    /// loaded state can have large gaps.
     chunks: Vec<Option<Box<[Node]>>>,
     /// The entry returned for slots in an unallocated chunk.
     vacant: Node,
@@ -33,7 +34,7 @@ impl Slab {
     pub fn take_lowest(&mut self) -> Slot {
         let slot = self.free.lowest().unwrap_or_else(|| {
             let slot = self.length;
-            assert!(slot < NO_SLOT, "the slab is full: 2^32 - 1 nodes");
+            assert!(slot < NO_SLOT, "cannot create a node: the tree has reached its limit of 2^32 - 1 nodes");
             self.grow_to(slot + 1);
             slot
         });
@@ -114,7 +115,8 @@ impl IndexMut<Slot> for Slab {
     }
 }
 
-/// A set of free slots, stored as a hierarchical bitmap. Finding the lowest reads one word per level.
+/// A set of free slots, stored as a hierarchical bitmap. Finding the lowest free slot reads one word per
+/// level.
 ///
 /// Level 0 has one bit per slot. A bit in level n + 1 is set if the corresponding word in level n is not
 /// zero.
@@ -181,7 +183,7 @@ impl FreeSlots {
         }
     }
 
-    /// Adds a top level that summarises the previous top level, which had a single word until now.
+    /// Adds a new top level to the bitmap, with one bit for each word of the previous top level.
     fn add_level(&mut self) {
         let summary = match self.levels.last() {
             None => 0,

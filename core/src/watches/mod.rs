@@ -7,8 +7,8 @@
 //!
 //! Invariants:
 //! - `paths` and `watchers` hold the same watches, by path and by connection, and no empty entries;
-//! - data and exists watches are one list, so a change fires one event for both: [`WatchKind::Exists`] is
-//!   kept as `Data`;
+//! - data and exists watches share one list, so a change fires one event for both: a [`WatchKind::Exists`]
+//!   watch is stored as `Data`;
 //! - the order of the hash maps is never visible: events are ordered by watcher, and listings are sorted.
 //!
 //! [`Watches::count_of`] lets the owner of a connection limit its watches.
@@ -54,7 +54,7 @@ pub struct Watches {
 /// further watches with [`ErrorKind::TooLarge`].
 pub const WATCHES_MAX: usize = 100_000;
 
-/// Maps with at most this capacity are never shrunk.
+/// The capacity up to which the watch indexes' hash maps are never shrunk.
 const SHRINK_CAPACITY_MIN: usize = 1024;
 
 /// A watch, as stored in the index by connection.
@@ -133,15 +133,15 @@ impl Watches {
         is_new
     }
 
-    /// Checks that a connection may register this many more watches.
+    /// Checks that a connection may register `more` additional watches.
     ///
     /// # Errors
     /// [`ErrorKind::TooLarge`] beyond [`WATCHES_MAX`].
     pub fn check_watch_limit(&self, watcher: WatcherId, more: usize) -> Result<(), Error> {
-        let left = self.watchers.get(&watcher).map_or(0, HashSet::len);
-        if left + more > WATCHES_MAX {
+        let existing = self.watchers.get(&watcher).map_or(0, HashSet::len);
+        if existing + more > WATCHES_MAX {
             let detail = format!(
-                "cannot add {more} watches: the connection has {left}, and the limit is {WATCHES_MAX}"
+                "cannot add {more} watches: the connection already has {existing}, and the limit is {WATCHES_MAX}"
             );
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
@@ -236,8 +236,8 @@ impl Watches {
     }
 }
 
-/// Returns whether a map or set is sparse enough to shrink. This happens rarely, so the amortised cost per
-/// removal is negligible.
+/// Returns whether a map or set has so much unused capacity that it should be shrunk. Shrinking is rare, so
+/// its amortised cost per removal is negligible.
 fn should_shrink(capacity: usize, length: usize) -> bool {
     capacity > SHRINK_CAPACITY_MIN && length < capacity / 8
 }

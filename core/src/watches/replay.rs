@@ -1,7 +1,7 @@
 //! Finds the events that a watch has missed, from the change log or from the node's current Stat.
 //!
-//! Neither function changes the registered watches. The caller registers the watch afterwards, in the same
-//! step, unless it was a one-shot watch that has fired.
+//! Neither function changes the registered watches. The caller must register the watch afterwards, before any
+//! further change is applied, unless it is a one-shot watch that has already fired.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ impl Watches {
     /// Returns the events that this watch would have received for `change`: currently at most one. A one-shot
     /// watch ends with its first event, so the caller must then stop replaying and not register it.
     ///
-    /// Each event carries the position of its change. So a client that tracks a position *for each watch*
-    /// (that of the last event, or a later one that the member has reported) neither misses nor repeats
-    /// events.
+    /// Each event carries the position of its change. A client neither misses nor repeats events if it tracks
+    /// a resume position *for each watch*. That is the position of the watch's last event, or a later
+    /// position that the member has reported.
     pub fn replay(
         id: WatchId,
         path: &str,

@@ -1,4 +1,5 @@
-//! Turns one change into events for the connections that watch, and removes the one-shot watches that fired.
+//! Turns one change into events for the connections with matching watches, and removes the one-shot watches
+//! that fired.
 //!
 //! ```text
 //! change        event on the node                                            event on the parent
@@ -7,8 +8,9 @@
 //! data changed  NodeDataChanged  data, persistent, recursive (from here up)  -
 //! ```
 //!
-//! This is ZooKeeper's order. A connection gets each event once; the event names all of its watches that
-//! match (docs/semantics.md, "One event for each change").
+//! As in ZooKeeper, the event on the node precedes the event on the parent. A connection gets each event
+//! once, and the event lists all of the connection's matching watches (docs/semantics.md, "One event for each
+//! change").
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -21,10 +23,11 @@ use crate::path;
 use crate::request::{WatchId, WatchKind};
 use crate::znode::Stat;
 
-/// Passes an event to one connection, with the ACL that must allow READ.
+/// A callback that passes an event to one connection. The callback must check that the given ACL grants the
+/// connection READ.
 pub type Deliver<'a> = dyn FnMut(WatcherId, WatchEvent, &Arc<[AclEntry]>) + 'a;
 
-/// A watch that matched.
+/// A watch that matched an event.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MatchedWatch {
     watcher: WatcherId,
@@ -32,13 +35,13 @@ pub(super) struct MatchedWatch {
     with_value: bool,
 }
 
-/// One event of a change, before its watches are known.
+/// An event that a change produces, before it has been matched against the registered watches.
 pub(super) struct Trigger<'a> {
     pub event: EventKind,
     /// The path whose watches fire.
     pub path: &'a str,
-    /// The kinds of watches that fire on that path. If recursive ones are among them, those on ancestors
-    /// fire too.
+    /// The kinds of watches on `path` that the event fires. If they include recursive watches, the recursive
+    /// watches on the ancestors of `path` fire too.
     pub watch_kinds: &'static [WatchKind],
     /// The ACL that must grant READ to a recipient of the event.
     pub acl: &'a Arc<[AclEntry]>,
@@ -127,9 +130,9 @@ pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
     std::iter::once(on_node).chain(on_parent)
 }
 
-/// Returns the contents of an event. A recipient of `NodeChildrenChanged` may READ the parent, but not
-/// necessarily the child. So the child's value is omitted, and its Stat is zeroed unless both nodes have the
-/// same ACL.
+/// Returns the contents of an event. A recipient of `NodeChildrenChanged` has READ permission on the parent,
+/// but not necessarily on the child. That event therefore omits the child's data, and zeroes the child's Stat
+/// unless both nodes have the same ACL.
 pub(super) fn body(trigger: &Trigger<'_>, change: &Change) -> EventBody {
     let is_own = trigger.event != EventKind::NodeChildrenChanged;
     let same_readers = || Arc::ptr_eq(&change.acl, &change.parent_acl) || change.acl == change.parent_acl;

@@ -68,7 +68,8 @@ pub enum Kind {
 /// A session.
 #[derive(Clone, Debug)]
 pub struct Session {
-    /// Copied from the core's reply to the open, because the model cannot predict it.
+    /// The session's password. It is copied from the real state machine's reply, because the model cannot
+    /// predict it.
     pub password: [u8; 16],
     pub member: u64,
     pub epoch: u64,

@@ -72,7 +72,7 @@ impl Model {
             creates: 0,
         };
         self.nodes.insert(path.clone(), node);
-        let parent = self.nodes.get_mut(parent_of(&path)).expect("looked up above");
+        let parent = self.nodes.get_mut(parent_of(&path)).expect("the parent was found earlier");
         parent.creates += 1;
         parent.pzxid = zxid;
         self.record_change(transaction, ChangeKind::Created, &path);
@@ -192,7 +192,8 @@ impl Model {
         Ok(WriteResult::AclSet(self.stat(path)))
     }
 
-    /// Applies a multi atomically. On failure, restores a copy of the nodes and returns the failing index.
+    /// Applies a multi atomically. On failure, restores the nodes from a copy and returns the index of the
+    /// failed operation.
     pub fn multi(
         &mut self,
         transaction: &mut Transaction<'_>,

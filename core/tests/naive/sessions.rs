@@ -168,7 +168,9 @@ impl Model {
             Operation::Attach { .. }
             | Operation::DigestMark
             | Operation::Upgrade { .. }
-            | Operation::Started { .. } => unreachable!("handled by without_transaction"),
+            | Operation::Started { .. } => {
+                unreachable!("without_transaction has already handled this operation")
+            }
         };
         result.map_err(|kind| (kind, None))
     }
@@ -217,7 +219,7 @@ impl Model {
             Setting::RulesVersion(version) => {
                 self.settings.rules_version = version.max(self.settings.rules_version);
             }
-            ref other => panic!("the model has no {other:?}"),
+            ref other => panic!("the model does not implement the setting {other:?}"),
         }
         WriteResult::Done
     }

@@ -37,13 +37,20 @@ impl World {
             "publish" => Operation::PublishConfig { text: words.next().into() },
             "mark" => Operation::DigestMark,
             "upgrade" => Operation::Upgrade {
-                cluster_version: words.number("version").expect("upgrade needs version="),
+                cluster_version: words
+                    .number("version")
+                    .expect("`leader upgrade` requires a version=N argument"),
                 release: "test".into(),
-                cluster: words.number("cluster").expect("upgrade needs cluster="),
+                cluster: words.number("cluster").expect("`leader upgrade` requires a cluster=N argument"),
             },
             "started" => Operation::Started {
-                member: MemberId(words.number("member").expect("started needs member=")),
-                start: Boot { number: words.number("number").expect("started needs number="), mark: 5 },
+                member: MemberId(
+                    words.number("member").expect("`leader started` requires a member=N argument"),
+                ),
+                start: Boot {
+                    number: words.number("number").expect("`leader started` requires a number=N argument"),
+                    mark: 5,
+                },
             },
             verb => panic!("unknown leader command: {verb}"),
         };

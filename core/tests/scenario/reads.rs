@@ -83,10 +83,11 @@ impl World {
 
     /// Runs `rearm since=5 data:/a exists:/b child:/c`, the equivalent of ZooKeeper's setWatches.
     fn rearm_all(&mut self, name: &str, watcher: WatcherId, words: &mut Words) {
-        let since = Zxid(words.number("since").expect("rearm needs since=zxid"));
+        let since = Zxid(words.number("since").expect("`rearm` requires a since=ZXID argument"));
         while let Some(word) = words.next_if_any() {
-            let (kind, path) = word.split_once(':').expect("rearm takes kind:/path");
-            let kind = watch_kind(kind).expect("rearm takes kind:/path");
+            let (kind, path) =
+                word.split_once(':').expect("each watch of `rearm` must have the form kind:/path");
+            let kind = watch_kind(kind).expect("each watch of `rearm` must have the form kind:/path");
             let all = [Identity::superuser()];
             let caller = Caller { identities: &all, session: None };
             let request = ReadRequest::Exists { path: path.into(), watch: None };
@@ -156,7 +157,7 @@ fn request(verb: &str, words: &mut Words) -> ReadRequest {
         }
         "watch" => {
             let path = words.next();
-            let kind = watch_kind(&words.next()).expect("watch needs a specific kind");
+            let kind = watch_kind(&words.next()).expect("`watch` requires a watch kind other than `any`");
             let id = WatchId(words.number("id").unwrap_or(0));
             let since = words.option("since").map(|text| position(&text));
             ReadRequest::AddWatch { id, path, kind, since, with_value: words.flag("value") }
@@ -192,7 +193,7 @@ fn watch_kind(name: &str) -> Option<WatchKind> {
 
 /// Parses an event position: `5.2` is event 2 of zxid 5, and `5` is after all events of zxid 5.
 fn position(text: &str) -> Position {
-    let parse = |text: &str| text.parse().expect("a position is zxid or zxid.ordinal");
+    let parse = |text: &str| text.parse().expect("a position must have the form ZXID or ZXID.ORDINAL");
     match text.split_once('.') {
         Some((zxid, ordinal)) => Position { zxid: Zxid(parse(zxid)), ordinal: parse(ordinal) as u32 },
         None => Position::after(Zxid(parse(text))),

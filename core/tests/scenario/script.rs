@@ -34,7 +34,10 @@ impl Script {
                 continue;
             }
             if !input.iter().any(|line| is_command(line)) {
-                return Err(format!("line {}: no commands before ---", index + 1));
+                return Err(format!(
+                    "line {}: the `---` separator is not preceded by any command",
+                    index + 1
+                ));
             }
             let output: Vec<String> =
                 lines.by_ref().map(|(_, line)| line.to_owned()).take_while(|line| !line.is_empty()).collect();
@@ -42,7 +45,7 @@ impl Script {
             blocks.push(Block { line: index + 1 - before, input: std::mem::take(&mut input), output });
         }
         if let Some(command) = input.iter().find(|line| is_command(line)) {
-            return Err(format!("{command:?} is not followed by ---"));
+            return Err(format!("the command {command:?} is not followed by a `---` separator"));
         }
         while input.last().is_some_and(|line| line.is_empty()) {
             input.pop();

@@ -207,7 +207,8 @@ pub fn event(event: &WatchEvent) -> String {
         let ids: Vec<String> = event.watches.iter().map(|id| id.0.to_string()).collect();
         let _ = write!(text, " watch={}", ids.join(","));
     }
-    // A children-changed event carries no value, because the value would be the child's.
+    // A `NodeChildrenChanged` event on a parent carries no data, because the changed data belongs to the
+    // child.
     if event.with_value && body.kind != EventKind::NodeChildrenChanged {
         let value = match &body.value {
             Value::Kept(data) => value(data.as_ref()),

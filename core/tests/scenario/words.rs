@@ -45,7 +45,9 @@ impl Words {
 
     /// Consumes the next word. Panics if there is none.
     pub fn next(&mut self) -> String {
-        self.words.pop_front().unwrap_or_else(|| panic!("a word is missing in {:?}", self.line))
+        self.words
+            .pop_front()
+            .unwrap_or_else(|| panic!("an argument is missing in the script line {:?}", self.line))
     }
 
     /// Consumes the next word, if there is one.
@@ -85,7 +87,12 @@ impl Words {
 
     /// Panics if any word has not been consumed.
     pub fn finish(self) {
-        assert!(self.words.is_empty(), "unexpected words {:?} in {:?}", self.words, self.line);
+        assert!(
+            self.words.is_empty(),
+            "unexpected arguments {:?} in the script line {:?}",
+            self.words,
+            self.line
+        );
     }
 }
 

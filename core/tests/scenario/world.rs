@@ -59,8 +59,10 @@ impl World {
         let mut words = Words::new(line);
         let who = words.next();
         match who.as_str() {
-            "tick" => self.clock += words.next().parse::<i64>().expect("tick takes milliseconds"),
-            "clock" => self.clock = words.next().parse().expect("clock takes milliseconds"),
+            "tick" => {
+                self.clock += words.next().parse::<i64>().expect("`tick` requires a number of milliseconds")
+            }
+            "clock" => self.clock = words.next().parse().expect("`clock` requires a time in milliseconds"),
             "leader" => self.leader(&mut words),
             "cluster" => self.show_cluster(),
             "scan" => self.scan(&words.next()),
@@ -119,7 +121,7 @@ impl World {
                     let connection = client.connection.as_ref()?;
                     (connection.watcher == watcher).then_some((name, connection))
                 });
-                let (name, connection) = subscriber.expect("only connections have watches");
+                let (name, connection) = subscriber.expect("every watch belongs to a connected client");
                 if acl::permits(list, Permissions::READ, &connection.identities) {
                     output.push(format!("{name} <- {}", show::event(&event)));
                 }
@@ -200,7 +202,8 @@ impl World {
         let session = words.number("session").map_or(client.session, SessionId);
         let password = if words.flag("wrong-password") { [9; 16] } else { client.password };
         let last_replied_number = words.number("ack").map_or(client.last_replied, WriteNumber);
-        // A real member performs this check before it proposes the attach.
+        // Reject the attach if the client has seen a newer zxid than the state, as a real member does before
+        // proposing it.
         if words.number("seen").is_some_and(|seen| self.state.zxid().0 < seen) {
             return self.print(name, show::error_code(&ErrorKind::MemberBehind.into()));
         }
@@ -222,7 +225,7 @@ impl World {
 
     /// Prints the reply to an open or attach and, on success, gives the client a new connection.
     fn connected(&mut self, name: &str, reply: Result<WriteReply, Error>) {
-        let reply = reply.expect("a call without a request id is never stale");
+        let reply = reply.expect("a call without a request id is always executed");
         self.print(name, show::write_reply(&reply, Detail::Short));
         if let Ok(WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment)) = reply.result {
             self.last_watcher += 1;
@@ -281,7 +284,7 @@ impl World {
         let session = client.session;
         let origin = Origin::Session { session, epoch, number, acknowledged: WriteNumber(acknowledged) };
         let applied = self.apply(origin, identities, operation);
-        let client = self.clients.get_mut(name).expect("looked up above");
+        let client = self.clients.get_mut(name).expect("the client was found earlier");
         if matches!(applied.outcome, CommandOutcome::Reply(_) | CommandOutcome::Repeat(_)) {
             client.last_number = client.last_number.max(number);
             client.last_replied = client.last_replied.max(number);

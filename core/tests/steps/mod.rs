@@ -29,7 +29,7 @@ pub struct Step {
     pub action: Action,
 }
 
-/// The action of a step. Session and node indexes wrap around the number that exist.
+/// The action of a step. A session or node index is taken modulo the number of existing sessions or nodes.
 #[derive(Clone, Debug)]
 pub enum Action {
     Open { member: u64, timeout_ms: u32 },
@@ -50,9 +50,9 @@ pub enum Action {
 #[derive(Clone, Copy, Debug)]
 pub enum Numbering {
     Next,
-    /// A repeated number: this many before the next expected one.
+    /// An already used write number: the next expected number minus this offset.
     Repeat(u8),
-    /// A skipped number: this many after the next expected one.
+    /// A write number that leaves a gap: the next expected number plus this offset.
     Gap(u8),
 }
 
@@ -333,7 +333,7 @@ fn pick_session(model: &Model, session: u8) -> Option<u64> {
     }
 }
 
-/// Picks the path of an existing node. Reserved nodes are picked only occasionally.
+/// Picks the path of an existing node. Reserved nodes, such as `/zookeeper`, are picked only occasionally.
 fn pick_node(model: &Model, node: u16) -> String {
     let index = usize::from(node);
     let created: Vec<&String> = model.nodes.keys().filter(|path| model.nodes[*path].czxid > 0).collect();
@@ -389,7 +389,8 @@ fn resolve_path(path: &mut String, model: &Model) {
     };
 }
 
-/// Resolves a guard's path and usually sets its zxid to the actual value, so that some guards hold.
+/// Replaces the placeholder in a guard's path with an existing node. Usually also sets the guard's zxid to
+/// that node's actual zxid, so that some guards succeed.
 fn resolve_guard(guard: &mut Guard, model: &Model) {
     let (Guard::Lock { path, .. }
     | Guard::Modified { path, .. }

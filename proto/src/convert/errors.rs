@@ -21,8 +21,8 @@ struct RpcStatus {
     details: Vec<prost_types::Any>,
 }
 
-/// Generates both error kind conversions and the gRPC code mapping from one list, so that they cannot
-/// diverge.
+/// Generates the conversions between core and wire error kinds, and the mapping to gRPC codes. All come from
+/// one list, so that they cannot diverge.
 macro_rules! kinds {
     ($($kind:ident => $code:ident,)*) => {
         impl From<ErrorKind> for v1::ErrorKind {
@@ -135,8 +135,8 @@ pub fn status_from_error(error: &Error) -> Status {
     status_with_code(code(error.kind), error)
 }
 
-/// Like [`status_from_error`], but with an explicit gRPC code. The code is also written into the details,
-/// because clients require both codes to match.
+/// Like [`status_from_error`], but with an explicit gRPC code. The code is also written into the
+/// `google.rpc.Status` details, because clients require it to match the status's own code.
 pub fn status_with_code(code: Code, error: &Error) -> Status {
     let message = error.to_string();
     let detail = v1::ErrorDetail::from(error.clone());
@@ -148,7 +148,8 @@ pub fn status_with_code(code: Code, error: &Error) -> Status {
 /// Extracts the error from a gRPC status.
 ///
 /// A status without an error detail comes from gRPC itself (a lost connection, a deadline, a proxy). Such a
-/// call may or may not have taken effect, so it never maps to a kind that guarantees that it had no effect.
+/// call may or may not have taken effect, so the returned error kind never claims that the call had no
+/// effect.
 pub fn error_from_status(status: &Status) -> Error {
     if let Some(error) = detail_of(status) {
         return error;

@@ -32,7 +32,8 @@ fn event_kind(kind: i32) -> Result<EventKind, WireError> {
 }
 
 impl From<&WatchEvent> for v1::WatchEvent {
-    /// Copies the path, because the event body is shared with other connections. The value is not copied.
+    /// Converts an event to the wire. The path is copied, because other connections share the event body. The
+    /// node data is reference-counted, and is not copied.
     fn from(event: &WatchEvent) -> v1::WatchEvent {
         let body = &event.body;
         let value = event.with_value.then(|| match &body.value {

@@ -1,4 +1,5 @@
-//! Passes the members' reports to the core's evaluation, and its result back to the wire.
+//! Converts the members' health reports into input for the core's health evaluation, and the result back into
+//! wire messages.
 
 use quorate_core::health::view::{Backup, Diagnostics, Link, MemberView, Path, Peer, Report};
 use quorate_core::health::{self, ClusterView, Evaluation, Finding, MemberState, Severity};
@@ -6,7 +7,8 @@ use quorate_core::id::Timestamp;
 
 use crate::v1;
 
-/// Evaluates the reports in `response`, and stores the result there too.
+/// Evaluates the cluster's health from the member reports in `response`. Stores the result in `response`, and
+/// also returns it.
 pub fn evaluate(response: &mut v1::HealthResponse) -> Evaluation {
     let evaluation = health::evaluate(&view(response));
     response.is_healthy = evaluation.is_healthy();
@@ -22,7 +24,7 @@ pub fn evaluate(response: &mut v1::HealthResponse) -> Evaluation {
     evaluation
 }
 
-/// A member's configuration, joined with the result of polling it.
+/// A member's configuration, together with the result of polling the member for its health.
 #[derive(Clone, Copy, Debug)]
 pub struct MemberSummary<'a> {
     /// The member's id, role and addresses.
@@ -54,15 +56,16 @@ fn clock_ahead_ms(response: &v1::HealthResponse, id: u64) -> Option<i64> {
     own.chain(statuses(response)).find_map(known)
 }
 
-/// Returns whether the member with this status was removed, according to itself or to the newest membership
-/// in `response`.
+/// Returns whether the member that sent `status` was removed from the cluster, according to its own report or
+/// to the newest membership in `response`.
 pub fn is_removed(response: &v1::HealthResponse, status: &v1::StatusResponse) -> bool {
     let Some(own) = &status.diagnostics else { return false };
     let others = statuses(response).filter(|other| other.member_id != status.member_id);
     let newest =
         others.filter_map(|other| other.diagnostics.as_ref()).max_by_key(|other| other.membership_index);
     let is_dropped = |newest: &v1::Diagnostics| {
-        // A joining member knows no membership that includes it, but the newest membership does include it.
+        // A member that is still joining has not received a membership yet (index 0), and must not be
+        // mistaken for a removed member.
         own.membership_index > 0
             && newest.membership_index >= own.membership_index
             && !newest.member_ids.contains(&status.member_id)

@@ -1,4 +1,5 @@
-//! Converts between the generated types and the core's. No other code does.
+//! Converts between the generated protobuf types and the core's types. All such conversions are in this
+//! module.
 //!
 //! Conversions take their argument by value, so that data ([`bytes::Bytes`]) is not copied. A conversion from
 //! the wire can fail with a [`WireError`] that names the field.

@@ -59,7 +59,7 @@ impl TryFrom<v1::Reply> for SessionReply {
                 Outcome::Read(_) => {
                     return Err(WireError::Malformed {
                         field: "reply.read",
-                        problem: "is set in the reply to a write",
+                        problem: "must not be set in the reply to a write",
                     });
                 }
             };
@@ -71,7 +71,7 @@ impl TryFrom<v1::Reply> for SessionReply {
                 Outcome::Write(_) => {
                     return Err(WireError::Malformed {
                         field: "reply.write",
-                        problem: "has no write number",
+                        problem: "is set, but the reply has no write number",
                     });
                 }
             };

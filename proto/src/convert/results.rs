@@ -30,8 +30,8 @@ impl From<WriteResult> for v1::WriteResult {
                 WireWrite::Multi(v1::MultiResult { results: results.into_iter().map(Into::into).collect() })
             }
             WriteResult::SessionClosed => WireWrite::SessionClosed(v1::Done {}),
-            // An attachment is sent as `Connected` in the handshake. Replies never carry the session
-            // password.
+            // The result of opening or attaching a session contains the password, so it is sent only in the
+            // handshake's `Connected` message, and never in a reply.
             WriteResult::Done | WriteResult::SessionOpened(_) | WriteResult::Attached(_) => {
                 WireWrite::Done(v1::Done {})
             }

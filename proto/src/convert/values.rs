@@ -18,7 +18,7 @@ pub fn expected_version(version: Option<i32>) -> i32 {
     version.unwrap_or(ANY_VERSION)
 }
 
-/// Converts an expected version to the wire, where "any version" is omitted.
+/// Converts an expected version to the wire. The value for "any version" becomes `None`.
 pub fn version_to_wire(version: i32) -> Option<i32> {
     (version != ANY_VERSION).then_some(version)
 }
@@ -147,7 +147,7 @@ pub fn acl_or_open(acl: Option<v1::Acl>) -> Result<Vec<AclEntry>, WireError> {
     acl.map_or_else(|| Ok(AclEntry::open()), TryInto::try_into)
 }
 
-/// Converts an ACL to the wire, where the open ACL is omitted.
+/// Converts an ACL to the wire. The open ACL is the default, so it becomes `None`.
 pub fn acl_to_wire(acl: Vec<AclEntry>) -> Option<v1::Acl> {
     let is_open = match acl.as_slice() {
         [only] => only.permissions == Permissions::ALL && only.scheme == "world" && only.id == "anyone",
@@ -182,7 +182,7 @@ impl TryFrom<v1::RequestId> for RequestId {
     }
 }
 
-/// Converts a consistency level to the wire, where the default (linearizable) is omitted.
+/// Converts a consistency level to the wire. Linearizable is the default, so it becomes `None`.
 pub fn consistency_to_wire(consistency: Consistency) -> Option<v1::Consistency> {
     use v1::consistency::Level;
     let (level, zxid) = match consistency {

@@ -26,7 +26,7 @@ pub struct Path {
     pub service: &'static str,
     /// The method's name.
     pub method: &'static str,
-    /// `/service/method`.
+    /// The method's HTTP request path: `/service/method`.
     pub path: &'static str,
 }
 
@@ -90,7 +90,7 @@ where
         Client::new(InterceptedService::new(transport, interceptor))
     }
 
-    /// Compresses requests; the server must support it.
+    /// Compresses requests with `encoding`, which the server must support.
     #[must_use]
     pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
         self.grpc = self.grpc.send_compressed(encoding);

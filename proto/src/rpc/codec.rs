@@ -49,7 +49,7 @@ pub fn decode<M: Message + Default>(request: Request<Bytes>) -> Result<Request<M
 /// Decodes the body of a raw response as `M`.
 ///
 /// # Errors
-/// As for [`decode`].
+/// Returns `INTERNAL`, like tonic's own codec, if the bytes are not a valid `M`.
 pub fn decode_response<M: Message + Default>(response: Response<Bytes>) -> Result<Response<M>, Status> {
     let (metadata, body, extensions) = response.into_parts();
     Ok(Response::from_parts(metadata, message(body)?, extensions))

@@ -45,15 +45,17 @@ pub enum Method<T> {
 pub struct Limits {
     accepted: EnabledCompressionEncodings,
     sent: EnabledCompressionEncodings,
-    /// Encodings that are used for a response only if its request used them too.
+    /// The compression encodings that are used for a response only if the request was compressed with the
+    /// same encoding.
     mirrored: EnabledCompressionEncodings,
     decoded_bytes_max: Option<usize>,
     encoded_bytes_max: Option<usize>,
 }
 
 impl Limits {
-    /// Returns the settings for a request with these headers. Many clients advertise compression by default,
-    /// so a client opts in to compressed responses by compressing its request.
+    /// Returns the settings for a request with these headers. Many clients advertise support for compression
+    /// by default, so that header does not show that they want it. A client opts in to compressed responses
+    /// by compressing its request instead.
     fn for_request(mut self, request: &http::HeaderMap) -> Limits {
         let Some(request_encoding) = request.get("grpc-encoding") else { return self };
         while let Some(encoding) = self.mirrored.pop() {
@@ -117,7 +119,8 @@ impl<K, T> Server<K, T> {
         self
     }
 
-    /// The released name of [`Self::mirror_compression`], reachable through the SDK's `proto` module.
+    /// The former name of [`Self::mirror_compression`]. It is kept because released SDK versions expose it
+    /// through their `proto` module.
     #[doc(hidden)]
     #[must_use]
     pub fn answer_compressed(self, encoding: CompressionEncoding) -> Self {

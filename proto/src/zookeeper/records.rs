@@ -57,8 +57,8 @@ pub struct ConnectRequest {
     pub session: i64,
     /// The session password: 16 bytes.
     pub password: Bytes,
-    /// Whether the client accepts a read-only member without a quorum. `None` for clients before ZooKeeper
-    /// 3.4.
+    /// Whether the client accepts a connection to a member that is read-only because it has no quorum. `None`
+    /// for clients older than ZooKeeper 3.4, which do not send this field.
     pub read_only: Option<bool>,
 }
 
@@ -141,7 +141,7 @@ impl ConnectResponse {
 pub fn read_acl(reader: &mut Reader) -> Result<Vec<AclEntry>, Malformed> {
     reader.vector(12, |reader| {
         let permissions = Permissions((reader.int()? & 31) as u8);
-        // Some clients encode an empty id, as in the "auth" scheme, as null.
+        // Some clients encode an empty id as a null string, for example in an entry of the "auth" scheme.
         let mut text = || reader.nullable_string().map(Option::unwrap_or_default);
         Ok(AclEntry { permissions, scheme: text()?, id: text()? })
     })
@@ -193,11 +193,11 @@ pub fn read_stat(reader: &mut Reader) -> Result<Stat, Malformed> {
 /// The header of each reply and event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplyHeader {
-    /// The request's number, [`XID_EVENT`] or [`XID_PING`].
+    /// The xid of the request that this reply belongs to, or [`XID_EVENT`] or [`XID_PING`].
     pub xid: i32,
     /// The last transaction that the server knows; −1 in some events.
     pub zxid: i64,
-    /// 0, or one of `KeeperException`'s codes.
+    /// The error code: 0 on success, or one of the codes of ZooKeeper's `KeeperException`.
     pub error: i32,
 }
 
