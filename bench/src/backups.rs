@@ -80,17 +80,21 @@ impl Backups {
         let cluster_info = TargetCluster::of(&cluster);
         let load = async || -> Outcome<Stats> {
             let stats = workloads::run_steady(Workload::Set, &cluster_info, &params).await?;
-            stats.into_iter().next().ok_or_else(|| "the set workload returned no measurements".into())
+            stats.into_iter().next().ok_or_else(|| {
+                "cannot measure the backup's overhead: the set workload returned no measurements".into()
+            })
         };
         println!("sets     {}", summary(&load().await?));
-        // Catch up first, so that the continuous backup stores only the writes of the next run.
+        // Back up all earlier writes first, so that the continuous backup started below stores only the
+        // writes of the measured load.
         run_timed(archive(&["--once"])).await?;
         let before = dir_size_mib(&store)?;
         let mut archiver = Process(archive(&[]).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?);
         let cpu = cpu_micros(&[archiver.0.id()]);
         let stats = load().await?;
         let sets = stats.throughput.unwrap_or_default() * params.duration.as_secs_f64();
-        // Wait one more interval, so that the backup includes the last writes.
+        // Wait one more upload interval, so that the continuous backup has stored the last writes of the
+        // load.
         sleep(BACKUP_INTERVAL).await;
         let cpu = cpu_micros(&[archiver.0.id()]) - cpu;
         archiver.stop()?;
@@ -129,7 +133,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The process may already have exited.
+        // Ignore the error: the child process may already have exited.
         let _ = self.stop();
     }
 }

@@ -77,7 +77,8 @@ impl Comparison {
         };
         let (steady, mut disruptive): (Vec<Workload>, Vec<Workload>) =
             all.into_iter().partition(|workload| !workload.is_disruptive());
-        // These workloads share a cluster, so the ones that need an empty tree must run first.
+        // The disruptive workloads share one cluster. Sort them into declaration order, which runs those that
+        // need an empty tree first.
         disruptive.sort();
         (steady, disruptive)
     }
@@ -122,7 +123,8 @@ impl Comparison {
         Ok(progress.report)
     }
 
-    /// Returns the targets in the order for `round`, rotated so that each gets to run first.
+    /// Returns the targets in the order in which they run in `round`. The order rotates each round, so that
+    /// no target always runs first.
     fn order_for_round(&self, round: usize) -> Vec<Protocol> {
         let mut targets = self.targets.clone();
         let count = targets.len().max(1);

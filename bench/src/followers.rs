@@ -32,8 +32,8 @@ const FIRST_ADDRESS: u32 = 10 << 24 | 1;
 const CHANGES: usize = 20;
 /// Maximum number of registrations in flight.
 const MAX_REGISTRATIONS_IN_FLIGHT: usize = 64;
-/// Simulated Envoys per connection. A real Envoy has its own connection, but that many would exceed this
-/// process's open file limit.
+/// Number of simulated Envoy proxies that share one connection. A real Envoy has its own connection, but one
+/// connection per simulated Envoy would exceed this process's open file limit.
 const ENVOYS_PER_CONNECTION: usize = 50;
 
 /// Options of `quorate-bench followers`, which runs against an existing member.
@@ -87,7 +87,7 @@ struct Envoy {
 pub struct SubscriberCosts {
     /// CPU time per stream for the initial response, in milliseconds.
     pub first_response_ms: f64,
-    /// Resident memory retained per stream, in KiB.
+    /// The member's additional resident memory per open stream, in KiB.
     pub kib_per_stream: f64,
     /// The member's resident memory before the clients connected, in MiB.
     mib_before: f64,
@@ -97,7 +97,7 @@ pub struct SubscriberCosts {
     pub change_ms: f64,
     /// Bytes sent per stream for one change.
     change_bytes: usize,
-    /// Time for each change to reach all clients, in ascending order.
+    /// For each measured change, the time until all clients had received it. Sorted in ascending order.
     times: Vec<Duration>,
 }
 
@@ -128,7 +128,10 @@ impl Followers {
     pub async fn measure(&self) -> Outcome<SubscriberCosts> {
         let registry = RegistryClient::new(connect(&self.endpoint).await?);
         self.register_all(&registry).await?;
-        let resident = || resident_mib(&[self.pid]).ok_or("--pid: no such process");
+        let resident = || {
+            resident_mib(&[self.pid])
+                .ok_or("cannot read the member's memory usage: --pid names no running process")
+        };
         let (cpu, mib_before, streams) = (cpu_micros(&[self.pid]), resident()?, self.streams as f64);
         let mut subscribers = self.open_all().await?;
         let first_response_ms = (cpu_micros(&[self.pid]) - cpu) as f64 / 1000.0 / streams;
@@ -234,7 +237,7 @@ impl Subscriber {
                 let request = v1::WatchServiceRequest { service, ..Default::default() };
                 let mut responses = client.watch_service(request).await?.into_inner();
                 let first = timeout(RESPONSE_TIMEOUT, responses.message()).await??;
-                first.ok_or("the member closed a watch stream")?;
+                first.ok_or("the member closed a watch stream before its first response")?;
                 Outcome::Ok(responses)
             }
         }));
@@ -247,14 +250,15 @@ impl Subscriber {
             Subscriber::Xds(envoy) => Ok(envoy.next().await?.encoded_len()),
             Subscriber::Registry(responses) => {
                 let response = timeout(RESPONSE_TIMEOUT, responses.next()).await?;
-                Ok(response.ok_or("the member closed a watch stream")??.encoded_len())
+                Ok(response.ok_or("the member closed a watch stream during the measurement")??.encoded_len())
             }
         }
     }
 }
 
 impl Envoy {
-    /// Subscribes to all clusters and then their endpoints, like Envoy, and waits for both.
+    /// Opens an xDS stream and subscribes to all clusters and then to their endpoints, as Envoy does. Waits
+    /// until both kinds of resource have arrived.
     async fn open(channel: Channel, number: usize, services: usize) -> Outcome<Envoy> {
         let (requests, queued) = mpsc::channel(16);
         let node = Some(xds::Node {
@@ -289,7 +293,7 @@ impl Envoy {
     async fn next(&mut self) -> Outcome<xds::DeltaDiscoveryResponse> {
         let response = timeout(RESPONSE_TIMEOUT, self.responses.message())
             .await??
-            .ok_or("the member closed the xDS stream")?;
+            .ok_or("the member closed the xDS stream during the measurement")?;
         let ack = xds::DeltaDiscoveryRequest {
             type_url: response.type_url.clone(),
             response_nonce: response.nonce.clone(),

@@ -3,7 +3,7 @@
 //! - `compare` starts a three-member cluster of each on loopback, runs the same workloads on all of them and
 //!   prints the results side by side.
 //! - `run` runs workloads on an existing cluster.
-//! - `scale` measures the cost of N and of 10 N sessions, watches and other resources.
+//! - `scale` measures how costs change when the number of sessions, watches or other resources grows tenfold.
 //! - `followers` measures the cost of pushing a service change to many subscribers.
 //! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
 //! - `train` generates the load for profile-guided optimisation (deploy/tune.sh).
@@ -66,7 +66,8 @@ enum Command {
     },
     /// Run workloads on a running cluster.
     Run(Load),
-    /// Measure the cost of N and of 10 N sessions, watches, locks and other resources.
+    /// Measure how costs change when the number of sessions, watches or other resources grows from N to 10 ×
+    /// N.
     Scale(Scale),
     /// Measure the cost of pushing a service change to many subscribers.
     Followers(Followers),

@@ -14,7 +14,7 @@ use crate::followers::{Api, Followers};
 use crate::targets::Protocol;
 use crate::workloads::{Params, TargetCluster, Workload, run_steady, tree};
 
-/// Each protocol, and how long each workload runs over it.
+/// The protocols to train with, each with the duration of one workload run.
 const PROTOCOLS: [(Protocol, Duration); 3] = [
     (Protocol::Quorate, Duration::from_secs(3)),
     (Protocol::QuorateTls, Duration::from_millis(500)),
@@ -35,7 +35,8 @@ pub async fn run() -> Outcome<()> {
             Params { connections, in_flight, value_bytes: 100, duration, nodes: NODES, kills: 0 }
         };
         let mut cluster = Cluster::start(protocol, &programs).await?;
-        // Omit the process ids, so that workloads do not wait for the members to become idle.
+        // Omit the process ids. With them, each workload would first wait until the members' CPU usage is
+        // low, which training does not need.
         let cluster_info = TargetCluster { pids: Vec::new(), ..TargetCluster::of(&cluster) };
         for workload in
             Workload::value_variants().iter().filter(|one| !one.is_disruptive() && one.supports(protocol))

@@ -1,6 +1,7 @@
 //! Sends individual gRPC calls to any available member, without a session.
 //!
-//! The SDK's [`Failover`] chooses the member and retries. This adds credentials, compression and exit codes.
+//! The SDK's [`Failover`] chooses the member and retries. This module adds credentials and compression, and
+//! maps errors to exit codes.
 
 use std::time::Duration;
 
@@ -36,8 +37,8 @@ use crate::failure::{Failure, Outcome};
 use crate::output::human::now_ms;
 use crate::values::AuthArgument;
 
-/// Maximum size of a gRPC message. No response is larger, because lists are streamed and node data is
-/// limited.
+/// Maximum size of a gRPC message, in bytes. Members send no larger response, because they stream lists in
+/// parts and limit the size of node data.
 const MESSAGE_BYTES_MAX: usize = 128 << 20;
 
 /// A sessionless gRPC client that fails over between the configured endpoints.
@@ -138,7 +139,7 @@ impl Api {
         endpoint(address, self.tls.as_ref())
     }
 
-    /// Returns the SDK's options for these endpoints.
+    /// Returns an SDK client builder with the configured endpoints and TLS files.
     pub fn builder(&self) -> ClientBuilder {
         builder(&self.names, self.tls.as_ref())
     }
@@ -166,7 +167,8 @@ impl Api {
         self.failover.connect_all().await
     }
 
-    /// Makes later calls prefer other members, because a stream from this one has failed.
+    /// Makes later calls prefer members other than `member`. Call this after a stream from `member` has
+    /// failed.
     pub fn abandon(&mut self, member: &Connection) {
         self.failover.abandon(member);
     }
@@ -212,7 +214,8 @@ impl Api {
         self.credentials.clone()
     }
 
-    /// Returns the consistency level for reads. Session reads are never older than a zxid already seen.
+    /// Returns the consistency level for reads. With `--consistency session`, the level requires the member
+    /// to have applied the highest zxid that this client has seen.
     pub fn consistency(&self) -> Option<v1::Consistency> {
         let consistency = match (self.consistency, self.seen) {
             (ConsistencyArgument::Linearizable, _) => Consistency::Linearizable,
@@ -238,8 +241,8 @@ impl Api {
 
     /// Returns the cluster time in Unix milliseconds.
     ///
-    /// The time is fetched once, because the local clock may be wrong. Release 0.1.0 has no `Time` RPC and
-    /// relies on client clocks, so the local clock is the fallback.
+    /// The time comes from the cluster because the local clock may be wrong. It is fetched once and then
+    /// advanced locally. Members of release 0.1.0 have no `Time` RPC, so the local clock is used with them.
     pub async fn time_ms(&mut self) -> Outcome<i64> {
         if self.time.is_none() {
             let fetched =
@@ -379,8 +382,8 @@ impl Api {
     }
 }
 
-/// Converts a stream error. A broken connection maps to "unavailable", because "outcome unknown" applies only
-/// to writes.
+/// Converts the error of a response stream into a failure. A broken connection is reported as "unavailable"
+/// rather than "outcome unknown", because these streams only read and so have no outcome to be in doubt.
 pub fn stream_failure(status: &Status, subject: &str) -> Failure {
     let mut error = classify(status);
     if error.kind == quorate::ErrorKind::OutcomeUnknown {
@@ -401,14 +404,15 @@ fn builder(names: &[String], tls: Option<&TlsFiles>) -> ClientBuilder {
 fn endpoint(name: &str, tls: Option<&TlsFiles>) -> Outcome<Endpoint> {
     if name.starts_with("unix:") {
         return Endpoint::from_shared(name.to_owned())
-            .map_err(|error| Failure::usage(format!("{name}: {error}")));
+            .map_err(|error| Failure::usage(format!("invalid endpoint {name}: {error}")));
     }
     let scheme = if tls.is_some() { "https" } else { "http" };
     let url = if name.contains("://") { name.to_string() } else { format!("{scheme}://{name}") };
-    let bad = |why: &str| Failure::usage(format!("invalid endpoint {name:?}: {why}; expected HOST:PORT"));
+    let bad =
+        |problem: &str| Failure::usage(format!("invalid endpoint {name:?}: {problem}; expected HOST:PORT"));
     let mut endpoint = Endpoint::from_shared(url).map_err(|error| bad(&error.to_string()))?;
     if endpoint.uri().port_u16().is_none() {
-        return Err(bad("missing port"));
+        return Err(bad("the port is missing"));
     }
     if endpoint.uri().scheme_str() == Some("https") {
         let loaded = tls.cloned().unwrap_or_default().load();

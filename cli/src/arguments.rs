@@ -150,8 +150,8 @@ pub struct TlsArguments {
 }
 
 impl TlsArguments {
-    /// Returns the TLS files, or `None` if no option enables TLS. A key alone does not enable it, because
-    /// `quorated` reads the same environment variable.
+    /// Returns the TLS files, or `None` if no option enables TLS. A private key alone does not enable TLS,
+    /// because `QUORATE_TLS_KEY` may be set only for `quorated`, which reads that variable too.
     pub fn files(&self) -> Option<TlsFiles> {
         let mut files = TlsFiles::new();
         if let Some(authority) = &self.tls_ca {
@@ -266,7 +266,8 @@ mod tests {
 
     #[test]
     fn endpoints_default_to_the_dev_cluster() {
-        // The default applies only if the environment does not override it.
+        // Skip the check if `QUORATE_ENDPOINTS` is set, because that variable overrides the default
+        // endpoints.
         if std::env::var_os("QUORATE_ENDPOINTS").is_none() {
             assert_eq!(parse("quorate sync /").expect("parses").global.endpoints.len(), 3);
         }

@@ -1,4 +1,5 @@
-//! Runs a child command while a lock or leadership is held, and terminates it if that is lost.
+//! Runs a child command while a lock or leadership is held, and terminates the command if the lock or
+//! leadership is lost.
 //!
 //! [`Job`] forwards signals to the command's process group and hands it the terminal. [`Fence`] decides when
 //! to terminate the command so that it exits before the session can expire.
@@ -15,14 +16,14 @@ use crate::fence::{Fence, GRACE};
 use crate::job::{Job, Signals};
 use crate::output::Output;
 
-/// How long processes may take to disappear after SIGKILL.
+/// How long to wait after SIGKILL for the command's process group to become empty.
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often to poll whether the command's process group is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs `command` with `environment` until it exits, `lost` resolves with a reason to stop, or `fence` is
-/// due.
+/// Runs `command` with the extra variables in `environment` and waits for it to exit. The command is
+/// terminated early if `lost` resolves (with the reason) or if the deadline of `fence` is reached.
 ///
 /// # Errors
 /// Returns the command's own exit code without a message, exit code 5 if `lost` resolved first, or 126 or 127
@@ -34,11 +35,13 @@ pub async fn run(
     lost: impl Future<Output = String>,
     mut fence: Option<Fence>,
 ) -> Outcome {
-    const UNCONFIRMED: &str = "the session is about to expire: no heartbeat was confirmed in time";
+    const UNCONFIRMED: &str =
+        "the session is about to expire: the cluster did not acknowledge a heartbeat in time";
     if fence.as_ref().is_some_and(Fence::is_due) {
         return Err(Failure::unavailable(UNCONFIRMED));
     }
-    let (program, arguments) = command.split_first().ok_or_else(|| Failure::usage("no command to run"))?;
+    let (program, arguments) =
+        command.split_first().ok_or_else(|| Failure::usage("no command to run; specify one after --"))?;
     let mut starting = Command::new(program);
     starting.args(arguments).kill_on_drop(true);
     starting.envs(environment.iter().map(|(name, value)| (name, value)));
@@ -56,19 +59,22 @@ pub async fn run(
     if let (Some(fence), Some(group)) = (&mut fence, child.id()) {
         fence.attach(group);
     }
-    let mut job = Job::of(&child).ok_or_else(|| Failure::other(format!("{program} has no process id")))?;
+    let mut job = Job::of(&child).ok_or_else(|| {
+        Failure::other(format!("cannot supervise {program}: its process id is not available"))
+    })?;
     let mut got_termination_signal = false;
     tokio::pin!(lost);
-    let why = loop {
+    let stop_reason = loop {
         tokio::select! {
             // Losing the lock takes priority over all other events.
             biased;
-            why = &mut lost => break why,
+            stop_reason = &mut lost => break stop_reason,
             () = due(&mut fence) => break UNCONFIRMED.into(),
             status = child.wait() => {
                 let status = status?;
                 job.ended(status);
-                // An interrupted script may leave its current step running, which must not outlast the lock.
+                // A shell script that was interrupted by a signal may leave a subprocess running. Terminate
+                // the whole process group, so that nothing runs after the lock is released.
                 if (got_termination_signal || status.code().is_none()) && !job.is_gone() {
                     terminate_group(&mut child, &job, &mut fence).await?;
                 }
@@ -83,10 +89,10 @@ pub async fn run(
             }
         }
     };
-    // Warn before terminating, which can take several seconds. JSON output reports one error at the end
-    // instead.
+    // Print the warning now, because terminating the command can take several seconds. With JSON output, a
+    // single error is reported after the termination instead.
     if output.format == Format::Table {
-        output.warn(&format!("{why}; terminating {program}"));
+        output.warn(&format!("{stop_reason}; terminating {program}"));
     }
     terminate_group(&mut child, &job, &mut fence).await?;
     if let Some(fence) = fence {
@@ -94,7 +100,7 @@ pub async fn run(
     }
     match output.format {
         Format::Table => Err(Failure::Silent(UNAVAILABLE)),
-        Format::Json => Err(Failure::unavailable(format!("{why}; {program} was terminated"))),
+        Format::Json => Err(Failure::unavailable(format!("{stop_reason}; {program} was terminated"))),
     }
 }
 
@@ -113,13 +119,16 @@ async fn terminate_group(child: &mut Child, job: &Job, fence: &mut Option<Fence>
         return ended;
     }
     job.kill();
-    // On platforms without process groups, this is what kills the command. Elsewhere it may already be dead.
+    // On platforms without process groups, `job.kill()` does nothing, so kill the child directly. Ignore the
+    // error, because on Unix the child may already be dead.
     let _ = child.start_kill();
-    // Zombies stay in the group, so this can time out even though all processes have exited.
+    // Ignore a timeout: zombie processes count as group members, so the group may not become empty even
+    // though all its processes have exited.
     let _ = tokio::time::timeout(KILL_TIMEOUT, wait_for_group(child, job)).await;
     match tokio::time::timeout(GRACE, child.wait()).await {
         Ok(ended) => ended.map(|_| ()).map_err(Failure::from),
-        // The command may belong to another user, so that our signals are not delivered.
+        // The command is still running. It may belong to another user, whom this process is not allowed to
+        // signal.
         Err(_) => Err(Failure::unavailable(
             "the lock or leadership was lost, but the command could not be terminated",
         )),
@@ -245,7 +254,8 @@ mod tests {
         assert!(!is_running(&id), "no process should outlive the lock");
     }
 
-    /// Re-executes the test binary with SIGHUP ignored. The inner run performs the check.
+    /// Checks that SIGHUP is not forwarded under `nohup`. The test starts a copy of the test binary with
+    /// SIGHUP ignored, and that copy performs the check.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn an_ignored_sighup_is_not_forwarded() {
@@ -264,7 +274,8 @@ mod tests {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }
 
-    /// Re-executes the test binary in a pseudo-terminal. The inner run performs the checks.
+    /// This test needs a terminal, so it starts a copy of the test binary in a pseudo-terminal, and that copy
+    /// performs the checks.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn foreground_child_reads_the_terminal_and_is_terminated() {

@@ -36,7 +36,8 @@ struct Clusters {
 #[serde(deny_unknown_fields)]
 struct Cluster {
     endpoints: Vec<String>,
-    /// Relative paths are resolved against the directory of `config.toml`.
+    /// The CA certificate file. Relative paths in the TLS settings are resolved against the directory of
+    /// `config.toml`.
     tls_ca: Option<PathBuf>,
     tls_cert: Option<PathBuf>,
     tls_key: Option<PathBuf>,
@@ -49,15 +50,16 @@ struct Cluster {
 
 /// Fills in unset global options from the cluster selected by `--cluster` or by `current` in the file.
 pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
-    // Explicit endpoints take precedence over `current`, but an explicit `--cluster` must always be resolved.
+    // If endpoints were given explicitly, ignore the file's default cluster (`current`). A cluster named with
+    // `--cluster` is always looked up in the file.
     if global.cluster.is_none() && is_given(given, "endpoints") {
         return Ok(());
     }
     let Some(path) = config_path() else {
         return match &global.cluster {
-            Some(name) => {
-                Err(Failure::usage(format!("--cluster {name}: neither HOME nor XDG_CONFIG_HOME is set")))
-            }
+            Some(name) => Err(Failure::usage(format!(
+                "cannot locate config.toml for --cluster {name}: neither HOME nor XDG_CONFIG_HOME is set"
+            ))),
             None => Ok(()),
         };
     };
@@ -73,7 +75,7 @@ pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Ou
         }
     };
     let cluster = find(&text, global.cluster.as_deref())
-        .map_err(|why| Failure::usage(format!("{}: {why}", path.display())))?;
+        .map_err(|problem| Failure::usage(format!("{}: {problem}", path.display())))?;
     if let Some(cluster) = cluster {
         fill(global, cluster, path.parent().unwrap_or(Path::new("")), |name| is_given(given, name));
     }
@@ -115,7 +117,8 @@ fn fill(global: &mut GlobalArguments, cluster: Cluster, directory: &Path, is_giv
     let tls = &mut global.tls;
     let file = |path: Option<PathBuf>| path.map(|path| directory.join(path));
     tls.tls_ca = tls.tls_ca.take().or(file(cluster.tls_ca));
-    // Take the certificate and its key from the same source.
+    // Use the file's private key only together with the file's certificate. That key would not match a
+    // certificate given on the command line.
     if tls.tls_cert.is_none() {
         (tls.tls_cert, tls.tls_key) = (file(cluster.tls_cert), file(cluster.tls_key));
     }

@@ -60,8 +60,8 @@ impl Context {
         Ok(())
     }
 
-    /// Returns the shared session, opening a new one if there is none or it has ended. It is closed when the
-    /// process exits.
+    /// Returns the shared session, opening a new one if there is none or the previous one has ended. The
+    /// session is closed when the process exits.
     pub async fn session(&mut self) -> Outcome<Client> {
         if let Some(client) = self.session.as_ref().filter(|client| !client.state().borrow().is_over()) {
             return Ok(client.clone());
@@ -91,8 +91,8 @@ impl Context {
         }
         match builder.connect().await {
             Ok(client) => Ok(client),
-            Err(quorate::Error::Connect(why)) => {
-                Err(Failure::unavailable(format!("no member accepted a session: {why}"))
+            Err(quorate::Error::Connect(cause)) => {
+                Err(Failure::unavailable(format!("no member accepted a session: {cause}"))
                     .with_hint("`quorate cluster status` shows which members run"))
             }
             Err(error) => Err(Failure::from_client(&error, "")),
@@ -102,7 +102,7 @@ impl Context {
     /// Closes the shared session instead of letting it expire.
     pub async fn close(&mut self) {
         if let Some(client) = self.session.take() {
-            // If the cluster is unreachable, the session expires after its timeout.
+            // Ignore errors: if the cluster is unreachable, the session expires by itself after its timeout.
             let _ = tokio::time::timeout(Duration::from_secs(2), client.close()).await;
         }
     }

@@ -83,8 +83,8 @@ impl Failure {
         Failure::new("other", OTHER, message)
     }
 
-    /// Converts an error returned by the cluster. `subject`, usually a path, is named if the error has no
-    /// detail.
+    /// Converts an error returned by the cluster. If the error has no detail text, the message names
+    /// `subject` instead, which is usually the request's path.
     pub fn from_cluster(error: &quorate_core::error::Error, subject: &str) -> Failure {
         let mut message = message_of(error.kind).to_string();
         let about = if error.detail.is_empty() { subject } else { &error.detail };
@@ -94,8 +94,8 @@ impl Failure {
         if let Some(index) = error.operation {
             message = format!("operation {} of the transaction: {message}", index + 1);
         }
-        // `NoAuth` without a path means a missing role. The message names the role, so the ACL hint does not
-        // apply.
+        // A `NoAuth` error for a request without a path means that the caller lacks a role. Omit the hint
+        // about node ACLs in that case; the message already names the role.
         let is_about_node = error.kind != ErrorKind::NoAuth || !subject.is_empty();
         Failure::Message {
             kind: name_of(error.kind),
@@ -107,7 +107,8 @@ impl Failure {
         }
     }
 
-    /// Converts an SDK error about `subject`.
+    /// Converts an SDK error. `subject`, usually the request's path, is named in the message if the cluster
+    /// gave no detail.
     pub fn from_client(error: &quorate::Error, subject: &str) -> Failure {
         match error {
             quorate::Error::Refused { error, .. } => Failure::from_cluster(error, subject),
@@ -157,7 +158,7 @@ impl Failure {
                     json!({ "error": error }).to_string()
                 }
             };
-            // If standard error is closed, there is nothing left to do.
+            // Ignore a failed write: if standard error is closed, the error cannot be reported anywhere else.
             let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{text}\n"));
         }
         ExitCode::from(self.exit_code())
@@ -215,9 +216,11 @@ fn message_of(kind: ErrorKind) -> &'static str {
         AuthFailed => "authentication failed",
         SessionExpired => "the session has expired",
         SessionMoved => "the session has moved to another connection",
-        QuotaExceeded => "the quota would be exceeded",
+        QuotaExceeded => "request rejected because the quota would be exceeded",
         NoWatcher => "no such watch",
-        RuntimeInconsistency => "skipped because an earlier operation failed",
+        RuntimeInconsistency => {
+            "the operation was skipped because an earlier operation of the transaction failed"
+        }
         MarshallingError => "the member cannot decode the request",
         Unimplemented => {
             "the member's release does not support this operation; `quorate cluster status` shows each member's release"
@@ -225,14 +228,14 @@ fn message_of(kind: ErrorKind) -> &'static str {
         NotReadOnly => "this member serves only reads",
         ReconfigDisabled => "membership changes are disabled",
         ReconfigInProgress => "another membership change is in progress",
-        NewConfigNoQuorum => "the new membership would have no quorum",
+        NewConfigNoQuorum => "membership change rejected: the new membership would have no quorum",
         Throttled => "too many requests",
         GuardFailed => "a transaction guard failed",
         TooLarge => "too large",
         Overloaded => "the cluster is overloaded",
-        OutcomeUnknown => "the outcome is unknown: it may or may not have taken effect",
+        OutcomeUnknown => "the outcome is unknown: the request may or may not have taken effect",
         WatchGap => "the requested events are no longer in the change log",
-        MemberBehind => "the member has not caught up",
+        MemberBehind => "the member has not caught up with the cluster",
         Unavailable => "unavailable",
         Internal => "internal error on the member",
     }
@@ -244,9 +247,11 @@ fn hint_of(kind: ErrorKind) -> Option<&'static str> {
         NotEmpty => "use `delete -r` to delete the node and its children",
         NoAuth => "authenticate with --auth scheme:credential; `quorate acl get PATH` shows the node's ACL",
         WatchGap => "watch without --since, and read the nodes again",
-        OutcomeUnknown => "check whether it took effect before you try again",
+        OutcomeUnknown => "check whether the request took effect before you try again",
         Unavailable => "`quorate cluster status` shows which members run",
-        ReconfigInProgress => "try again when it has finished; `quorate cluster status` shows the members",
+        ReconfigInProgress => {
+            "try again when the other membership change has finished; `quorate cluster status` shows the members"
+        }
         _ => return None,
     })
 }

@@ -7,7 +7,8 @@
 //!                 60 %                  35 %           5 %      of a session timeout of 10 s
 //! ```
 //!
-//! The grace period is at most [`GRACE`]. The [`Supervisor`] enforces the same times if this process cannot.
+//! The grace period between SIGTERM and SIGKILL is at most [`GRACE`]. If this process is killed or suspended,
+//! the [`Supervisor`] process sends both signals on the same schedule.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,8 @@ use crate::supervisor::Supervisor;
 /// The longest time between SIGTERM and SIGKILL.
 pub const GRACE: Duration = Duration::from_secs(5);
 
-/// Configures a session so that it moves to another member well before SIGTERM is due.
+/// Configures a session's heartbeat and keep-alive, so that the client fails over from an unresponsive member
+/// well before the command would have to be terminated.
 pub fn session_options(builder: ClientBuilder, timeout: Duration) -> ClientBuilder {
     builder
         .session_timeout(timeout)
@@ -32,20 +34,21 @@ pub fn session_options(builder: ClientBuilder, timeout: Duration) -> ClientBuild
 /// the command.
 pub struct Fence {
     deadlines: watch::Receiver<Instant>,
-    /// The session's deadline when it was last read.
+    /// The most recently read deadline of the session: the earliest time at which the session could expire.
     deadline: Instant,
     grace: Duration,
-    /// A safety margin for SIGKILL to take effect and for clock drift.
+    /// How long before the session's deadline SIGKILL is sent. This allows for clock drift and for the signal
+    /// to take effect.
     margin: Duration,
     supervisor: Option<Supervisor>,
 }
 
 impl Fence {
-    /// Follows a session's deadline, and starts a supervisor.
+    /// Creates a fence that tracks the deadline of `client`'s session, and starts a supervisor process.
     pub fn new(client: &Client, output: &Output) -> Fence {
         let supervisor = Supervisor::start().inspect_err(|error| {
             output.warn(&format!(
-                "cannot start a supervisor: {error}; the command survives if quorate is killed"
+                "cannot start a supervisor: {error}; the command will keep running if quorate is killed"
             ));
         });
         let (mut deadlines, timeout) = (client.deadline(), client.session_timeout());
@@ -57,7 +60,7 @@ impl Fence {
         fence
     }
 
-    /// Returns whether it is too late to start the command.
+    /// Returns whether the time for SIGTERM has already come, in which case the command must not be started.
     pub fn is_due(&self) -> bool {
         self.terminate_at() <= Instant::now()
     }
@@ -74,8 +77,8 @@ impl Fence {
     /// # Cancel safety
     /// Cancel safe: no deadline update is lost.
     pub async fn due(&mut self) {
-        // If this process was suspended past the deadline, ignore newer deadlines: the supervisor has already
-        // acted.
+        // Once the time for SIGTERM has passed, ignore newer session deadlines. This process may have been
+        // suspended, and the supervisor has then already signalled the command.
         while !self.is_due() {
             let terminate_at = self.terminate_at();
             tokio::select! {

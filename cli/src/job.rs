@@ -74,9 +74,10 @@ mod platform {
             let mut signals = Signals::new()?;
             signals.resume = Some(listen(Kind::CONT)?);
             signals.child = Some(unix::signal(SignalKind::child())?);
-            // While this process keeps the foreground, Ctrl-Z reaches only it and must be forwarded to the
-            // command. A pager reading from the background must not stop this process either: registering a
-            // SIGTTIN handler once prevents that.
+            // If the command does not get the terminal, Ctrl-Z reaches only this process, so listen for
+            // SIGTSTP in order to forward it. Also install a SIGTTIN handler, which stays installed after the
+            // listener is dropped. Without that handler, a pager in the pipeline that reads the terminal from
+            // the background would stop this process too.
             if !lends_terminal_immediately() {
                 signals.suspend = Some(listen(Kind::TSTP)?);
                 drop(listen(Kind::TTIN)?);
@@ -126,8 +127,8 @@ mod platform {
     }
 
     impl Job {
-        /// Creates the job for a command just spawned in its own process group. Returns `None` if it was
-        /// already reaped.
+        /// Creates the job for a command that was just spawned in its own process group. Returns `None` if
+        /// the command has already exited and been reaped.
         pub fn of(child: &Child) -> Option<Job> {
             let group = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw)?;
             let mut job = Job { group, terminal: Terminal::of_stdin() };
@@ -147,7 +148,7 @@ mod platform {
                 Signal::Suspend if has_no_shell() => {}
                 Signal::Suspend => {
                     self.send(Kind::TSTP);
-                    // This call returns after SIGCONT.
+                    // This process stops here, and the call returns once it receives SIGCONT.
                     let _ = kill_process(getpid(), Kind::STOP);
                     self.resume();
                 }
@@ -159,7 +160,7 @@ mod platform {
         /// Sends SIGTERM to the process group.
         pub fn terminate(&self) {
             self.send(Kind::TERM);
-            // Stopped processes only handle SIGTERM after they are continued.
+            // Also send SIGCONT, because a stopped process handles SIGTERM only after it is continued.
             self.send(Kind::CONT);
         }
 
@@ -186,7 +187,8 @@ mod platform {
         }
 
         fn send(&self, kind: Kind) {
-            // Ignore errors: the group may have exited. Its id cannot be reused while it has any member.
+            // Ignore errors: all processes of the group may have exited. The group's id cannot be reused
+            // while any of its processes exists.
             let _ = kill_process_group(self.group, kind);
         }
 
@@ -209,8 +211,9 @@ mod platform {
             self.send(Kind::CONT);
         }
 
-        /// Handles SIGCHLD. If the terminal stopped the command, this process stops too so that the parent
-        /// shell notices, and both continue together.
+        /// Handles SIGCHLD. If the command was stopped, for example by Ctrl-Z, this process stops too, so
+        /// that the parent shell sees a stopped job. When this process is continued, it continues the
+        /// command.
         fn handle_child_stop(&mut self) {
             if self.terminal.is_none() {
                 return;
@@ -243,13 +246,14 @@ mod platform {
         }
     }
 
-    /// Returns whether this process group leads its session, so that no job control shell could resume it.
+    /// Returns whether this process's group is the session leader's group. In that case no job control shell
+    /// exists that could resume this process after a stop.
     fn has_no_shell() -> bool {
         getsid(None) == Ok(getpgrp())
     }
 
-    /// Returns whether the command gets the terminal immediately, because no other process in a pipeline can
-    /// need it.
+    /// Returns whether the command gets the terminal as soon as it starts. That is the case if standard input
+    /// and output are both terminals, because then no other process in a pipeline can need the terminal.
     fn lends_terminal_immediately() -> bool {
         std::io::stdin().is_terminal() && std::io::stdout().is_terminal()
     }
@@ -257,8 +261,9 @@ mod platform {
     /// The controlling terminal.
     ///
     /// While this value exists, SIGTTOU is blocked on the current thread, so that the thread can use the
-    /// terminal from the background without being stopped. It must therefore be created after the command is
-    /// spawned, and dropped on the same thread.
+    /// terminal from the background without being stopped. Create the value after spawning the command, which
+    /// would otherwise inherit the blocked signal. Drop it on the same thread, because signal masks are per
+    /// thread.
     struct Terminal {
         own_group: Pid,
         is_lent: bool,
@@ -278,8 +283,8 @@ mod platform {
             tcgetpgrp(std::io::stdin()).ok()
         }
 
-        /// Moves `group` to the foreground if this process is there. Returns whether `group` is in the
-        /// foreground.
+        /// Makes `group` the terminal's foreground process group, if this process is currently in the
+        /// foreground. Returns whether `group` is in the foreground afterwards.
         fn lend(&mut self, group: Pid) -> bool {
             let foreground = self.foreground();
             if foreground == Some(self.own_group) {

@@ -6,7 +6,8 @@ use quorate::failover::backoff;
 
 use crate::output::Output;
 
-/// Whether a command is disconnected. Each change is reported once.
+/// Tracks whether a long-running command is disconnected, so that each disconnect and reconnect is reported
+/// only once.
 #[derive(Debug, Default)]
 pub struct Outage {
     is_disconnected: bool,
@@ -14,7 +15,8 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Records a failed stream or attempt.
+    /// Records that a stream or connection attempt has failed. Prints a warning unless the command was
+    /// already disconnected.
     pub fn begin(&mut self, output: &Output, reason: &dyn Display) {
         if !std::mem::replace(&mut self.is_disconnected, true) {
             output.warn(&format!("disconnected: {reason}; reconnecting"));

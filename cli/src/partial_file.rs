@@ -23,7 +23,8 @@ impl PartialFile {
         let mut partial = name.to_os_string();
         partial.push(format!(".{}.partial", std::process::id()));
         let path = target.with_file_name(partial);
-        // Remove a leftover from an earlier process with the same pid. Other problems are reported by `open`.
+        // Remove any temporary file left by an earlier process with the same pid. Ignore errors: if the file
+        // remains, `open` fails below.
         let _ = std::fs::remove_file(&path);
         let mut options = OpenOptions::new();
         // `create_new` avoids writing through a file or symlink that another user has planted.

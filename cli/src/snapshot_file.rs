@@ -1,8 +1,9 @@
 //! Reads and writes snapshot files. Reading verifies the checksums, record order, totals and state digest.
 //! Writing is used for states rebuilt from a backup.
 //!
-//! [`quorate_core::record_file`] defines the format, and docs/formats.md the header metadata. Reading uses
-//! only the metadata's version prefix and its end: a 16-byte digest followed by a 4-byte checksum.
+//! [`quorate_core::record_file`] defines the file format, and docs/formats.md describes the metadata in the
+//! header. This module reads only two parts of the metadata: the cluster version at its start, and the
+//! 16-byte state digest that precedes its final 4-byte checksum.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -37,9 +38,9 @@ pub fn read(path: &Path) -> Outcome<Snapshot> {
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
     let mut pieces = Pieces { input: BufReader::with_capacity(1 << 20, file), bytes: 0 };
     pieces.read_all().map_err(|problem| match problem {
-        Problem::Damaged(what) => Failure::other(format!("{} is damaged: {what}", path.display())),
-        Problem::Foreign(what) => {
-            Failure::other(format!("{} is not a snapshot file: {what}", path.display()))
+        Problem::Damaged(detail) => Failure::other(format!("{} is damaged: {detail}", path.display())),
+        Problem::Foreign(detail) => {
+            Failure::other(format!("{} is not a snapshot file: {detail}", path.display()))
         }
         Problem::Unreadable(error) => Failure::usage(format!("cannot read {}: {error}", path.display())),
     })
@@ -74,7 +75,8 @@ pub fn write(state: &State, partial: &mut PartialFile) -> Outcome {
 fn meta_of(state: &State) -> Vec<u8> {
     let mut meta = Vec::new();
     cluster_version::encode_version_prefix(state.cluster_version(), &mut meta);
-    // Log id: term 1, member 1, index 1. Membership: set by no entry, no voters, no addresses.
+    // Encode the placeholders. The log id is term 1, member 1, index 1. The membership has no log id, no
+    // voters and no addresses.
     meta.extend([1, 1, 1, 0, 0, 0]);
     let mut zxid = state.zxid().0;
     while zxid >= 0x80 {
@@ -124,7 +126,7 @@ impl<R: Read> Pieces<R> {
             chunks += 1;
             for record in record_file::records(&body) {
                 let (key, Some(value)) = record? else {
-                    return damaged("unexpected tombstone record");
+                    return damaged("the file contains a tombstone record, which is not valid in a snapshot");
                 };
                 loader.push(key, value).or_else(|error| damaged(error.to_string()))?;
                 records += 1;
@@ -132,7 +134,7 @@ impl<R: Read> Pieces<R> {
         }
         match self.input.read(&mut [0]) {
             Ok(0) => {}
-            Ok(_) => return damaged("unexpected data after the footer"),
+            Ok(_) => return damaged("the file has unexpected data after the footer"),
             Err(error) => return Err(Problem::Unreadable(error)),
         }
         let state = loader.finish().or_else(|error| damaged(error.to_string()))?;
@@ -144,7 +146,7 @@ impl<R: Read> Pieces<R> {
 
     /// Reads the header and returns the state digest stored in it.
     fn header(&mut self) -> Result<Digest, Problem> {
-        let foreign = || Problem::Foreign("it has no snapshot header".into());
+        let foreign = || Problem::Foreign("the file has no snapshot header".into());
         let mut header = self.take(HEADER).map_err(|_| foreign())?;
         let length = record_file::meta_length(&header).map_err(|_| foreign())?;
         header.extend(self.take(length)?);

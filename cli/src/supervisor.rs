@@ -1,6 +1,7 @@
 //! A helper process that terminates the command of `lock` or `elect` if `quorate` is killed or stopped.
 //!
-//! It is this program, started with [`ARGUMENT`] in a process group of its own. It reads lines from a pipe:
+//! The supervisor is the `quorate` binary itself, started with [`ARGUMENT`] in its own process group. It
+//! reads lines from a pipe:
 //!
 //! | line | meaning |
 //! |---|---|
@@ -9,9 +10,9 @@
 //! | `terminated` | `quorate` has sent SIGTERM itself |
 //! | `release` | the command has ended |
 //!
-//! If the pipe closes without `release`, SIGTERM is due at once.
+//! If the pipe closes without `release`, `quorate` has died, and the supervisor sends SIGTERM at once.
 
-/// The only argument of a supervisor process.
+/// The command-line argument that makes `quorate` run as a supervisor process.
 pub const ARGUMENT: &str = "--supervise-process-group";
 
 pub use platform::{Supervisor, run};
@@ -30,10 +31,11 @@ mod platform {
 
     use crate::fence::GRACE;
 
-    /// How often the clock is read. A timer would not count the time that the machine was suspended.
+    /// How often the supervisor compares the clock with its deadlines. It polls because a timer would not
+    /// count time during which the machine is suspended.
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
-    /// How long the supervisor delays its SIGTERM so that `quorate` can send it first and the command gets
-    /// only one.
+    /// How long after the deadline the supervisor sends SIGTERM. The delay lets `quorate` send SIGTERM first,
+    /// so that the command does not receive the signal twice.
     const HEAD_START: Duration = Duration::from_millis(250);
 
     /// The pipe to a running supervisor.
@@ -42,15 +44,16 @@ mod platform {
     }
 
     impl Supervisor {
-        /// Starts the process.
+        /// Starts the supervisor process.
         pub fn start() -> io::Result<Supervisor> {
-            // This path stays valid when an upgrade replaces the binary.
+            // On Linux, use /proc/self/exe, which stays valid even if an upgrade replaces the binary on disk.
             let program =
                 if cfg!(target_os = "linux") { "/proc/self/exe".into() } else { std::env::current_exe()? };
             let (reader, pipe) = io::pipe()?;
             let mut command = tokio::process::Command::new(program);
             command.arg0("quorate").arg(super::ARGUMENT).process_group(0);
-            // It exits when the pipe closes, and the runtime reaps it.
+            // The child handle is not kept: the supervisor exits by itself after the pipe closes, and tokio
+            // reaps it.
             command.stdin(reader).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
             Ok(Supervisor { pipe })
         }
@@ -62,13 +65,15 @@ mod platform {
 
         /// Sets when SIGTERM and SIGKILL are due.
         pub fn set_deadline(&mut self, terminate_at: Instant, kill_at: Instant) {
-            // In this order a pause between the two readings makes the deadline earlier, never later.
+            // Convert the deadlines to the clock shared with the supervisor. Read that clock before
+            // `Instant::now()`: if this process is paused between the two calls, the converted deadlines
+            // become earlier, which is safe.
             let (clock, now) = (clock(), Instant::now());
             let convert = |at: Instant| (clock + at.saturating_duration_since(now)).as_millis();
             self.send(&format!("deadline {} {}", convert(terminate_at), convert(kill_at)));
         }
 
-        /// Reports that SIGTERM was sent.
+        /// Tells the supervisor that `quorate` has already sent SIGTERM to the command.
         pub fn terminated(&mut self) {
             self.send("terminated");
         }
@@ -86,10 +91,11 @@ mod platform {
 
     /// Runs the supervisor process.
     pub fn run() {
-        // A service manager sends these to all processes of a unit. The command must stay supervised.
+        // Block the termination signals. A service manager sends them to all processes of a service, and the
+        // supervisor must keep running until the command has exited.
         let _ = SigSet::from_iter([Blocked::SIGTERM, Blocked::SIGINT, Blocked::SIGHUP]).thread_block();
         let (sender, lines) = sync_channel(16);
-        // The thread ends with the process.
+        // The thread that reads the pipe is never joined; it ends when the supervisor exits.
         std::thread::spawn(move || {
             io::stdin().lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
         });
@@ -109,7 +115,8 @@ mod platform {
                         ["release"] => return,
                         _ => {}
                     }
-                    // A later deadline may be queued behind this line.
+                    // Read all queued lines before checking the clock, because one of them may extend the
+                    // deadline.
                     continue;
                 }
                 Err(RecvTimeoutError::Timeout) => {}
@@ -118,11 +125,13 @@ mod platform {
                 Err(RecvTimeoutError::Disconnected) => terminate_at = Duration::ZERO,
             }
             let Some(group) = group else { continue };
-            // Once the group is empty, its id may be given to another process.
+            // Exit once the command's process group is empty. The kernel may then reuse the group id, and a
+            // signal could hit an unrelated process.
             if test_kill_process_group(group) == Err(Errno::SRCH) {
                 return;
             }
-            // The signals fail only if the group has ended meanwhile, or belongs to another user.
+            // Errors from the signals below are ignored. Sending fails only if the process group has just
+            // ended or belongs to another user.
             let now = clock();
             if now >= kill_at {
                 let _ = kill_process_group(group, Signal::KILL);
@@ -148,7 +157,7 @@ mod platform {
 
 #[cfg(not(unix))]
 mod platform {
-    //! There are no process groups to supervise.
+    //! A stub for platforms without process groups, where no supervisor can be started.
 
     use std::io;
     use std::time::Instant;

@@ -70,13 +70,13 @@ enum LineOperation {
 
 #[derive(Debug, Subcommand)]
 enum LineGuard {
-    /// The lock is held with this token.
+    /// Requires that the lock at `path` is held with the fencing token `token`.
     Lock { path: String, token: u64 },
-    /// The node was last set by this transaction.
+    /// Requires that the node's data was last set by transaction `zxid`.
     Modified { path: String, zxid: u64 },
-    /// The node was created by this transaction.
+    /// Requires that the node was created by transaction `zxid`.
     Created { path: String, zxid: u64 },
-    /// The node does not exist.
+    /// Requires that the node does not exist.
     Absent { path: String },
 }
 
@@ -96,7 +96,7 @@ pub fn parse(text: &str) -> Outcome<Vec<NamedOperation>> {
     let mut operations = Vec::new();
     let mut grammar = Line::command();
     for (index, line) in text.lines().enumerate() {
-        let wrong = |why: &str| Failure::usage(format!("line {}: {why}", index + 1));
+        let wrong = |problem: &str| Failure::usage(format!("line {}: {problem}", index + 1));
         let words = words::split(line).map_err(|why| wrong(&why))?;
         if words.is_empty() {
             continue;

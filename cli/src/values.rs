@@ -78,7 +78,9 @@ impl DataArgument {
 
 /// Reads a text file, accepting any encoding and line endings that [`decode`] supports.
 pub fn read_text(path: &Path) -> Result<String, Failure> {
-    let wrong = |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
+    let wrong = |problem: &dyn std::fmt::Display| {
+        Failure::usage(format!("cannot read {}: {problem}", path.display()))
+    };
     let bytes = std::fs::read(path).map_err(|error| wrong(&error))?;
     decode(&bytes).map_err(|error| wrong(&error))
 }

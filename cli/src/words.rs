@@ -37,7 +37,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
             }
             '\\' => match characters.next() {
                 Some(c) => word.get_or_insert_default().push(c),
-                None => return Err("the line ends with a backslash".into()),
+                None => return Err("the line ends with a backslash that has no character to escape".into()),
             },
             c => word.get_or_insert_default().push(c),
         }

@@ -16,7 +16,8 @@ use quorate_storage::{boot_counter_file, bootstrap_file};
 
 const INCARNATION_FILE: &str = "quorate founding 1\ncluster 1f\nid 1\nmember true\nbirth 2a\nfounder 1 2a\n";
 const BOOT_COUNTER_FILE: &str = "quorate starts 1\nlatest 3 000000000000002a\n";
-/// Minimal checkpoint metadata without its checksum: cluster version 1, zero counters and empty lists.
+/// The smallest valid checkpoint metadata, without its checksum. It has cluster version 1, all counters zero
+/// and all lists empty.
 const META: [u8; 27] = {
     let mut meta = [0; 27];
     meta[0] = 1;

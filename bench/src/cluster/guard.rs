@@ -23,7 +23,8 @@ for pid in $pids; do kill -9 "$pid" 2>/dev/null; done
 rm -rf -- "$1"
 "#;
 
-/// Handle to the guard process. Dropping it triggers the cleanup and waits for it.
+/// Handle to the guard process. Dropping the handle makes the guard kill the members and delete their data,
+/// and waits until the guard has exited.
 pub(super) struct Guard {
     shell: Child,
     pipe: Option<ChildStdin>,
@@ -49,7 +50,8 @@ impl Guard {
         self.send_command("add", pid)
     }
 
-    /// Unregisters a process that has been reaped, because the kernel may reuse its pid.
+    /// Removes a reaped process from the guard's kill list. The kernel may reuse the pid, and the guard would
+    /// then kill an unrelated process.
     pub(super) fn forget(&mut self, pid: u32) -> Outcome<()> {
         self.send_command("forget", pid)
     }

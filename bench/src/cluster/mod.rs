@@ -219,11 +219,12 @@ impl Cluster {
     pub async fn wait_ready(&self, index: usize) -> Outcome<()> {
         let started = Instant::now();
         let path = format!("/ready-{}", fastrand::u64(..));
-        let mut failure = String::from("no attempt was made");
+        let mut failure = String::from("the timeout expired before the first test write");
         while started.elapsed() < READY_TIMEOUT {
             let attempt = within(POLL_TIMEOUT, "the first write", async {
                 let connection = self.connect(index).await?;
-                // The node may already exist if the response to an earlier attempt was lost.
+                // The create fails if an earlier attempt created the node but its response was lost. A
+                // successful read of the node therefore also counts as ready.
                 let created = connection.create(&path, &Bytes::new()).await;
                 let read = connection.get(&path, Freshness::Local).await;
                 connection.close().await?;
@@ -266,8 +267,8 @@ impl Cluster {
         Err(format!("{}: timed out waiting for a leader", self.protocol.name()).into())
     }
 
-    /// Returns the largest live heap among the members, in MiB. Only ZooKeeper reports one, because a JVM's
-    /// resident memory says little about its live data.
+    /// Returns the size of the largest live Java heap among ZooKeeper's members, in MiB, or `None` for other
+    /// servers. A JVM's resident memory includes garbage, so it overstates how much data the server holds.
     pub fn live_heap_mib(&self) -> Option<f64> {
         match self.protocol {
             Protocol::Zookeeper => zookeeper::live_heap_mib(&self.pids()),

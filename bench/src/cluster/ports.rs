@@ -40,15 +40,19 @@ impl PortBlock {
                 return Ok(PortBlock { first, _lock: lock });
             }
         }
-        Err(format!("no block of {BLOCK} free ports between {FIRST} and {LAST}").into())
+        Err(format!(
+            "cannot start a cluster: found no {BLOCK} consecutive free ports between {FIRST} and {LAST}"
+        )
+        .into())
     }
 
-    /// Returns the loopback address for [`PortBlock::port`].
+    /// Returns `127.0.0.1:PORT` for the port that [`PortBlock::port`] selects.
     pub(super) fn address(&self, member: usize, kind: u16) -> String {
         format!("127.0.0.1:{}", self.port(member, kind))
     }
 
-    /// Returns one of a member's ports. `kind` ranges from 0 (the client port) to 3.
+    /// Returns one of a member's four ports. `kind` is the port's index: 0 for the client port, and 1 to 3
+    /// for the others.
     pub(super) fn port(&self, member: usize, kind: u16) -> u16 {
         assert!(kind < PORTS && member < MEMBERS, "a block has {PORTS} ports for each of {MEMBERS} members");
         self.first + member as u16 * PORTS + kind

@@ -36,7 +36,8 @@ pub fn machine() -> String {
 
 fn ticks(pid: u32) -> Option<u64> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    // The command name in parentheses may contain spaces, so count the fields after it.
+    // The command name, which is in parentheses, may contain spaces. Split only the text after the closing
+    // parenthesis, so that the field positions are fixed.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();
     Some(fields.get(11)?.parse::<u64>().ok()? + fields.get(12)?.parse::<u64>().ok()?)
 }

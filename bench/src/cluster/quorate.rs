@@ -42,7 +42,8 @@ pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> 
     (0..MEMBERS).map(member).collect()
 }
 
-/// Returns the same members as [`plan`], with the ZooKeeper frontend as their client endpoint.
+/// Returns the members' command lines from [`plan`] with the ZooKeeper frontend enabled. Clients connect to
+/// that frontend instead of the gRPC port.
 pub(super) fn plan_with_zookeeper(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
     let mut plans = plan(quorated, dir, ports);
     for (index, plan) in plans.iter_mut().enumerate() {
@@ -60,7 +61,8 @@ pub(super) async fn is_leader(endpoint: &str) -> Outcome<bool> {
     Ok(status.leader_id == Some(status.member_id))
 }
 
-/// Returns the version of `quorated` and a summary of its settings, prefixed with `set`.
+/// Returns the version of `quorated` and a summary of its settings. `set` lists any non-default settings and
+/// starts the summary.
 pub(super) fn description(quorated: &Path, set: &str) -> (String, String) {
     let result = Command::new(quorated).arg("--version").output();
     let version = match result {

@@ -1,7 +1,7 @@
 //! Certificates for a cluster whose ports all require TLS, and for its clients.
 //!
-//! Clients need certificate files too, so each endpoint carries their directory as a URL fragment:
-//! `https://127.0.0.1:7400#/tmp/…`.
+//! A client needs certificate files too, but receives only a list of endpoints. Each endpoint therefore names
+//! the certificate directory in its URL fragment: `https://127.0.0.1:7400#/tmp/…`.
 
 use std::path::Path;
 

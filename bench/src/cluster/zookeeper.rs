@@ -10,7 +10,8 @@ use tokio::net::TcpStream;
 use super::{MEMBERS, Plan, peer_version, ports::PortBlock};
 use crate::failure::Outcome;
 
-/// The heap limit of upstream's start script. Debian's script would allow a quarter of the RAM.
+/// The JVM heap limit, as set by Apache ZooKeeper's own start script. Debian's start script would allow a
+/// quarter of the RAM.
 const HEAP: &str = "-Xmx1000m";
 
 pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Outcome<Vec<Plan>> {

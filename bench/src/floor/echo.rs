@@ -1,7 +1,7 @@
 //! Measures the baseline cost of gRPC with a tonic echo service, unary and streaming.
 //!
-//! The server runs in this process, on its own thread and runtime like a member. The reported CPU time
-//! therefore covers both client and server.
+//! The echo server has its own thread and runtime, as a cluster member does, but it runs inside the benchmark
+//! process. The reported CPU time therefore covers both client and server.
 
 use std::time::{Duration, Instant};
 
@@ -64,7 +64,8 @@ fn serve(address: oneshot::Sender<String>, stopped: oneshot::Receiver<()>) -> Ou
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
-        // If the caller is gone, `stopped` resolves at once and shuts the server down.
+        // Ignore a failed send: the caller has then also dropped its stop channel, which shuts the echo
+        // server down.
         let _ = address.send(listener.local_addr()?.to_string());
         let served = Server::builder()
             .tcp_nodelay(true)

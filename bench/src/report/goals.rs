@@ -20,7 +20,7 @@ pub(super) struct Goal<'a> {
     pub(super) ours: (&'a str, Protocol, Selector),
     pub(super) theirs: (&'a str, Protocol, Selector),
     pub(super) direction: Direction,
-    /// The required ratio and the stretch goal.
+    /// Two thresholds for the ratio: the one that must be met, and a more ambitious stretch goal.
     pub(super) thresholds: (f64, f64),
 }
 
@@ -58,7 +58,8 @@ fn resident(stats: &Stats) -> Option<f64> {
     stats.resident
 }
 
-/// Returns all goals. `memory_label` is the label of the memory row, which includes the node count.
+/// Returns all performance goals. `memory_label` names the report row with the memory usage; it is a
+/// parameter because the label includes the node count.
 pub(super) fn all(memory_label: &str) -> Vec<Goal<'_>> {
     use Direction::{AtLeast, AtMost};
     use Protocol::{Etcd, Quorate, QuorateZookeeper, Zookeeper};

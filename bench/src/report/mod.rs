@@ -146,7 +146,8 @@ mod tests {
     #[test]
     fn a_ratio_is_taken_within_rounds() {
         use Protocol::{Quorate, Zookeeper};
-        // The third round was slow for both targets. The ratio of the medians would be 3, not 4.
+        // The third round was slow for both targets. The per-round ratios are 4, 3 and 4, so their median is
+        // 4. Dividing the two targets' medians would give 3.
         let report = report(&[
             (1, Quorate, 40.0),
             (1, Zookeeper, 10.0),

@@ -10,7 +10,7 @@ use super::{Report, Selector};
 const WIDTH: f64 = 960.0;
 /// Width of the left margin, which holds the row labels.
 const LEFT: f64 = 190.0;
-/// Width of the right margin, which holds the value after the longest bar.
+/// Width of the chart's right margin, which leaves room for the number printed after the longest bar.
 const RIGHT: f64 = 190.0;
 const TOP: f64 = 64.0;
 const BAR: f64 = 14.0;
@@ -23,7 +23,7 @@ const TARGETS: [(Protocol, &str); 5] = [
     (Protocol::Etcd, "#868e96"),
 ];
 
-/// A target, its colour and its throughput.
+/// One bar of the chart: the target, the bar's colour, and the throughput in operations per second.
 type Bar = (Protocol, &'static str, f64);
 
 /// Renders the report as an SVG document.

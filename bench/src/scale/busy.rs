@@ -12,7 +12,7 @@ use crate::failure::Outcome;
 use crate::followers::{Api, Followers};
 use crate::workloads::{Params, Recorder, TargetCluster, Workload, large_writes, run_steady};
 
-/// A single session with one small request in flight.
+/// Workload parameters for a single session with one small request in flight.
 const SINGLE_CLIENT: Params = Params {
     connections: 1,
     in_flight: 1,
@@ -25,9 +25,10 @@ const SINGLE_CLIENT: Params = Params {
 const CONTENDER_SESSIONS: usize = 15;
 /// Number of clients that subscribe to the service.
 const FOLLOWERS: usize = 200;
-/// Children created in one transaction.
+/// Number of child nodes created per transaction.
 const BATCH: usize = 500;
-/// Number of list calls. Several are needed because CPU time has a resolution of 10 ms.
+/// Number of list calls per measurement. A single call is too short to measure, because the kernel reports
+/// CPU time in steps of 10 ms.
 const LISTS: usize = 20;
 
 pub(super) async fn contenders(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
@@ -37,7 +38,10 @@ pub(super) async fn contenders(cluster: &Cluster, count: usize) -> Outcome<Vec<C
         ..SINGLE_CLIENT
     };
     let rows = run_steady(Workload::Lock, &TargetCluster::of(cluster), &params).await?;
-    let amount = rows.first().and_then(|row| row.server_cpu).ok_or("the lock was never handed over")?;
+    let amount = rows
+        .first()
+        .and_then(|row| row.server_cpu)
+        .ok_or("cannot measure lock hand-overs: no contender acquired the lock")?;
     Ok(vec![Cost { what: "CPU time per lock hand-over", amount, unit: "µs" }])
 }
 
@@ -65,14 +69,19 @@ pub(super) async fn children(cluster: &Cluster, count: usize) -> Outcome<Vec<Cos
     for _ in 0..LISTS {
         names += reader.list("/many").await?.children.len() as u64;
     }
-    let micros = recorder.finish("list", names).server_cpu.ok_or("listing /many returned no children")?;
+    let micros = recorder
+        .finish("list", names)
+        .server_cpu
+        .ok_or("cannot measure list calls: listing /many returned no children")?;
     Ok(vec![Cost { what: "CPU time per name in a full list", amount: micros * 1000.0, unit: "ns" }])
 }
 
 pub(super) async fn large(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
     let rows = large_writes::run(&TargetCluster::of(cluster), &SINGLE_CLIENT, count).await?;
-    let (median, slow) =
-        rows.first().and_then(|row| row.p50.zip(row.p99)).ok_or("no small set request completed")?;
+    let (median, slow) = rows
+        .first()
+        .and_then(|row| row.p50.zip(row.p99))
+        .ok_or("cannot measure latency: no small set request completed during the large writes")?;
     Ok(vec![
         Cost { what: "concurrent small set, p50", amount: median / 1000.0, unit: "ms" },
         Cost { what: "concurrent small set, p99", amount: slow / 1000.0, unit: "ms" },

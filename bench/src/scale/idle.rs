@@ -19,7 +19,7 @@ use crate::targets::Freshness;
 const MEASUREMENT_PERIOD: Duration = Duration::from_secs(10);
 /// Maximum number of concurrent connection attempts.
 const MAX_CONCURRENT_CONNECTS: usize = 64;
-/// Watch streams that share a connection.
+/// Number of watch streams opened on each connection.
 const STREAMS_PER_CONNECTION: usize = 100;
 
 /// The combined resource usage of all members.
@@ -36,7 +36,8 @@ impl Usage {
         Usage { kib: resident_kib(cluster), micros_per_second: used as f64 / time.as_secs_f64() }
     }
 
-    /// Measures usage again and returns the increase over `self` per client.
+    /// Measures the cluster's usage again, and returns the increase over the baseline `self`, divided by the
+    /// `count` clients.
     async fn added_by_each(&self, count: usize, cluster: &Cluster) -> Vec<Cost> {
         let (now, count) = (Usage::over(MEASUREMENT_PERIOD, cluster).await, count as f64);
         let micros = now.micros_per_second - self.micros_per_second;
@@ -52,7 +53,7 @@ pub(super) async fn sessions(cluster: &Cluster, count: usize) -> Outcome<Vec<Cos
     let connecting = stream::iter(0..count).map(|index| cluster.connect(index));
     let sessions: Vec<_> = connecting.buffer_unordered(MAX_CONCURRENT_CONNECTS).try_collect().await?;
     let costs = without.added_by_each(count, cluster).await;
-    // The results are valid only if no session has expired.
+    // Read through every session to check that none has expired, which would invalidate the measurement.
     try_join_all(sessions.iter().map(|session| session.get("/", Freshness::Local))).await?;
     Ok(costs)
 }

@@ -1,4 +1,5 @@
-//! `quorate-bench scale`: compares the cost of N and of 10 N sessions, watches and other resources.
+//! `quorate-bench scale`: measures how costs change when the number of sessions, watches or other resources
+//! grows tenfold.
 //!
 //! Each measurement uses a new three-member cluster. [`idle`] covers idle clients, [`watches`] covers
 //! watches, and [`busy`] covers long lock queues, long child lists, large services and large writes.
@@ -25,7 +26,7 @@ pub struct Scale {
     /// Resources to scale up. Default: all.
     #[arg(value_enum)]
     resources: Vec<Resource>,
-    /// The smaller count, N. The default depends on the resource.
+    /// The count N for the first measurement; the second uses 10 × N. The default depends on the resource.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     count: Option<u32>,
 }
@@ -33,19 +34,19 @@ pub struct Scale {
 /// The resource whose count is scaled.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum Resource {
-    /// Idle sessions, each with a connection of its own. N is 1,000.
+    /// Idle sessions, each with a connection of its own. Default count: 1,000.
     Sessions,
-    /// Idle watch streams without a session. N is 1,000.
+    /// Idle watch streams without a session. Default count: 1,000.
     Streams,
-    /// Watches on one member. N is 100,000.
+    /// Watches on one member. Default count: 100,000.
     Watches,
-    /// Contenders for one lock. N is 300.
+    /// Contenders for one lock. Default count: 300.
     Contenders,
-    /// Instances of a service that 200 clients follow. N is 2,000.
+    /// Instances of a service that 200 clients watch. Default count: 2,000.
     Instances,
-    /// Children of one node. N is 50,000.
+    /// Children of one node. Default count: 50,000.
     Children,
-    /// Sets of 1 MB in flight, concurrent with a small set. N is 10.
+    /// Concurrent writes of 1 MB each, while the latency of small writes is measured. Default count: 10.
     Large,
 }
 
@@ -57,7 +58,7 @@ struct Cost {
 }
 
 impl Resource {
-    /// Returns the row label and the default N.
+    /// Returns the resource's label in the table and its default count.
     fn name_and_count(self) -> (&'static str, usize) {
         match self {
             Resource::Sessions => ("idle sessions", 1_000),

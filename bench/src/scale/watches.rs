@@ -18,10 +18,11 @@ use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::followers::connect;
 
-/// Half of the per-connection watch limit.
+/// Number of watches that each session registers: half of a member's limit per connection.
 const WATCHES_PER_SESSION: usize = 50_000;
 const WATCHES_PER_FRAME: usize = 500;
-/// The maximum session timeout that members grant. It is needed because these sessions send no heartbeats.
+/// The session timeout to request, in milliseconds. These sessions send no heartbeats, so they use the
+/// longest timeout that members grant in order to outlast the measurement.
 const TIMEOUT_MS: u32 = 40_000;
 
 /// The two halves of a session stream. The stream stays open until both are dropped.
@@ -45,7 +46,7 @@ pub(super) async fn run(cluster: &Cluster, count: usize) -> Outcome<Vec<Cost>> {
     ])
 }
 
-/// Opens a session that watches a path for each number.
+/// Opens a session and watches the path `/watched/N` for each N in `numbers`.
 async fn watch_all(endpoint: &str, numbers: Range<usize>) -> Outcome<SessionStream> {
     let mut pending = numbers.len();
     let hello = v1::Connect { timeout_ms: TIMEOUT_MS, ..v1::Connect::default() };

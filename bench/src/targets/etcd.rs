@@ -24,7 +24,7 @@ use crate::generated::etcdserverpb::{
 use crate::generated::v3lockpb::lock_client::LockClient;
 use crate::generated::v3lockpb::{LockRequest, UnlockRequest};
 
-/// Lease TTL, equal to the session timeout of the other targets.
+/// The TTL of etcd leases, in seconds. It equals the session timeout used with Quorate and ZooKeeper.
 const LEASE_SECONDS: i64 = 10;
 
 struct Session {
@@ -122,7 +122,7 @@ impl Connection for Session {
         let request = RangeRequest { key: key(path), serializable: freshness == Freshness::Local };
         Box::pin(async move {
             let found = kv.range(request).await?.into_inner().kvs.pop();
-            Ok(found.ok_or("no such key")?.value)
+            Ok(found.ok_or("etcd read failed: the key does not exist")?.value)
         })
     }
 
@@ -140,7 +140,7 @@ impl Connection for Session {
             }
             let changes = responses.flat_map(|response| {
                 let changes: Vec<Outcome<()>> = match response {
-                    Ok(response) if response.canceled => vec![Err("the watch was cancelled".into())],
+                    Ok(response) if response.canceled => vec![Err("etcd cancelled the watch".into())],
                     Ok(response) => response.events.iter().map(|_| Ok(())).collect(),
                     Err(status) => vec![Err(status.into())],
                 };

@@ -24,7 +24,7 @@ pub use etcd::status as etcd_status;
 /// The pending response to a request. The request is sent no later than the first poll.
 pub type ResponseFuture<T> = BoxFuture<'static, Outcome<T>>;
 
-/// One message for each change of a watched node.
+/// A stream that yields one item for each change of a watched node.
 pub type Changes = BoxStream<'static, Outcome<()>>;
 
 /// Timeout for establishing a connection.
@@ -45,7 +45,8 @@ pub enum Freshness {
 /// If [`Connection::responds_in_order`] is true, implementations must queue each request when its method is
 /// called. Otherwise they may defer it until the first poll.
 pub trait Connection: Send + Sync {
-    /// Returns whether responses arrive in request order, so that awaiting the oldest is enough.
+    /// Returns whether responses arrive in request order. If so, a caller only needs to await its oldest
+    /// pending request.
     fn responds_in_order(&self) -> bool;
 
     /// Creates a persistent node; fails if it exists.
@@ -123,8 +124,8 @@ impl Protocol {
         matches!(self, Protocol::Quorate | Protocol::Etcd)
     }
 
-    /// Opens a connection for unary calls without a session. Quorate uses its `Znodes` service, all etcd
-    /// connections are of this kind, and ZooKeeper has no equivalent.
+    /// Opens a connection for unary calls without a session. For Quorate, the calls go to the `Znodes`
+    /// service. For etcd, this is an ordinary connection. Fails for other protocols.
     pub async fn connect_unary(self, endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
         match self {
             Protocol::Quorate => within(CONNECT_TIMEOUT, "a connection", unary::connect(endpoints)).await,
@@ -136,15 +137,15 @@ impl Protocol {
     }
 }
 
-/// Awaits `wait`, and fails with an error that names `what` if it takes longer than `limit`.
-pub async fn within<T>(limit: Duration, what: &str, wait: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+/// Awaits `wait`, and fails with an error that names `awaited` if it takes longer than `limit`.
+pub async fn within<T>(limit: Duration, awaited: &str, wait: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     match tokio::time::timeout(limit, wait).await {
         Ok(outcome) => outcome,
-        Err(_) => Err(format!("timed out after {limit:?} waiting for {what}").into()),
+        Err(_) => Err(format!("timed out after {limit:?} waiting for {awaited}").into()),
     }
 }
 
 /// Returns a future that fails because the target does not support the operation.
-fn unsupported<T>(what: &'static str) -> ResponseFuture<T> {
-    Box::pin(async move { Err(Failure::from(format!("this target does not support {what}"))) })
+fn unsupported<T>(operation: &'static str) -> ResponseFuture<T> {
+    Box::pin(async move { Err(Failure::from(format!("this target does not support {operation}"))) })
 }

@@ -14,7 +14,8 @@ struct Session {
 }
 
 pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
-    // The SDK tries the endpoints in random order, so only a single endpoint pins the member.
+    // The SDK tries the endpoints in random order. A caller that needs a specific member must pass only that
+    // member's endpoint.
     let client = match client(endpoints).connect().await {
         Ok(client) => client,
         Err(error) => return Err(error.into()),

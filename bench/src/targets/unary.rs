@@ -1,5 +1,5 @@
-//! Drives Quorate's Znodes service: single gRPC calls without a session, as scripts and other languages make
-//! them.
+//! Drives Quorate's `Znodes` service with unary gRPC calls and no session. Scripts and clients without an SDK
+//! use the cluster this way.
 
 use bytes::Bytes;
 use quorate::Client;

@@ -123,7 +123,7 @@ impl Tally {
     }
 }
 
-/// Converts a duration to whole microseconds, with a minimum of 1 for the histogram.
+/// Converts a duration to whole microseconds for a latency histogram. The result is at least 1.
 pub(super) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1)
 }

@@ -1,5 +1,5 @@
-//! Failover: kills the leader under load, and measures the time from the signal to the first acknowledgement
-//! of a write that was sent after it.
+//! Failover workload: kills the leader under load and measures the outage. The outage lasts from the SIGKILL
+//! until the cluster acknowledges a write that was sent after the SIGKILL.
 //!
 //! Every session keeps writes in flight. It also sends a probe write every few milliseconds, so that recovery
 //! is detected even while the earlier writes are stuck.
@@ -17,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::targets::{Connection, within};
 
-/// Interval between probe writes, which do not wait for earlier responses.
+/// Interval between probe writes. A probe is sent even if earlier probes have not been answered.
 const PROBE: Duration = Duration::from_millis(5);
 /// Timeout of a single write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,8 +1,8 @@
 //! Fan-out: one writer sets a node, and many watchers get the event, each on a connection of its own.
 //!
-//! The next set is sent once every watcher has received the previous event. The time to the last delivery is
-//! measured both from sending the set and from its acknowledgement. If the acknowledgement arrives after the
-//! last delivery, the second measurement counts as 1 µs.
+//! The next set is sent once every watcher has received the previous event. Two latencies are measured, both
+//! ending when the last watcher receives the event. One starts when the set is sent, and the other when the
+//! set is acknowledged. If the acknowledgement arrives last, the second latency is recorded as 1 µs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -29,13 +29,15 @@ pub(super) async fn run(cluster_info: &TargetCluster, params: &Params) -> Outcom
     writer.set(path, &params.value()).await?;
 
     let delivered = Arc::new(AtomicUsize::new(0));
-    // The last watcher to receive an event reports the time. Only one round is in flight at once.
+    // The last watcher to receive an event sends its arrival time on this channel. The writer waits for that
+    // time before the next set, so events of different sets never mix.
     let (round_done, mut round_results) = mpsc::channel::<Outcome<Instant>>(1 + params.connections);
     let mut watchers = JoinSet::new();
     let watches: Vec<_> = futures_util::stream::iter(0..params.connections)
         .map(|index| async move {
             let connection = cluster_info.connect(index + 1).await?;
-            // Catch up first, or a lagging member would send an event for the initial set.
+            // Make the member catch up with a linearizable read before adding the watch. A lagging member
+            // would otherwise send an event for the initial set.
             connection.get(path, Freshness::Linearizable).await?;
             let changes = connection.watch(path).await?;
             Outcome::Ok((connection, changes))
@@ -71,7 +73,10 @@ pub(super) async fn run(cluster_info: &TargetCluster, params: &Params) -> Outcom
         writer.set(path, &value).await?;
         let acknowledged_at = Instant::now();
         let last = within(DELIVERY_TIMEOUT, "the last delivery", async {
-            round_results.recv().await.ok_or("all watcher tasks have exited")?
+            round_results
+                .recv()
+                .await
+                .ok_or("the event cannot be delivered: all watcher tasks have exited")?
         });
         let last = last.await.map_err(|error| {
             format!(

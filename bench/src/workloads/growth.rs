@@ -8,7 +8,8 @@ use crate::failure::Outcome;
 
 /// Number of nodes in the small tree.
 const SMALL: u64 = 1000;
-/// Duration multiplier, so that the run includes periodic server work such as checkpoints.
+/// Factor by which this workload runs longer than the configured duration, so that each run includes periodic
+/// server work such as checkpoints.
 const DURATION_FACTOR: u32 = 4;
 
 pub(super) async fn run(cluster: &Cluster, params: &Params) -> Outcome<Vec<Stats>> {

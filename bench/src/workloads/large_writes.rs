@@ -50,7 +50,7 @@ pub async fn run(cluster_info: &TargetCluster, params: &Params, count: usize) ->
             .await?;
     let large =
         recorder.finish(format!("set of 1 MB, {count} in flight"), (*progress.borrow() - before) as u64);
-    // The CPU times include the large sets, so they are meaningless for the small ones.
+    // Do not report CPU time per small set: the measured CPU time also includes the work for the large sets.
     (stats.server_cpu, stats.client_cpu) = (None, None);
     if let Some(ended) = writers.try_join_next() {
         ended??;

@@ -37,7 +37,8 @@ use crate::targets::{Connection, Freshness, Protocol};
 
 pub use stats::{Recorder, Stats, histogram};
 
-/// Servers count as idle once they use less than 10% of one CPU over this interval.
+/// The interval over which the servers' CPU usage is sampled. The servers count as idle once they use less
+/// than 10% of one CPU during an interval.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum time to wait for the servers to become idle.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -73,8 +74,8 @@ pub enum Workload {
     Failover,
     /// Measure the cost of a set in trees of 1,000 and of `--nodes` nodes, then memory usage.
     Growth,
-    /// Kill a follower with `--nodes` nodes and measure the time from its restart until it serves the latest
-    /// write.
+    /// Kill and restart a follower that holds `--nodes` nodes, and measure the time until it serves the
+    /// latest write.
     Restart,
 }
 
@@ -88,8 +89,8 @@ impl Workload {
     pub fn supports(self, protocol: Protocol) -> bool {
         match self {
             Workload::Unary => protocol.has_unary_calls(),
-            // Under this load ZooKeeper loses its sessions, and etcd reaches its database size limit within
-            // seconds.
+            // Skip ZooKeeper and etcd: with many large writes in flight, ZooKeeper loses its sessions, and
+            // etcd reaches its database size limit within seconds.
             Workload::Beside => !matches!(protocol, Protocol::Zookeeper | Protocol::Etcd),
             _ => true,
         }
@@ -202,7 +203,8 @@ pub async fn run_steady(
     }
 }
 
-/// Runs a disruptive workload. These share one cluster, so `Restart` reuses the tree from `Growth`.
+/// Runs a disruptive workload. All disruptive workloads of a round share one cluster, so `Restart` reuses the
+/// tree that `Growth` has created.
 pub async fn run_disruptive(
     workload: Workload,
     cluster: &mut Cluster,
@@ -225,7 +227,8 @@ pub async fn run_disruptive(
 async fn ensure(connection: &dyn Connection, path: &str) {
     let ends = path.match_indices('/').map(|(end, _)| end).skip(1).chain([path.len()]);
     for end in ends {
-        // The node may exist from an earlier round. Any other error resurfaces in the workload.
+        // Ignore errors: the node may exist from an earlier round. If the node could not be created, the
+        // workload's own requests will fail.
         let _ = connection.create(&path[..end], &Bytes::new()).await;
     }
 }

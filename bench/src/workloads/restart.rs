@@ -56,7 +56,8 @@ pub(super) async fn run(cluster: &mut Cluster, params: &Params) -> Outcome<Vec<S
     Ok(vec![Stats::named("restart of a follower").with_times(&times)])
 }
 
-/// Reads the marker from `member`. Returns the time of the read, or `None` if the value is stale.
+/// Reads the marker node from `member`. Returns the time of the read, or `None` if the node does not yet hold
+/// the value `marker`.
 async fn read_marker(cluster: &Cluster, member: usize, marker: &Bytes) -> Outcome<Option<Instant>> {
     // Poll the port directly, because the client libraries would add reconnect backoff to the measurement.
     while TcpStream::connect(cluster.endpoint(member)).await.is_err() {

@@ -1,4 +1,5 @@
-//! Fills a cluster with nodes, a thousand below each parent, in transactions of 100.
+//! Fills a cluster with a large tree. Each parent gets 1,000 children, and each transaction creates 100
+//! nodes.
 
 use std::collections::VecDeque;
 
@@ -30,7 +31,7 @@ pub async fn fill(cluster: &Cluster, params: &Params, from: u64, to: u64) -> Out
         (from / CHILDREN..to.div_ceil(CHILDREN)).map(|parent| format!("/tree/{parent}")).collect();
     for some in parents.chunks(BATCH as usize) {
         let creations = some.iter().map(|path| first.create(path, &bytes::Bytes::new()));
-        // The first parent may exist from an earlier call.
+        // Ignore errors: an earlier call of `fill` may already have created the first parent.
         let _ = futures_util::future::join_all(creations).await;
     }
     first.close().await?;

@@ -22,7 +22,7 @@ pub struct AclArguments {
 
 #[derive(Debug, Subcommand)]
 enum AclCommand {
-    /// Print a node's ACL. Without the admin permission, digests are masked.
+    /// Print a node's ACL. Password digests are hidden unless you have the admin permission on the node.
     Get {
         /// Path of the node.
         path: String,

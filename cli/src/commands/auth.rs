@@ -10,8 +10,8 @@ use crate::values::AuthArgument;
 
 /// Check a credential and print the connection's authenticated identities.
 ///
-/// These are the ids to use in ACL entries. In `quorate shell`, later commands also use the credential.
-/// Otherwise, pass it to each command with --auth.
+/// Use the printed identities in ACL entries. In `quorate shell`, later commands also use the credential.
+/// Outside the shell, pass the credential to each command with --auth.
 #[derive(Args, Debug)]
 pub struct AuthArguments {
     /// The credential, for example digest:alice:secret. If omitted, print the current identities.

@@ -22,7 +22,8 @@ use crate::values::parse_duration;
 const TIME_MAX: Duration = Duration::from_secs(600);
 /// The maximum number of nodes that a workload cycles through.
 const NODES_MAX: usize = 64;
-/// The target p99 latency of serial writes. OpenShift's documentation sets the same target for etcd's fsyncs.
+/// The highest p99 latency of serial writes that counts as fast enough, in microseconds. OpenShift's
+/// documentation recommends this 10 ms limit for etcd's fsyncs.
 const SERIAL_WRITE_P99_US_MAX: u64 = 10_000;
 /// The width of the longest histogram bar, in characters.
 const BAR_WIDTH: usize = 12;
@@ -50,7 +51,8 @@ pub struct BenchArguments {
 #[derive(Debug, Serialize)]
 struct BenchJson {
     loads: Vec<LoadJson>,
-    /// The estimated disk latency: the median serial write minus the median serial read, which needs no disk.
+    /// The estimated disk latency, in microseconds. It is the median latency of serial writes minus that of
+    /// serial reads, because reads do not touch the disk.
     disks_us: u64,
     is_fast_enough: bool,
 }
@@ -93,7 +95,7 @@ pub async fn run(arguments: BenchArguments, context: &mut Context) -> Outcome {
     let loads = measure_all(&client, &names, &data, &arguments, &bar).await;
     bar.finish_and_clear();
     for name in &names {
-        // Errors are harmless: the nodes are ephemeral.
+        // Ignore errors: the benchmark nodes are ephemeral, so they are deleted with the session anyway.
         let _ = client.delete(name).await;
     }
     let loads = loads?;
@@ -191,10 +193,10 @@ impl LoadJson {
     }
 }
 
-fn title(what: &str, in_flight: u16) -> String {
+fn title(operation: &str, in_flight: u16) -> String {
     match in_flight {
-        1 => format!("{what}, serial"),
-        _ => format!("{what}, {in_flight} in flight"),
+        1 => format!("{operation}, serial"),
+        _ => format!("{operation}, {in_flight} in flight"),
     }
 }
 
@@ -221,20 +223,22 @@ fn draw(document: &BenchJson, style: &Style) -> String {
     }
     let mut text = table.render(style) + "\n" + &chart(&document.loads).render(style) + "\n";
     let write = &document.loads[0];
-    let disks = format!(
+    let disk_summary = format!(
         "disks account for about {} of the median write latency of {}",
         latency(document.disks_us),
         latency(write.median_us)
     );
     text += &match document.is_fast_enough {
-        true => style.good(&format!("Fast enough: {disks}.\n")),
+        true => style.good(&format!("Fast enough: {disk_summary}.\n")),
         false => {
-            let slow = latency(write.p99_us);
-            let cause = match document.disks_us * 2 > write.median_us {
+            let p99_latency = latency(write.p99_us);
+            let advice = match document.disks_us * 2 > write.median_us {
                 true => "Check for slow disks: each write waits for an fsync on a majority of the members",
                 false => "Check the network between the members and the load on their hosts",
             };
-            style.warn(&format!("Slow: the p99 latency of serial writes is {slow}; {disks}. {cause}.\n"))
+            style.warn(&format!(
+                "Slow: the p99 latency of serial writes is {p99_latency}; {disk_summary}. {advice}.\n"
+            ))
         }
     };
     text

@@ -31,7 +31,7 @@ pub struct ConfigArguments {
 #[derive(Debug, Subcommand)]
 enum ConfigCommand {
     /// Set a value.
-    #[command(alias = "set")] // matches `quorate set` for nodes
+    #[command(alias = "set")] // the alias mirrors `quorate set`, which writes a node
     Put {
         name: String,
         /// The value. @FILE reads it from a file, and - from standard input.
@@ -212,11 +212,12 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
                 let document = PutJson { name: name.into(), revision, zxid };
                 return context.output.show(&document, |_| format!("{name} is at revision {revision}"));
             }
-            // The configuration root does not exist before the first value is set.
+            // The parent node of all configuration values does not exist until the first value is set. Create
+            // it and retry.
             Err(Failure::Message { kind: "no_node", .. }) if current.is_none() => {
                 create_parents(context, &path).await?;
             }
-            // Another client has changed the value meanwhile.
+            // Another client changed the value after it was read. Retry with the new revision.
             Err(Failure::Message { kind: "bad_version" | "node_exists" | "no_node", .. }) => {}
             Err(failure) => return Err(failure),
         }
@@ -310,7 +311,8 @@ async fn history(context: &mut Context, name: &str) -> Outcome {
     })
 }
 
-/// Returns a simple diff: the removed lines, then the added lines, without the common prefix and suffix.
+/// Returns a simple line diff: the removed lines, then the added lines. Leading and trailing lines that both
+/// versions share are omitted.
 fn changes(before: &[u8], after: &[u8]) -> Vec<String> {
     let (before, after) = (String::from_utf8_lossy(before), String::from_utf8_lossy(after));
     let (old, new): (Vec<&str>, Vec<&str>) = (before.lines().collect(), after.lines().collect());

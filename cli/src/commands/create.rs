@@ -24,7 +24,7 @@ use crate::values::{DataArgument, parse_acl_entry, parse_duration};
 pub struct CreateArguments {
     /// Path of the node. For a sequential node, the prefix of its name.
     path: String,
-    /// Data to store. Use - for standard input or @FILE for a file. Null if omitted.
+    /// Data to store. Use - for standard input or @FILE for a file. If omitted, the node's data is null.
     #[arg(allow_negative_numbers = true)]
     data: Option<DataArgument>,
     /// Create an ephemeral node, which is deleted when its session ends.
@@ -119,8 +119,8 @@ pub(super) async fn create_parents(context: &mut Context, path: &str) -> Outcome
     for parent in ends.map(|end| &path[..end]) {
         match create(context, parent, None, CreateMode::Persistent, AclEntry::open()).await {
             Ok(_) | Err(Failure::Message { kind: "node_exists", .. }) => forbidden = None,
-            // `no_auth` is also returned for an existing node under a read-only parent, so it may be
-            // harmless.
+            // Creating a node under a read-only parent fails with `no_auth` even if the node already exists.
+            // Remember the error, and report it only if the node turns out to be missing.
             Err(failure @ Failure::Message { kind: "no_auth", .. }) => forbidden = Some((parent, failure)),
             Err(failure @ Failure::Message { kind: "no_node", .. }) => {
                 return Err(forbidden.map_or(failure, |(_, forbidden)| forbidden));

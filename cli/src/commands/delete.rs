@@ -17,7 +17,8 @@ use crate::output::json::DoneJson;
 const ATOMIC_NODES_MAX: u32 = 100_000;
 /// The number of nodes per batch. Small batches let other clients' writes interleave.
 const BATCH_NODES: usize = 1_000;
-/// The maximum number of passes over a subtree in which other clients keep creating nodes.
+/// The maximum number of attempts to delete a subtree in batches. An attempt fails if another client creates
+/// a node in the subtree meanwhile.
 const PASSES_MAX: u32 = 10;
 
 /// Delete a node.
@@ -55,7 +56,10 @@ pub async fn run(arguments: DeleteArguments, context: &mut Context) -> Outcome {
             let deleted = parts.subtree(context, &path).await;
             parts.bar.finish_and_clear();
             if parts.count > 0 && deleted.is_err() {
-                context.output.warn(&format!("{} nodes below {path} were already deleted", parts.count));
+                context.output.warn(&format!(
+                    "the deletion is incomplete: {} nodes below {path} were already deleted",
+                    parts.count
+                ));
             }
             deleted?;
             (parts.count, parts.zxid)
@@ -91,7 +95,8 @@ impl BatchDelete {
     async fn subtree(&mut self, context: &mut Context, top: &str) -> Outcome {
         for _ in 1..PASSES_MAX {
             match self.round(context, top).await {
-                // Another client created a node in a part that was already listed.
+                // Another client created a child after its parent was listed. List and delete the subtree
+                // again.
                 Err(failure) if failure.is(ErrorKind::NotEmpty) => {}
                 other => return other,
             }
@@ -107,7 +112,8 @@ impl BatchDelete {
                 let children = below(context, &path, false).await?;
                 waiting.push((path.clone(), false));
                 waiting.extend(children.into_iter().map(|child| {
-                    // An unreadable node has no `Stat`, so assume that it has children.
+                    // The list omits the `Stat` of a node that the caller may not read. Its child count is
+                    // then unknown, so assume that it has children.
                     let has_children = child.stat.is_none_or(|stat| stat.num_children > 0);
                     (join(&path, &child.name), has_children)
                 }));

@@ -67,8 +67,8 @@ struct CreateArguments {
 /// Global options that refer to the remote cluster when they follow `link create`.
 const REMOTE_OPTIONS: [&str; 3] = ["endpoints", "tls-ca", "tls-server-name"];
 
-/// Rewrites those options after `link create` to their remote variants, so that clap does not parse them as
-/// globals.
+/// Renames each of the [`REMOTE_OPTIONS`] that follows `link create`, for example `--endpoints` to
+/// `--remote-endpoints`. Otherwise clap would parse them as global options for the local cluster.
 pub fn rewrite_remote_options(words: impl IntoIterator<Item = OsString>) -> Vec<OsString> {
     let mut words: Vec<OsString> = words.into_iter().collect();
     let Some(create) = words.windows(2).position(|pair| pair == ["link", "create"]) else { return words };
@@ -93,7 +93,8 @@ struct LinksJson {
 struct LinkJson {
     name: String,
     state: &'static str,
-    /// When the link entered this state, in Unix milliseconds. `None` if no leader has tried to connect yet.
+    /// When the link entered its current state, in Unix milliseconds. `None` if no leader has tried to
+    /// connect yet.
     since_ms: Option<i64>,
     /// The age of the latest data from the remote cluster. Absent if the leader does not report it.
     #[serde(skip_serializing_if = "Option::is_none")]

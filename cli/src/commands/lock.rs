@@ -24,7 +24,7 @@ use crate::values::parse_duration;
 pub struct LockArguments {
     /// Path of the lock node. Created if it does not exist.
     path: String,
-    /// Wait for the lock at most this long, then exit with 4. 0s does not wait.
+    /// Wait for the lock at most this long, then exit with code 4. With 0s, exit at once if the lock is held.
     #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,
     #[command(flatten)]
@@ -34,7 +34,8 @@ pub struct LockArguments {
 /// The command to run and its session options, shared by `lock` and `elect`.
 #[derive(Args, Debug)]
 pub struct RunArguments {
-    /// How long the session outlives a lost connection. The cluster clamps it, by default to 4s to 40s.
+    /// How long the session survives without a connection. By default, the cluster limits this to between 4s
+    /// and 40s.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     pub session_timeout: Duration,
     /// Data that identifies this contender to other clients. Defaults to the host name and process id.
@@ -79,7 +80,9 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
         outcome => {
             // Close the session to leave the lock's wait queue before exiting.
             close(context, client).await;
-            return outcome.and(Err(Failure::conflict(format!("another client holds {path}"))));
+            return outcome.and(Err(Failure::conflict(format!(
+                "cannot acquire the lock: another client holds {path}"
+            ))));
         }
     };
     let environment =
@@ -92,7 +95,8 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
     outcome
 }
 
-/// Waits for `acquire`. If the session expires meanwhile, replaces `client` and joins the queue again.
+/// Runs `acquire` until it completes. If the session expires while waiting, replaces `client` with a new
+/// session and runs `acquire` again.
 pub async fn contend<T>(
     context: &Context,
     client: &mut Client,

@@ -51,9 +51,9 @@ struct ChildJson {
 /// A child node as returned by a list request.
 #[derive(Clone, Debug)]
 pub struct ListedNode {
-    /// Relative to the listed node.
+    /// The node's path, relative to the node that was listed.
     pub name: String,
-    /// Absent if the caller may not read the node.
+    /// The node's metadata, or `None` if the caller may not read the node.
     pub stat: Option<Stat>,
     pub data: Option<bytes::Bytes>,
 }
@@ -94,7 +94,8 @@ pub async fn run(arguments: LsArguments, context: &mut Context) -> Outcome {
     })
 }
 
-/// Lists a node's children with their metadata in one consistent read, and returns its zxid.
+/// Lists a node's children with their metadata in one consistent read. Returns the children and the zxid of
+/// the read.
 pub async fn children(context: &mut Context, path: &str, with_data: bool) -> Outcome<(Vec<ListedNode>, u64)> {
     let request = v1::ListRequest {
         path: path.into(),

@@ -151,7 +151,7 @@ async fn limit(context: &mut Context, requested: &SetArguments) -> Outcome {
             (hard("countHardLimit", requested.nodes), hard("byteHardLimit", requested.bytes));
         let text = format!("count=-1,bytes=-1=;byteHardLimit={bytes};countHardLimit={nodes}");
         put(context, &node_path, text).await?;
-        // Create the stats node empty. The cluster fills in the usage.
+        // Create ZooKeeper's quota statistics node with empty data. The cluster fills in the current usage.
         if read(context, &format!("{quota_path}/{ZOOKEEPER_STATS}")).await?.is_none() {
             put(context, &format!("{quota_path}/{ZOOKEEPER_STATS}"), String::new()).await?;
         }

@@ -110,7 +110,8 @@ fn build(response: &v1::GetRingResponse) -> Ring {
         .map(|member| Member::new(member.instance_id.as_str(), member.endpoint.as_str(), member.weight))
         .collect();
     let size = RingSize { min: response.min_ring_size, max: response.max_ring_size };
-    // If the size matches automatic sizing, keep it automatic so that it adapts to simulated changes.
+    // The response does not say whether the ring is sized automatically. Assume that it is if automatic
+    // sizing gives the reported size, so that a simulation resizes the ring as the cluster would.
     let stable = Sizing::Stable { max: size.max };
     let weights: Vec<u32> = members.iter().map(|member| member.weight).collect();
     let sizing = if stable.resolve(&weights) == size { stable } else { Sizing::Fixed(size) };
@@ -143,7 +144,7 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
     if let Some(file) = &svg {
         let title = format!("{service}, version {}", response.version);
         std::fs::write(file, picture::svg(&build(&response), &title))
-            .map_err(|error| Failure::other(format!("{}: {error}", file.display())))?;
+            .map_err(|error| Failure::other(format!("cannot write {}: {error}", file.display())))?;
         context.output.note(&format!("wrote {}", file.display()));
     }
     let member = |member: v1::RingMember| MemberJson {

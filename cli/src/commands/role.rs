@@ -83,7 +83,8 @@ struct Scope {
 /// Parses an identity. Also accepts a bare SPIFFE id, and hashes a plaintext digest password so that it is
 /// never stored.
 fn identity(text: &str) -> Result<Identity, String> {
-    // A hash is a base64-encoded SHA-1 digest.
+    // Distinguish a hash from a plaintext password by its shape: a base64-encoded SHA-1 digest has 28
+    // characters and ends with `=`.
     let is_hash = |secret: &str| secret.len() == 28 && secret.ends_with('=');
     let text = match text.split_once(':') {
         Some(("spiffe", id)) if id.starts_with("//") => format!("spiffe:{text}"),
@@ -143,9 +144,9 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
             .await?;
         }
         RoleCommand::Revoke(Holder { role, identity }) => {
-            let meant = Line::Holder(identity);
-            let missing = format!("{meant} does not have the role {role}");
-            remove(context, &role, missing, |line| *line == meant).await?;
+            let holder = Line::Holder(identity);
+            let missing = format!("{holder} does not have the role {role}");
+            remove(context, &role, missing, |line| *line == holder).await?;
         }
         RoleCommand::Allow { role, permissions, scope } => {
             let line = Line::Allows { permissions, path: scope.path.clone() };

@@ -11,7 +11,7 @@ use crate::output::json::DoneJson;
 /// Wait for a quorum, so that later reads see all previously committed writes.
 #[derive(Args, Debug)]
 pub struct SyncArguments {
-    /// Any path. It is only echoed in the response.
+    /// A node path. It has no effect on the sync and is only echoed in the response.
     #[arg(default_value = "/")]
     path: String,
 }

@@ -1,7 +1,7 @@
 //! `quorate watch`: prints watch events, one per line.
 //!
-//! If the stream fails, the command resumes after the last event that it printed. If the change log no longer
-//! reaches back that far, it prints "gap".
+//! If the stream fails, the command resumes after the last event that it printed. If the cluster's change log
+//! no longer contains the events since then, the command prints a "gap" line.
 
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use crate::output::human::excerpt;
 use crate::output::json::{DataJson, StatJson};
 use crate::output::style::Style;
 
-/// A member reports its position every second. A stream without any progress for this long is stuck.
+/// How long a watch stream may be silent before it counts as stalled. A healthy member sends a progress
+/// message every second.
 const STALL_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Watch a node and print events until Ctrl-C.
@@ -75,8 +76,9 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     let mut position = since.map(|zxid| Position::after(Zxid(zxid)));
     let mut left = count.unwrap_or(u64::MAX);
     let mut has_started = false;
-    // A pending gap and its start position. It is printed only after the new watch is registered, so that a
-    // consumer that then rereads the nodes misses nothing.
+    // Set when events were lost; holds the position after which they were lost. The "gap" line is printed
+    // only once the new watch is registered. A consumer that rereads the nodes on seeing that line then
+    // cannot miss a change.
     let mut missed: Option<Option<Position>> = None;
     let mut outage = Outage::default();
     loop {
@@ -104,9 +106,13 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
             let news = match member.unless_stalled(STALL_TIMEOUT, stream.message()).await {
                 Some(Ok(Some(v1::WatchResponse { news: Some(news) }))) => news,
                 Some(Ok(Some(v1::WatchResponse { news: None }))) => continue,
-                Some(Ok(None)) => break Failure::unavailable("the member closed the stream"),
+                Some(Ok(None)) => break Failure::unavailable("the member closed the watch stream"),
                 Some(Err(status)) => break stream_failure(&status, &path),
-                None => break Failure::unavailable("the watch stream stalled"),
+                None => {
+                    break Failure::unavailable(
+                        "the watch stream stalled: the member stopped sending progress messages",
+                    );
+                }
             };
             outage.end(&context.output);
             match news {

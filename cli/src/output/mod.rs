@@ -66,14 +66,14 @@ impl Output {
     /// Prints an informational note to standard error, unless the output format is JSON.
     pub fn note(&self, text: &str) {
         if self.format == Format::Table {
-            // If standard error is closed, there is nothing to do about it.
+            // Ignore a failed write: if standard error is closed, the note cannot be shown.
             let _ = writeln!(std::io::stderr(), "{}", Style::of_stderr().dim(text));
         }
     }
 
     /// Prints a warning to standard error, regardless of the output format.
     pub fn warn(&self, text: &str) {
-        // If standard error is closed, there is nothing to do about it.
+        // Ignore a failed write: if standard error is closed, the warning cannot be shown.
         let _ = writeln!(std::io::stderr(), "{} {text}", Style::of_stderr().bad("quorate:"));
     }
 

@@ -18,7 +18,7 @@ impl ConnectString {
     /// Parses a connect string. Servers with the `tcp+tls://` scheme are skipped.
     pub fn parse(text: &str) -> Result<ConnectString, Error> {
         if text.is_empty() {
-            return Err(Error::BadArguments("empty connect string"));
+            return Err(Error::BadArguments("the ZooKeeper connect string is empty"));
         }
         let last = text.rfind(',').map_or(0, |comma| comma + 1);
         let host_at = last + text[last..].find("://").map_or(0, |scheme| scheme + 3);
@@ -28,17 +28,19 @@ impl ConnectString {
         };
         let root = if root == "/" { "" } else { root };
         if root.ends_with('/') {
-            return Err(Error::BadArguments("path must not end with '/'"));
+            return Err(Error::BadArguments("the chroot path must not end with '/'"));
         }
         if !root.is_empty() && quorate_core::path::validate(root).is_err() {
-            return Err(Error::BadArguments("invalid path"));
+            return Err(Error::BadArguments("the connect string has an invalid chroot path"));
         }
         let mut servers = Vec::new();
         for server in hosts.split(',') {
             let parsed = parse_server(server.strip_prefix("tcp://").unwrap_or(server));
             match server.strip_prefix("tcp+tls://") {
                 Some(_) => {}
-                None => servers.push(parsed.ok_or(Error::BadArguments("invalid address"))?),
+                None => servers.push(parsed.ok_or(Error::BadArguments(
+                    "the connect string has an invalid address; expected HOST:PORT",
+                ))?),
             }
         }
         Ok(ConnectString { servers, root: root.to_owned() })

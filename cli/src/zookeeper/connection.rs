@@ -18,8 +18,8 @@ use tokio::time::{Instant, timeout};
 use super::error::Error;
 use super::request::Request;
 
-/// A larger frame closes the connection. The limit is high because a server sends all child names in one
-/// frame.
+/// The maximum size of a received frame, in bytes; a larger frame closes the connection. The limit is high
+/// because a server sends all child names of a node in one frame.
 const FRAME_BYTES_MAX: usize = 256 << 20;
 /// The buffer space reserved for each socket read.
 const READ_BYTES: usize = 64 << 10;

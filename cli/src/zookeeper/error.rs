@@ -11,10 +11,10 @@ pub enum Error {
     #[error("bad arguments: {0}")]
     BadArguments(&'static str),
     /// Every server was tried, and none accepted the session.
-    #[error("no available hosts")]
+    #[error("no ZooKeeper server accepted the session")]
     NoHosts,
     /// No server responded in time.
-    #[error("timeout")]
+    #[error("timed out waiting for a ZooKeeper server")]
     Timeout,
     /// The connection broke: a request may or may not have taken effect.
     #[error("{0}")]
@@ -26,7 +26,7 @@ pub enum Error {
     #[error("authentication failed")]
     AuthFailed,
     /// The client was dropped.
-    #[error("client has been closed")]
+    #[error("the ZooKeeper client has been closed")]
     Closed,
     /// A reply could not be decoded or did not match its request.
     #[error("malformed response from the server")]
@@ -48,13 +48,13 @@ const ERROR_MESSAGES: [(ErrorKind, &str); 15] = [
     (ErrorKind::NodeExists, "node already exists"),
     (ErrorKind::NotEmpty, "node has children"),
     (ErrorKind::InvalidAcl, "invalid ACL"),
-    (ErrorKind::SessionMoved, "session moved"),
+    (ErrorKind::SessionMoved, "the session moved to another server"),
     (ErrorKind::NotReadOnly, "the server is read-only"),
-    (ErrorKind::NoWatcher, "no watcher"),
+    (ErrorKind::NoWatcher, "no such watch"),
     (ErrorKind::QuotaExceeded, "quota exceeded"),
     (ErrorKind::Throttled, "request throttled because the server is overloaded"),
     (ErrorKind::MarshallingError, "the server cannot decode the request"),
-    (ErrorKind::Unimplemented, "unimplemented operation"),
+    (ErrorKind::Unimplemented, "the server does not implement this operation"),
     (ErrorKind::BadArguments, "the server rejected the arguments"),
 ];
 

@@ -48,7 +48,7 @@ pub struct Data {
 #[derive(Debug)]
 pub struct Client {
     requests: mpsc::Sender<QueuedRequest>,
-    /// Why the session has ended, once it has.
+    /// The error that ended the session. Empty while the session is alive.
     ended: Arc<OnceLock<Error>>,
     /// The chroot that is prepended to every path, or empty if there is none.
     root: String,

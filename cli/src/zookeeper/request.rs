@@ -54,7 +54,7 @@ impl Request {
         let mut request = Request::about(opcode::CREATE, path);
         put_buffer(&mut request.body, Some(data));
         put_acl(&mut request.body, acl);
-        request.body.put_i32(0); // persistent
+        request.body.put_i32(0); // create mode 0: a persistent node
         request
     }
 

@@ -69,7 +69,7 @@ impl Session {
         }
     }
 
-    /// Returns the cell that receives the error that ends the session.
+    /// Returns the shared cell in which the session task stores the error that ended the session.
     pub fn ended(&self) -> Arc<OnceLock<Error>> {
         self.ended.clone()
     }
@@ -139,7 +139,8 @@ impl Session {
         }
     }
 
-    /// Returns the read timeout. Pings are sent well within it.
+    /// Returns how long a connection may be silent before it counts as broken: 40% of the session timeout.
+    /// Pings are sent more often, so a healthy connection never reaches this limit.
     fn read_timeout(&self) -> Duration {
         self.timeout * 2 / 5
     }
@@ -168,11 +169,13 @@ impl Session {
             }
             self.notify(&Event::Missed);
         };
-        // Set the reason before the channels close, because callers read it when they find them closed.
+        // Store the error that ended the session before the channels close, because callers look it up as
+        // soon as they find a channel closed.
         let _ = self.ended.set(end);
     }
 
-    /// Tries to resume the session on any server until it has certainly expired.
+    /// Tries to resume the session on any server. Gives up once so much time has passed that the session must
+    /// have expired.
     async fn reopen(&mut self) -> Result<Connection, Error> {
         let deadline = self.last_received + self.timeout * 7 / 5;
         loop {

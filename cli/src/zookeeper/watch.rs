@@ -78,8 +78,8 @@ impl Changes {
     /// # Cancel safety
     /// No event is lost if the future is dropped.
     pub async fn changed(&mut self) -> Event {
-        // Report an overflow before the queued events. The flag is checked on every call, so later drops are
-        // reported too.
+        // Report a queue overflow before delivering the queued events. The flag is cleared here and checked
+        // on every call, so each later overflow is reported too.
         if self.has_overflowed.swap(false, Ordering::Relaxed) {
             return Event::Missed;
         }

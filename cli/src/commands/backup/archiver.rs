@@ -31,21 +31,25 @@ use crate::output::json::hex;
 use crate::partial_file::PartialFile;
 use crate::values::parse_duration;
 
-/// Buffered log entries are flushed at this many bytes, so the buffer exceeds it by at most one message.
+/// The buffer size, in bytes, at which log entries are flushed to the store. The buffer can exceed this size
+/// by at most one message of the log stream.
 const PENDING_MAX: usize = 16 << 20;
-/// The flush interval while the cluster is idle. It limits writes to both the store and the cluster.
+/// The flush interval while the cluster commits no transactions. It is long so that an idle cluster causes
+/// few backup files and few progress reports.
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(300);
 /// How often the backup's progress is reported to the cluster.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// A new snapshot is due once the archived log is this many times the size of the last snapshot, and larger
-/// than `LOG_MIN` bytes. This bounds replay time.
+/// The ratio of archived log size to snapshot size at which a new snapshot is taken, provided that the log
+/// also exceeds `LOG_MIN` bytes. This limits how much log a restore must replay.
 const LOG_PER_SNAPSHOT: u64 = 4;
 const LOG_MIN: u64 = 256 << 20;
 /// The pause after a failed request to the cluster or the store.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often the member must confirm a quorum. Older releases keep the stream open when they are cut off.
+/// How often the archiver checks that the member streaming the log still has a quorum. The check is needed
+/// because members of older releases keep the stream open during a network partition.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout of that quorum check. It is longer than an election takes.
+/// The timeout for the streaming member to confirm a quorum. It is longer than a leader election, so that an
+/// election does not cause a failover.
 const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Back up the cluster continuously, until Ctrl-C.
@@ -54,7 +58,8 @@ pub struct RunArguments {
     /// Backup location: a dedicated directory (created if missing) or a bucket, s3://BUCKET/PREFIX.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     to: String,
-    /// Flush changes at least this often. Unflushed changes are lost if the cluster is lost.
+    /// Write new changes to the backup at least this often. If the cluster is destroyed, changes that were
+    /// not yet written cannot be restored.
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     every: Duration,
     /// Take a new snapshot this often. A restore loads a snapshot and replays the log after it.
@@ -87,7 +92,8 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
     let store = Store::prepare(&arguments.to, &status.cluster_id).await?;
     let mut signals = Signals::new()?;
     let mut archiver = Archiver::new(arguments, store, status, context).await?;
-    // With --once, a failed member is replaced by another, but an outage ends the command.
+    // With --once, the command fails over at most once per endpoint, and then exits with an error instead of
+    // waiting for the cluster.
     let mut failovers_left = archiver.context.api.names().len();
     let ended = loop {
         let once = archiver.arguments.once;
@@ -149,14 +155,15 @@ async fn respond<T>(
     }
 }
 
-/// Returns when the member no longer confirms a quorum.
+/// Checks periodically that the member has a quorum. Returns the failure of the first check that does not
+/// succeed.
 async fn until_stale(member: &Connection) -> Failure {
     loop {
         sleep(SYNC_INTERVAL).await;
         match member.unless_stalled(SYNC_TIMEOUT, member.sync()).await {
             Some(Ok(_)) => {}
             Some(Err(status)) => return stream_failure(&status, ""),
-            None => return Failure::unavailable("the member cannot confirm a quorum"),
+            None => return Failure::unavailable("the member that streams the log cannot confirm a quorum"),
         }
     }
 }
@@ -168,9 +175,10 @@ struct Archiver<'a> {
     context: &'a mut Context,
     bar: ProgressBar,
     cluster_id: String,
-    /// With `--once`, the command exits after archiving this log index.
+    /// The cluster's applied log index when the command started. With `--once`, the command exits after
+    /// archiving this index.
     target_index: u64,
-    /// The next log index to request. `None` starts at the next entry that the cluster applies.
+    /// The next log index to request. If `None`, streaming starts at the next entry that the cluster applies.
     next: Option<u64>,
     pending: Pending,
     coverage: Option<Coverage>,
@@ -184,7 +192,7 @@ struct Archiver<'a> {
 enum FollowEnd {
     /// A signal arrived, or `--once` has archived its target index.
     Done,
-    /// The member has purged the next entry, so a new snapshot is required.
+    /// The member's log no longer contains the next entry to archive, so a new snapshot is required.
     Gap,
     /// The member has failed or lost its quorum.
     Interrupted(Failure),
@@ -270,7 +278,7 @@ impl<'a> Archiver<'a> {
         };
         if status.cluster_id != self.cluster_id {
             let message = format!(
-                "the endpoints now belong to cluster {}, expected {}",
+                "backup stopped: the endpoints now belong to cluster {}, but the backup is of cluster {}",
                 status.cluster_id, self.cluster_id
             );
             return Err(
@@ -290,7 +298,8 @@ impl<'a> Archiver<'a> {
             if snapshot.is_none() && self.is_snapshot_due() {
                 snapshot = Some(self.begin_snapshot()?);
             }
-            // Do not wait for another entry: an idle cluster may not produce one for up to a minute.
+            // With --once, finish as soon as the target index has been received. Waiting for another entry
+            // could take up to a minute on an idle cluster.
             if self.arguments.once && snapshot.is_none() && self.next > Some(self.target_index) {
                 self.flush_and_report().await?;
                 return Ok(FollowEnd::Done);
@@ -330,11 +339,11 @@ impl<'a> Archiver<'a> {
     }
 
     /// Records a gap in the archived log and schedules a new snapshot.
-    async fn record_gap(&mut self, why: &str) -> Outcome {
+    async fn record_gap(&mut self, gap_cause: &str) -> Outcome {
         self.store_pending().await?;
         self.next = None;
         self.snapshot.last_ms = 0;
-        let detail = format!("some points in time before the next snapshot cannot be restored: {why}");
+        let detail = format!("some points in time before the next snapshot cannot be restored: {gap_cause}");
         self.bar.suspend(|| {
             self.context.output.show(&EventJson::Gap { detail: detail.clone() }, |style| style.warn(&detail))
         })
@@ -384,10 +393,10 @@ impl<'a> Archiver<'a> {
         let mark = std::mem::take(&mut self.pending).mark;
         if let Some(mark) = mark {
             self.coverage = Some(Coverage { time_ms: mark.time_ms, zxid: mark.zxid });
-            let coverage = instant(Timestamp(mark.time_ms));
-            let log = size(self.snapshot.log_bytes);
+            let backed_up_time = instant(Timestamp(mark.time_ms));
+            let log_size = size(self.snapshot.log_bytes);
             self.bar.set_message(format!(
-                "backed up to {coverage}, transaction {}; {log} of log since the last snapshot",
+                "backed up to {backed_up_time}, transaction {}; {log_size} of log since the last snapshot",
                 mark.zxid
             ));
         }
@@ -421,14 +430,15 @@ impl<'a> Archiver<'a> {
         is_old || self.snapshot.log_bytes > LOG_MIN.max(self.snapshot.bytes * LOG_PER_SNAPSHOT)
     }
 
-    /// Starts a snapshot download. The log stream keeps running meanwhile, because the member could purge the
-    /// entries after the snapshot before the download ends.
+    /// Starts a snapshot download, which runs concurrently with the log stream. If the stream paused instead,
+    /// the member could purge the entries that follow the snapshot before they are archived.
     fn begin_snapshot(&self) -> Outcome<SnapshotDownload> {
         let mut context = self.context.duplicate()?;
         let mut partial = self.store.begin()?;
         Ok(Box::pin(async move {
             let saved = download(&mut context, &mut partial, &ProgressBar::hidden()).await?;
-            // Read the time after the download, so that it is later than every change in the snapshot.
+            // Read the cluster time after the download, so that the snapshot's timestamp is later than every
+            // change that it contains.
             let time_ms = context.api.time_ms().await?;
             Ok(Snapshot { saved, partial, time_ms })
         }))
@@ -474,10 +484,10 @@ impl<'a> Archiver<'a> {
         }
         self.bar.suspend(|| {
             let event = EventJson::Deleted { files, bytes };
-            let kept = duration(u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
-            self.context
-                .output
-                .show(&event, |_| format!("deleted {files} files, {}, older than {kept}", size(bytes)))
+            let retention = duration(u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
+            self.context.output.show(&event, |_| {
+                format!("deleted {files} files ({}) that are older than {retention}", size(bytes))
+            })
         })
     }
 
@@ -507,7 +517,7 @@ async fn wait_for(snapshot: &mut Option<SnapshotDownload>) -> Outcome<Snapshot> 
 async fn next(parts: &mut Streaming<v1::LogPart>) -> Outcome<v1::LogPart> {
     match parts.message().await {
         Ok(Some(part)) => Ok(part),
-        Ok(None) => Err(Failure::unavailable("the member closed the stream")),
+        Ok(None) => Err(Failure::unavailable("the member closed the log stream")),
         Err(status) => Err(stream_failure(&status, "")),
     }
 }

@@ -23,12 +23,12 @@ pub struct ListArguments {
 /// A time range in which every point can be restored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Range {
-    /// In milliseconds since the Unix epoch.
+    /// The start of the range, in milliseconds since the Unix epoch.
     pub from_ms: i64,
     pub to_ms: i64,
     /// The zxid at the start of the range.
     pub from_zxid: u64,
-    /// The first and last log index of the range.
+    /// The first log index of the range.
     #[serde(skip)]
     pub first: u64,
     #[serde(skip)]

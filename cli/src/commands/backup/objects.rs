@@ -20,7 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::failure::{Failure, Outcome};
 
-/// Entries longer than this many bytes are split, because a record has a maximum size.
+/// The maximum number of bytes of a log entry stored in one record. Longer entries are split across several
+/// records, because the file format limits the record size.
 const PIECE_BYTES: usize = 64 << 10;
 const CHUNK_BYTES: usize = 1 << 20;
 
@@ -114,7 +115,8 @@ impl Entries {
         let mut writer = ChunkWriter::new(CHUNK_BYTES);
         for (index, commands) in &self.commands {
             for (number, piece) in commands.chunks(PIECE_BYTES).enumerate() {
-                let number = u16::try_from(number).expect("the entry size limit allows far fewer pieces");
+                let number = u16::try_from(number)
+                    .expect("a log entry is too small to be split into more than 65,536 records");
                 let key = [&index.to_be_bytes()[..], &number.to_be_bytes()].concat();
                 bytes.extend(writer.push(&key, Some(piece)).unwrap_or_default());
             }
@@ -134,7 +136,7 @@ impl Entries {
             std::fs::read(path).map_err(|error| Failure::other(format!("cannot read {name}: {error}")))?;
         Entries::decode(bytes.into()).map_err(|error| {
             Failure::other(match error {
-                PieceError::Damaged(what) => format!("{name} is damaged: {what}"),
+                PieceError::Damaged(corruption) => format!("the backup file {name} is damaged: {corruption}"),
                 PieceError::Version(version) => {
                     format!(
                         "{name} has unsupported format version {version}; this release supports {}",
@@ -145,7 +147,7 @@ impl Entries {
         })
     }
 
-    /// Reads what [`Entries::encode`] wrote.
+    /// Decodes the contents of a segment file, as written by [`Entries::encode`], and verifies its checksums.
     pub fn decode(bytes: Bytes) -> Result<Entries, PieceError> {
         let damaged = |what: &str| PieceError::Damaged(what.to_owned());
         let header = HEADER + meta_length(&bytes)?;
@@ -166,13 +168,13 @@ impl Entries {
                 let (key, value) = record?;
                 let index = key.first_chunk::<8>().filter(|_| key.len() == 10);
                 let (Some(index), Some(value)) = (index, value) else {
-                    return Err(damaged("a record is not a log entry"));
+                    return Err(damaged("the file contains a corrupt record that is not a valid log entry"));
                 };
                 commands.entry(u64::from_be_bytes(*index)).or_default().extend_from_slice(value);
             }
         }
         if offset != bytes.len() {
-            return Err(damaged("unexpected data after the footer"));
+            return Err(damaged("the file has unexpected data after the footer"));
         }
         let commands = commands.into_iter().map(|(index, commands)| (index, commands.into())).collect();
         Ok(Entries { meta, commands })

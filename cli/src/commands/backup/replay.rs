@@ -1,7 +1,8 @@
 //! Rebuilds the state at a restore point: loads the last snapshot before it and replays the log from there.
 //!
-//! The core applies the log under the cluster version that was active at the time, so the result is
-//! byte-identical to the cluster's state. The digests stored with the log segments verify this.
+//! Each log entry is applied with the semantics of the cluster version that was active when the entry was
+//! committed. The result is therefore byte-identical to the cluster's state, which the digests stored with
+//! the log segments verify.
 
 use std::collections::BTreeMap;
 
@@ -57,8 +58,9 @@ impl Replay {
                 }
                 continue;
             }
-            // Check the time first: entries after the restore point may be corrupt or require a newer
-            // release.
+            // Compare the entry's timestamp with the restore point before decoding its commands. An entry
+            // after the restore point is not needed, so it must not fail the restore if it is corrupt or
+            // requires a newer release.
             if Batch::parse(commands).is_ok_and(|(header, _)| until.is_before(header.time)) {
                 return Ok(true);
             }
@@ -116,14 +118,14 @@ pub async fn state_at(store: &Store, point: RestorePoint, bar: &ProgressBar) -> 
     let mut before = snapshots.filter(|object| point.is_at_or_after(object));
     let Some(snapshot) = before.next() else {
         let first = stored.iter().map(|stored| &stored.object).find(|object| object.is_snapshot());
-        let begins = first.map_or("it has no snapshot".into(), |first| {
+        let backup_start = first.map_or("the backup has no snapshot".into(), |first| {
             let zxid = if let Object::Snapshot { zxid, .. } = first { *zxid } else { 0 };
             format!(
-                "it starts at {} with transaction {zxid}",
+                "the backup starts at {} with transaction {zxid}",
                 instant(quorate_core::id::Timestamp(first.time_ms()))
             )
         });
-        return Err(Failure::not_found(format!("the backup does not cover {point}: {begins}")));
+        return Err(Failure::not_found(format!("the backup does not cover {point}: {backup_start}")));
     };
     bar.set_message("reading a snapshot");
     let mut replay = Replay::begin(store, snapshot).await?;
@@ -146,9 +148,9 @@ pub async fn state_at(store: &Store, point: RestorePoint, bar: &ProgressBar) -> 
     }
     bar.finish_and_clear();
     if !is_reached && point != RestorePoint::Newest && !point.is_reached(&replay.state) {
-        let (ends, zxid) = (instant(replay.state.time()), replay.state.zxid());
+        let (end_time, zxid) = (instant(replay.state.time()), replay.state.zxid());
         return Err(Failure::not_found(format!(
-            "the backup does not cover {point}: it ends at {ends} with transaction {zxid}"
+            "the backup does not cover {point}: the backup ends at {end_time} with transaction {zxid}"
         )));
     }
     Ok(replay)

@@ -59,8 +59,8 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     let (store, _) = Store::open(&from).await?;
     let bar = context.output.progress(PROGRESS_TEMPLATE);
     let Replay { state, .. } = state_at(&store, at.unwrap_or(RestorePoint::Newest), &bar).await?;
-    let (coverage, zxid) = (instant(state.time()), state.zxid());
-    context.output.note(&format!("restoring the state as of {coverage} UTC, transaction {zxid}"));
+    let (restored_time, zxid) = (instant(state.time()), state.zxid());
+    context.output.note(&format!("restoring the state as of {restored_time} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
         return mirror::write_subtree(context, state, path, delete).await;
     }
@@ -72,15 +72,15 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
         return context.output.show(&document, |_| format!("wrote {}", file.display()));
     }
     let Some(data_dir) = data_dir else { return Ok(()) };
-    // Write the temporary snapshot next to the data directory, whose file system needs that much space
-    // anyway.
+    // Write the temporary snapshot next to the data directory. That file system must have room for the
+    // restored data, so it is likely to have room for the snapshot too.
     let file = data_dir.with_extension(format!("{}.qsnap", std::process::id()));
     let mut partial = PartialFile::create(&file)?;
     snapshot_file::write(&state, &mut partial)?;
     partial.finish(&file)?;
     drop(state);
     let restored = run_server(&file, &data_dir, &options, context);
-    // Best effort: a leftover file is recognisable by its name.
+    // Ignore errors: a leftover temporary snapshot is harmless, and its `.qsnap` suffix identifies it.
     let _ = std::fs::remove_file(&file);
     restored
 }

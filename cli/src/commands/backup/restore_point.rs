@@ -15,7 +15,7 @@ use crate::values::parse_duration;
 pub enum RestorePoint {
     /// The latest point in the backup.
     Newest,
-    /// The state at this time (inclusive), in milliseconds since the Unix epoch.
+    /// The state after all changes up to and including this time, in milliseconds since the Unix epoch.
     Time(i64),
     /// The state right after this transaction.
     Zxid(u64),
@@ -27,8 +27,8 @@ impl RestorePoint {
         matches!(self, RestorePoint::Time(until) if time.0 > until)
     }
 
-    /// Returns whether `state` is at the target zxid. A target time is only detected by the entry that
-    /// follows it.
+    /// Returns whether the restore point is a zxid and `state` has reached it. For a time, this is always
+    /// false: the replay stops when [`Self::is_before`] finds a later entry.
     pub fn is_reached(self, state: &State) -> bool {
         self == RestorePoint::Zxid(state.zxid().0)
     }

@@ -53,7 +53,7 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
         let VerifiedJson { snapshots, entries, digests, gaps } = verified;
         let gaps = match gaps {
             0 => String::new(),
-            gaps => format!("\n{}", style.warn(&format!("{gaps} gaps: `quorate backup list` shows them"))),
+            gaps => format!("\n{}", style.warn(&format!("the backup has {gaps} gaps that cannot be restored; `quorate backup list` shows the restorable ranges"))),
         };
         let verdict = Style::good(style, "valid");
         format!(
@@ -100,7 +100,7 @@ async fn verify(
             if replay.index == index {
                 if read.digest != replay.state.digest() {
                     let what = format!(
-                        "{} does not match the state replayed from the preceding log",
+                        "the backup is inconsistent: snapshot {} does not match the state replayed from the preceding log",
                         snapshot.object.name()
                     );
                     return Err(Failure::other(what));

@@ -34,7 +34,7 @@ pub async fn run(arguments: AddArguments, context: &mut Context) -> Outcome {
     let members: Vec<MemberJson> = response.members.iter().map(Into::into).collect();
     let mut next = start_steps();
     next.push(format!(
-        "When `cluster status` shows it as up, promote it to voter (skip this for an observer): quorate cluster promote {id}"
+        "When `cluster status` shows the new member as up, promote it to voter (skip this step to keep it as a non-voting observer): quorate cluster promote {id}"
     ));
     let settings = Some(settings_of(id, &addresses, &members));
     MembershipJson { members, settings, next }.show(context)

@@ -44,7 +44,8 @@ pub async fn run(_arguments: CheckArguments, context: &mut Context) -> Outcome {
     if health.is_healthy { Ok(()) } else { Err(Failure::Silent(1)) }
 }
 
-/// Returns a finding's description, prefixed with the affected member unless it already names it.
+/// Returns a finding's description. The affected member is added as a prefix unless the description already
+/// names that member.
 pub(super) fn describe(finding: &v1::Finding) -> String {
     match finding.member_id {
         Some(id) if !finding.what.contains(&format!("member {id}")) => {

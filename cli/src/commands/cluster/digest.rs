@@ -78,7 +78,9 @@ pub async fn run(arguments: DigestArguments, context: &mut Context) -> Outcome {
         return Ok(());
     }
     if document.responders_agree() {
-        return Err(Failure::unavailable("some members did not respond"));
+        return Err(Failure::unavailable(
+            "the digest comparison is incomplete: some members did not respond",
+        ));
     }
     Err(Failure::conflict("digest mismatch: the members hold different data")
         .with_hint("stop the member that differs, keep its data directory for inspection, and replace it: quorate cluster replace"))

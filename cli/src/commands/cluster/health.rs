@@ -1,9 +1,9 @@
 //! Collects the health evaluation for `cluster check` and `cluster status`.
 //!
-//! All endpoints are queried concurrently, and the first response from a current member with a quorum is
-//! used. Members whose reports are missing from it are then queried directly at their client addresses, and
-//! the evaluation is repeated. This distinguishes a partitioned member from one that is down, and supports
-//! releases without the `Health` RPC.
+//! All endpoints are queried concurrently. The first evaluation from a member that is still in the cluster
+//! and has a quorum is used. If that evaluation lacks some members' reports, the CLI queries those members at
+//! their client addresses and evaluates the cluster again. The direct queries distinguish a partitioned
+//! member from one that is down, and also work with releases that have no `Health` RPC.
 
 use std::time::Duration;
 
@@ -54,7 +54,8 @@ struct Candidate {
     is_evaluated: bool,
 }
 
-/// Returns the evaluation, and the reports that it is based on. Needs no quorum.
+/// Collects the members' reports and returns them with an evaluation of the cluster's health. Works without a
+/// quorum.
 pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthResponse> {
     let (api, endpoints) = (&context.api, context.api.names());
     let statuses = join_all(endpoints.iter().map(|endpoint| async { Ok(status_at(api, endpoint).await?.1) }));
@@ -62,7 +63,8 @@ pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthR
         tokio::join!(best_view(api, &endpoints, depth), statuses);
     let Candidate { mut health, is_evaluated } = match candidate {
         Some(candidate) => candidate,
-        // No endpoint responded. This call retries until the timeout and produces the usual error.
+        // No endpoint responded. Fall back to an ordinary `Status` call, which retries until the timeout and
+        // then reports that the cluster is unreachable.
         None => {
             let status =
                 context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
@@ -149,7 +151,8 @@ async fn status_at(api: &Api, address: &str) -> Result<(AdminClient, v1::StatusR
     timeout(STATUS_TIMEOUT, request).await.unwrap_or(Err(NoStatus::TimedOut))
 }
 
-/// Requests the status of each member without a complete report. Returns whether that added anything.
+/// Queries each member directly whose report in `health` is missing or partial. Returns whether `health`
+/// gained new information.
 async fn add_direct_statuses(
     api: &Api,
     health: &mut v1::HealthResponse,
@@ -159,7 +162,7 @@ async fn add_direct_statuses(
     let members = reporter.members.iter().zip(&mut health.members);
     let incomplete = members.filter(|(_, known)| known.status.is_none() || known.is_partial);
     let requests = incomplete.map(|(member, known)| async move {
-        // The address may have been reassigned to another member.
+        // Check who responded, because the address may now belong to another member or cluster.
         let is_it = |status: &v1::StatusResponse| {
             status.member_id == member.id && status.cluster_id == reporter.cluster_id
         };
@@ -168,7 +171,8 @@ async fn add_direct_statuses(
             listed.or_else(|| endpoints.iter().find(|(endpoint, _)| *endpoint == member.client_address));
         let result = match listed {
             Some((_, Err(failure))) => Err(*failure),
-            // The probes may have taken seconds, so the status is requested again.
+            // Request the status again: the earlier response may be several seconds old, because the health
+            // probes ran in between.
             Some((endpoint, Ok(_))) => status_at(api, endpoint).await,
             None => status_at(api, &member.client_address).await,
         };
@@ -187,7 +191,8 @@ async fn add_direct_statuses(
     join_all(requests).await.contains(&true)
 }
 
-/// Tests a write, compares digests and lists the links, for members that do not offer the `Health` RPC.
+/// Runs the health probes from the CLI: tests a write, compares digests and lists the links. Used when the
+/// members' release has no `Health` RPC.
 async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse) {
     let request = v1::DigestRequest { verify: false };
     let compared = context.api.cluster(Call::Read, async |client| client.digest(request).await);
@@ -216,7 +221,9 @@ async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
     links.into_iter().map(link).collect()
 }
 
-/// Returns a finding if this cluster would not serve a client at `endpoint`. Only a client can detect this.
+/// Returns a finding if `endpoint` belongs to another cluster or a removed member, or is unreachable although
+/// its member is up. The members cannot detect these problems, because they do not know the client's
+/// endpoints.
 fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &StatusResult) -> Option<Finding> {
     let reporter = health.status.as_ref()?;
     match status {
@@ -233,7 +240,7 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
             let what = format!(
                 "member {id} was removed from the cluster, but is still running at the endpoint {endpoint}"
             );
-            let remedy = "stop it, delete its data directory, and remove it from the clients' endpoints";
+            let remedy = "stop the removed member, delete its data directory, and remove it from the clients' endpoints";
             Some(Finding {
                 member: Some(id),
                 ..Finding::new(Severity::Warning, Cause::Removed, what, remedy)

@@ -34,7 +34,7 @@ pub async fn run(arguments: PromoteArguments, context: &mut Context) -> Outcome 
     let voters = members.iter().filter(|member| member.role == "voter").count();
     if voters.is_multiple_of(2) {
         next.push(format!(
-            "{voters} voters tolerate no more failures than {} voters do: add or remove one.",
+            "{voters} voters tolerate no more failures than {} voters do: add or remove a voter to get an odd number.",
             voters - 1
         ));
     }

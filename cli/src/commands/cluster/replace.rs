@@ -10,8 +10,8 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome, UNAVAILABLE};
 use crate::values::parse_member_id;
 
-/// Replace a member that has lost its disk. The replacement needs a new id, because the old id's Raft votes
-/// are lost.
+/// Replace a member that has lost its disk. The replacement needs a new id: the old member's record of its
+/// Raft votes is lost, so reusing its id could cast two votes in one term.
 #[derive(Args, Debug)]
 pub struct ReplaceArguments {
     /// Id of the member to replace.
@@ -32,7 +32,8 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
     let known = members(context).await?;
     let staying: Vec<MemberJson> = known.into_iter().filter(|member| member.id != old).collect();
     let settings = settings_of(new, &addresses, &staying);
-    // The cluster waits for the new member, so print the start instructions first.
+    // Print the instructions for starting the new member before sending the request, because the request
+    // blocks until that member is running and has caught up.
     if context.output.format == Format::Table {
         let steps = steps_text(&start_steps(), Some(&settings));
         context.output.text(&format!("Start member {new} now, unless it is already running:\n{steps}"))?;

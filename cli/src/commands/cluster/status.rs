@@ -1,6 +1,6 @@
 //! `quorate cluster status`: prints the status that each member reports.
 //!
-//! It needs one member that responds, and no quorum.
+//! The command works without a quorum, as long as one member responds.
 
 use clap::Args;
 use quorate_core::health::{CLOCK_SKEW_MS, Cause, MemberState};
@@ -25,7 +25,7 @@ pub struct StatusArguments {}
 #[derive(Debug, Serialize)]
 struct StatusJson {
     cluster_id: String,
-    /// The leader, if one has a quorum.
+    /// The id of the leader, or `None` if no leader has a quorum.
     leader: Option<u64>,
     term: u64,
     zxid: u64,
@@ -136,7 +136,8 @@ fn document(health: &v1::HealthResponse) -> StatusJson {
     };
     let newest = complete().max_by_key(|status| (status.term, status.applied_index)).unwrap_or(&reporter);
     let counts = newest.counts.unwrap_or_default();
-    // A release that reports 0 predates cluster versions and supports only version 1.
+    // A member that reports 0 runs a release from before cluster versions existed, which is equivalent to
+    // supporting only version 1.
     let rules_version_known = complete().map(|status| status.rules_version_known.max(1)).min().unwrap_or(1);
     StatusJson {
         cluster_id: reporter.cluster_id.clone(),
@@ -243,10 +244,10 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
         }
         None => Cell::text("no leader: writes and linearizable reads wait for a quorum").painted(Style::bad),
     };
-    let (cluster_version, known) = (document.rules_version, document.rules_version_known);
-    let cluster_version = match known > cluster_version {
+    let (cluster_version, supported_version) = (document.rules_version, document.rules_version_known);
+    let cluster_version = match supported_version > cluster_version {
         true => Cell::text(format!(
-            "{cluster_version}; all responding members support {known}: run `quorate cluster upgrade`"
+            "{cluster_version}; all responding members support {supported_version}: run `quorate cluster upgrade`"
         ))
         .painted(Style::warn),
         false => Cell::text(cluster_version.to_string()),
@@ -257,8 +258,8 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
         .filter_map(|member| Some((member.id, member.clock_ahead_ms?)))
         .filter(|(_, ahead)| ahead.unsigned_abs() >= CLOCK_SKEW_MS)
         .map(|(id, ahead)| {
-            let side = if ahead > 0 { "ahead" } else { "behind" };
-            format!("member {id} is {} {side}", duration(ahead.unsigned_abs()))
+            let ahead_or_behind = if ahead > 0 { "ahead" } else { "behind" };
+            format!("member {id} is {} {ahead_or_behind}", duration(ahead.unsigned_abs()))
         })
         .collect();
     let clocks = match wrong.is_empty() {
@@ -339,7 +340,8 @@ mod tests {
         }
     }
 
-    /// Evaluates these statuses, treating the first as the reporting member's.
+    /// Builds and evaluates a health report from three members' statuses. The first status belongs to the
+    /// member that was queried.
     fn evaluated(statuses: [Option<v1::StatusResponse>; 3]) -> v1::HealthResponse {
         let member = |(id, status): (u64, Option<_>)| v1::MemberHealth {
             id,

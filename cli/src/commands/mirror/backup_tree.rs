@@ -9,7 +9,8 @@ use quorate_core::state::{Caller, State};
 use super::tree_handle::Node;
 use crate::failure::{Failure, Outcome};
 
-/// The page size for listing children, because a response has a size limit.
+/// The number of children listed per read. Children are listed in pages because the size of a read result is
+/// limited.
 const PAGE_SIZE: u32 = 10_000;
 
 /// A restored state, used as the source of a copy.
@@ -56,5 +57,5 @@ impl BackupTree {
 
 /// Returns the error for an attempt to write to a backup.
 pub(super) fn read_only_error<T>() -> Outcome<T> {
-    Err(Failure::usage("a backup is read-only"))
+    Err(Failure::usage("cannot write to a backup: backups are read-only"))
 }

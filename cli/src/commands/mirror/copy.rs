@@ -92,8 +92,8 @@ pub(super) async fn tree(
     }
 }
 
-/// Copies changed nodes of one depth concurrently. A deleted node that is still absent from the source is
-/// removed from the target with its descendants.
+/// Concurrently copies the changed nodes in `paths`, which must all have the same depth. If a node's event is
+/// a deletion and the source still lacks the node, the node and its descendants are removed from the target.
 pub(super) async fn changed(
     source: &TreeHandle,
     target: &TreeHandle,
@@ -150,7 +150,8 @@ async fn copy_node(
     match (source_node, target_node) {
         (Some(source_node), target_node) if source_node.is_ephemeral => {
             copied.ephemerals += 1;
-            // The source node is now ephemeral. An earlier persistent copy would outlive its session.
+            // The source node is ephemeral, and ephemeral nodes are not copied. Remove any persistent copy
+            // from the target, because that copy would remain after the owning session ends.
             if (delete || was_copied) && target_node.is_some_and(|target_node| !target_node.is_ephemeral) {
                 remove(target, path, copied).await?;
             }
@@ -301,7 +302,8 @@ mod tests {
         }
         compare(&open, &hidden, "/").await.expect_err("a masked ACL cannot be compared");
         assert_eq!(copied.changed, 0);
-        // A masked ACL that an earlier copy wrote to the target is repaired.
+        // If an earlier copy wrote an ACL with masked digests to the target, copying again replaces it with
+        // the source's ACL.
         node(&open, &hidden, "/a", false, &mut copied).await.expect("the source ACL is readable");
         assert!(compare(&open, &hidden, "/").await.expect("both ACLs are readable").is_equal(true));
     }

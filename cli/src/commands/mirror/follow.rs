@@ -25,7 +25,8 @@ use crate::zookeeper::Event;
 /// Events that arrive within this interval of each other are copied as one batch.
 const BATCH_WINDOW: Duration = Duration::from_millis(20);
 
-/// Limits on a batch's duration and size, so that a constantly changing source is still copied.
+/// The maximum time spent collecting one batch of events. Without it, a constantly changing source would keep
+/// the batch open and nothing would be copied.
 const BATCH_DURATION_MAX: Duration = Duration::from_millis(500);
 const BATCH_EVENTS_MAX: usize = 10_000;
 
@@ -60,15 +61,18 @@ pub(super) async fn run(
         let is_due = due.needs_rescan || !due.levels.is_empty();
         tokio::select! {
             biased;
-            // The final rescan covers any events dropped here.
+            // Stopping may discard events that were just collected. The final rescan after the loop copies
+            // those changes.
             () = &mut stop => break,
             () = gather(&mut changed, is_due, &mut events) => {}
         }
         for event in events {
             match event {
-                Event::Ended(why) => {
-                    return Err(Failure::unavailable(format!("the ZooKeeper session has ended: {why:?}"))
-                        .with_hint("run the command again to resume"));
+                Event::Ended(cause) => {
+                    return Err(Failure::unavailable(format!(
+                        "stopped copying changes because the ZooKeeper session has ended: {cause:?}"
+                    ))
+                    .with_hint("run the command again to resume"));
                 }
                 Event::Missed => due.needs_rescan = true,
                 Event::Node { kind, path } if is_user_path(&path) => {
@@ -87,7 +91,8 @@ pub(super) async fn run(
                 done = &mut pass => done,
                 () = &mut stop => {
                     is_stopping = true;
-                    // Finish the pass: cancelling it would lose the deletions it has detected.
+                    // Let the current copy pass finish. It may have detected deletions that it has not yet
+                    // applied to the target, and cancelling it would lose them.
                     pass.await
                 }
             }
@@ -176,7 +181,8 @@ mod tests {
     async fn stop_works_while_the_source_changes_constantly() {
         let (source, target) = (MemoryTree::new(&[]), MemoryTree::new(&[]));
         let mut number = 0;
-        // Each event arrives before the batch window closes.
+        // Events arrive at intervals shorter than `BATCH_WINDOW`, so the source never goes quiet long enough
+        // to end a batch.
         let changed = async || {
             tokio::time::sleep(BATCH_WINDOW / 2).await;
             number += 1;

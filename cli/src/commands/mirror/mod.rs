@@ -145,8 +145,8 @@ async fn unless_stopped<T>(signals: &mut Signals, work: impl Future<Output = Out
 
 /// Copies the tree, follows changes if requested, and compares the result.
 ///
-/// The first signal during following stops only the following. Any other signal aborts the command and
-/// reports its progress.
+/// With `--follow`, the first signal after the initial copy stops copying changes and starts the comparison.
+/// A signal at any other time aborts the command and reports its progress.
 async fn mirror(
     context: &Context,
     sides: (&TreeHandle, &TreeHandle),
@@ -165,7 +165,7 @@ async fn mirror(
                     "stopping: finishing the copy and comparing the trees; press Ctrl-C again to abort",
                 );
             });
-            // The receiver is gone if following has just failed.
+            // Ignore a failed send: the loop that copies changes has then already exited with an error.
             let _ = stop.send(());
         }
     };

@@ -27,14 +27,15 @@ pub(super) struct TreeHandle {
 #[derive(Debug)]
 enum Tree {
     ZooKeeper(zookeeper::Client),
-    /// [`TreeHandle::reconnect`] replaces an expired session.
+    /// A session with a Quorate cluster. The mutex lets [`TreeHandle::reconnect`] replace the session when it
+    /// expires.
     Quorate(Mutex<quorate::Client>),
     Backup(Box<BackupTree>),
     #[cfg(test)]
     Memory(MemoryTree),
 }
 
-/// A node's contents, as far as they are copied.
+/// The parts of a node that a copy needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Node {
     pub data: Bytes,
@@ -110,11 +111,14 @@ impl TreeHandle {
     }
 
     fn masked(&self, path: &str) -> Failure {
-        let why = "only a caller with ADMIN permission can read the digests of its ACL";
+        let problem =
+            "cannot copy the node: only a caller with ADMIN permission can read the digests of its ACL";
         match &self.tree {
-            Tree::ZooKeeper(_) => Failure::other(format!("ZooKeeper: {path}: {why}")).with_hint(AUTH_HINT),
+            Tree::ZooKeeper(_) => {
+                Failure::other(format!("ZooKeeper: {path}: {problem}")).with_hint(AUTH_HINT)
+            }
             _ => {
-                let error = quorate_core::error::Error::new(ErrorKind::NoAuth, format!("{path}: {why}"));
+                let error = quorate_core::error::Error::new(ErrorKind::NoAuth, format!("{path}: {problem}"));
                 Failure::from_cluster(&error, path)
             }
         }
@@ -137,8 +141,8 @@ impl TreeHandle {
             }
             Tree::Quorate(client) => {
                 let client = session(client);
-                // Other copy tasks write through this client concurrently. These reads do not depend on
-                // seeing those writes.
+                // Other copy tasks write through this client concurrently. The three reads below do not need
+                // to observe those writes.
                 let (node, children) = (client.get(path).into_future(), client.list(path).into_future());
                 let (node, children, acl) = tokio::join!(node, children, client.acl(path).into_future());
                 let is_missing = |kind: Option<ErrorKind>| kind == Some(ErrorKind::NoNode);
@@ -272,7 +276,8 @@ fn session(client: &Mutex<quorate::Client>) -> quorate::Client {
 const AUTH_HINT: &str =
     "authenticate with --zookeeper-auth digest:USER:PASSWORD; the superuser may read everything";
 
-/// Returns whether the server has replaced the entry's digest (normally 28 characters) with `x`.
+/// Returns whether the ACL entry's password digest is masked. Servers replace the digest with `x` for callers
+/// without the ADMIN permission.
 fn is_masked(entry: &AclEntry) -> bool {
     entry.scheme == "digest" && entry.id.ends_with(":x")
 }

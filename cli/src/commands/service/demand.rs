@@ -11,7 +11,7 @@ use crate::failure::Outcome;
 
 /// Report how many requests are waiting for a service, so that an autoscaler can start instances.
 ///
-/// A report expires after one minute, so repeat it more often than that.
+/// A report expires after one minute, so repeat the command at shorter intervals while requests are waiting.
 #[derive(Args, Debug)]
 pub struct DemandArguments {
     #[arg(value_parser = parse_service)]

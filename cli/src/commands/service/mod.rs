@@ -152,7 +152,8 @@ pub struct InstanceJson {
     /// The instance's cluster. Empty for the local cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     cluster: String,
-    /// Whether the instance's remote cluster has been unreachable for some time.
+    /// Whether the instance was imported from a remote cluster that has been unreachable for some time, so
+    /// that its data may be out of date.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     stale: bool,
     priority: u32,
@@ -315,7 +316,7 @@ async fn show(context: &mut Context, service: ServiceName, filter: v1::InstanceF
         let mut text = table_of(&document.instances).render(style);
         if document.panicking {
             text += &style
-                .bad("panic mode: too few instances are usable, so clients use all that are not draining or in maintenance\n");
+                .bad("panic mode: too few instances are usable, so clients use every instance that is not draining or in maintenance\n");
         }
         text
     })
@@ -371,12 +372,12 @@ async fn set_mode(
     let zxid = response.await?.into_inner().zxid;
     context.api.observe_zxid(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
-    let verb = match mode {
+    let new_state = match mode {
         v1::Mode::Serving => "is serving again",
         v1::Mode::Draining => "is draining",
         v1::Mode::Maintenance => "is in maintenance",
     };
-    context.output.show(&document, |_| format!("{} of {} {verb}", document.id, document.service))
+    context.output.show(&document, |_| format!("{} of {} {new_state}", document.id, document.service))
 }
 
 async fn deregister(context: &mut Context, service: ServiceName, id: String) -> Outcome {

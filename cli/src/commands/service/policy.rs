@@ -49,7 +49,8 @@ pub struct PolicyArguments {
     /// Eject an instance after this many consecutive failures; 0 disables ejection.
     #[arg(long, value_name = "FAILURES")]
     eject_after: Option<u32>,
-    /// Duration of the first ejection. The second lasts twice as long, and so on.
+    /// Duration of an instance's first ejection. Repeated ejections last longer: the second lasts twice as
+    /// long.
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     eject_for: Option<Duration>,
     /// Maximum share of instances that can be ejected at the same time, in thousandths.
@@ -93,7 +94,7 @@ fn parse_small<const N: usize>(text: &str, form: &str) -> Result<[u32; N], Strin
     let max_value = numbers.iter().copied().max().unwrap_or_default();
     match u32::try_from(max_value) {
         Ok(_) => Ok(numbers.map(|number| number as u32)),
-        Err(_) => Err(format!("{max_value} is too large")),
+        Err(_) => Err(format!("{max_value} is too large; the maximum is 4294967295")),
     }
 }
 

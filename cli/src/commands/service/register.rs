@@ -21,11 +21,12 @@ use crate::failure::{Failure, Outcome};
 use crate::outage::Outage;
 use crate::values::parse_duration;
 
-/// How long a killed process's registration can linger: the maximum TTL plus a margin.
+/// How long to wait for the registration of a killed process to expire: the maximum TTL plus a margin.
 const STALE_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(45);
 /// The delay between attempts to register while an earlier registration still exists.
 const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How long Ctrl-C waits for deregistration. After that, the instance expires through its TTL.
+/// How long the command waits for deregistration after Ctrl-C. If that times out, the instance is removed
+/// when its TTL expires.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Register an instance and keep it registered until Ctrl-C.
@@ -76,8 +77,8 @@ pub struct RegisterArguments {
     /// Generation number. A registration replaces one with the same id and a lower generation.
     #[arg(long, default_value = "0")]
     generation: u64,
-    /// How long the instance stays if the command is killed. The cluster clamps it, by default to 4s to
-    /// 40s.
+    /// How long the instance stays registered if the command is killed. By default, the cluster limits this
+    /// to between 4s and 40s.
     #[arg(long, default_value = "10s", value_parser = parse_duration, conflicts_with = "persistent")]
     ttl: Duration,
     /// Register a persistent instance, which stays until it is deregistered.
@@ -213,7 +214,8 @@ async fn register_persistent(context: &mut Context, mut request: v1::RegisterReq
     Ok(response.await?.into_inner().zxid)
 }
 
-/// Fails if the cluster's `check_targets` forbid the instance's check, which would otherwise stay critical.
+/// Fails if the cluster's `check_targets` setting forbids the instance's health check. Such a check would
+/// never run, so the instance would stay critical.
 ///
 /// Only the `Register` RPC validates check targets. It does so before looking up the lease, so a request with
 /// a nonexistent lease is validated without writing anything.
@@ -259,7 +261,8 @@ async fn register(
     }
 }
 
-/// Reports what happens to the registration. Returns only if it fails.
+/// Prints each state change of the registration, such as a disconnect or a replacement. Returns only if the
+/// registration fails.
 async fn report(context: &Context, registration: &ManagedRegistration, name: &str) -> Outcome {
     let output = &context.output;
     let (mut states, mut registered) = (registration.state(), registration.registered());
@@ -292,7 +295,8 @@ async fn report(context: &Context, registration: &ManagedRegistration, name: &st
             _ => {}
         }
         if states.changed().await.is_err() {
-            // The state is final. Exiting would make a service manager restart the command and undo the removal.
+            // The instance was deregistered or replaced for good. Keep running: if the command exited, a
+            // service manager would restart it, which would register the instance again.
             return std::future::pending().await;
         }
     }

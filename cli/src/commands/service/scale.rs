@@ -17,10 +17,11 @@ use crate::output::table::{Cell, Table};
 pub struct ScaleArguments {
     #[arg(value_parser = parse_service)]
     service: ServiceName,
-    /// Only preview the result. Required, because only an autoscaler starts and stops instances.
+    /// Only preview the result. This flag is required, because quorate itself never starts or stops
+    /// instances.
     #[arg(long, required = true)]
     dry_run: bool,
-    /// Target load per instance; 1 is its full capacity.
+    /// Target load per instance, as a fraction of the instance's capacity (1 means fully loaded).
     #[arg(long)]
     target_load: Option<f64>,
     /// Target number of waiting requests per instance.

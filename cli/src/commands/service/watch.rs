@@ -28,7 +28,8 @@ pub struct WatchArguments {
 /// One event in JSON output.
 #[derive(Debug, Serialize)]
 struct EventJson {
-    /// `present` (when the watch began), `put`, `removed`, or `policy`.
+    /// The kind of event: `present` (the instance existed when the watch began), `put`, `removed`, or
+    /// `policy`.
     event: &'static str,
     version: u64,
     id: String,
@@ -41,7 +42,8 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     let subject = service.to_string();
     let mut left = count.unwrap_or(u64::MAX);
     let mut version = None;
-    // The last printed zxid of each instance, so that a new snapshot prints only differences.
+    // The zxid of the last printed change of each instance. When the member resends the full instance list,
+    // instances with an unchanged zxid are not printed again.
     let mut known: BTreeMap<String, u64> = BTreeMap::new();
     let mut has_policy = false;
     let mut outage = Outage::default();
@@ -68,7 +70,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
         let failure = loop {
             let update = match stream.message().await {
                 Ok(Some(update)) => update,
-                Ok(None) => break Failure::unavailable("the member closed the stream"),
+                Ok(None) => break Failure::unavailable("the member closed the watch stream"),
                 Err(status) => break stream_failure(&status, ""),
             };
             outage.end(&context.output);
@@ -85,7 +87,8 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
                     lines.push((event, put.id.clone(), Some(instance(put)?)));
                 }
             }
-            // A snapshot does not report that the policy was removed: it just has none.
+            // A full snapshot never sets `policy_removed`. If the service had a policy and the snapshot has
+            // none, the policy was removed.
             if update.policy.is_some() || update.policy_removed || (update.snapshot && has_policy) {
                 has_policy = update.policy.is_some();
                 lines.push(("policy", String::new(), None));

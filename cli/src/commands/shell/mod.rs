@@ -46,7 +46,8 @@ pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
             .note("Type `help` to list the commands. Use Tab to complete, and exit or Ctrl-D to leave.");
     }
     let (request_sender, mut requests) = mpsc::channel(1);
-    // A blocking read cannot be cancelled, so the thread may run until the process exits.
+    // The reader thread blocks on standard input, and that read cannot be cancelled. The thread may therefore
+    // run until the process exits.
     let reader = std::thread::Builder::new()
         .name("reader".into())
         .spawn(move || reader::run(is_interactive, &request_sender))
@@ -62,7 +63,7 @@ pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
         let Some(request) = request else { break };
         match request {
             ShellRequest::Complete { line, reply } => {
-                // The reader may have timed out.
+                // Ignore a failed send: the reader thread may have stopped waiting for the completions.
                 let _ = reply.send(complete::candidates(context, &line).await);
             }
             ShellRequest::Run { line, done } => {
@@ -82,7 +83,7 @@ pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
             }
         }
     }
-    reader.join().unwrap_or_else(|_| Err(Failure::other("reading the terminal failed")))
+    reader.join().unwrap_or_else(|_| Err(Failure::other("the shell's input thread panicked")))
 }
 
 enum Next {
@@ -114,7 +115,7 @@ async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signal
     let line = match Line::try_parse_from(rewrite_remote_options(words.into_iter().map(Into::into))) {
         Ok(line) => line,
         Err(error) if !error.use_stderr() => {
-            // The "error" is help output that the user requested.
+            // clap returns the output of `help` and `--help` as an error. Print it as normal output.
             context.output.text(&error.render().to_string())?;
             return Ok(Next::Continue);
         }
@@ -131,8 +132,8 @@ async fn run_line(context: &mut Context, line: &str, signals: &mut Option<Signal
 }
 
 async fn run_command(context: &mut Context, command: Command, signals: &mut Option<Signals>) -> Outcome {
-    // These commands handle Ctrl-C themselves: `lock` and `elect` forward it, and `import --follow` stops
-    // following.
+    // These commands handle Ctrl-C themselves: `lock` and `elect` forward it to their child command, and
+    // `import --follow` stops copying changes.
     let handles_signals = match &command {
         Command::Lock(_) | Command::Elect(_) => true,
         Command::Import(import) => import.follows(),
@@ -150,7 +151,8 @@ async fn run_command(context: &mut Context, command: Command, signals: &mut Opti
         outcome = Box::pin(commands::run_one(command, context)) => outcome,
         interrupted = tokio::signal::ctrl_c() => {
             interrupted?;
-            // Interactively, Ctrl-C cancels only this command. A script must abort instead of skipping it.
+            // In an interactive shell, Ctrl-C cancels only the current command. In a script, it aborts the
+            // whole script, so that later lines do not run without this one.
             if signals.is_none() { Ok(()) } else { Err(Failure::Silent(130)) }
         }
     }

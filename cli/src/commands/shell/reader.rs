@@ -75,7 +75,8 @@ fn run_script(mut script: impl BufRead, mut run: impl FnMut(String) -> bool) -> 
         }
         let is_utf16 = matches!(bytes[..], [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [_, 0, ..] | [0, ..]);
         if number == 1 && is_utf16 {
-            // UTF-16 cannot be split at a single newline byte, so read the whole script.
+            // In UTF-16 a newline takes two bytes, so the script cannot be read line by line here. Read the
+            // rest and decode it as a whole.
             script.read_to_end(&mut bytes)?;
         }
         let wrong = |error: TextError| match error {

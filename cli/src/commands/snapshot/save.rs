@@ -28,8 +28,8 @@ const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// Save a consistent snapshot of the whole state.
 ///
-/// The snapshot comes from a member that has a quorum. If no member confirms a quorum within --timeout, it
-/// comes from the member with the newest data, with a warning that it may be stale and its age.
+/// The snapshot comes from a member that has a quorum. If no member confirms a quorum within --timeout, the
+/// snapshot comes from the member with the newest data, and a warning shows how old that data is.
 #[derive(Args, Debug)]
 pub struct SaveArguments {
     /// Path of the snapshot file to write.
@@ -47,7 +47,8 @@ pub struct SavedJson {
     pub applied_index: u64,
     pub zxid: u64,
     digest: String,
-    /// No member confirmed a quorum: the cluster may have committed later transactions.
+    /// Whether the snapshot was taken without a confirmed quorum, in which case it may lack later
+    /// transactions.
     possibly_stale: bool,
     /// The time of the last transaction, if the snapshot may be stale.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -132,7 +133,8 @@ pub async fn download(
         })?;
         let failure = match receive(context, &member, partial, bar).await {
             Ok(saved) if saved.zxid >= committed.0 => return Ok(saved),
-            // A load balancer has sent the two requests to different members.
+            // The snapshot is older than the zxid that was just confirmed. This happens if a load balancer
+            // sends the quorum check and the snapshot request to different members.
             Ok(_) => Failure::unavailable("the member's snapshot is out of date; nothing was saved"),
             Err(failure) => failure,
         };
@@ -154,7 +156,7 @@ async fn newest_member(context: &Context) -> Option<Connection> {
     join_all(members).await.into_iter().max_by_key(|(applied, _)| *applied).map(|(_, member)| member)
 }
 
-/// Replaces the file's content with one member's snapshot.
+/// Downloads a snapshot from `member` into `partial`, replacing any earlier content of that file.
 async fn receive(
     context: &Context,
     member: &Connection,

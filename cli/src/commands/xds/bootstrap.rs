@@ -1,8 +1,8 @@
 //! `quorate xds bootstrap`: prints an xDS bootstrap file for gRPC or Envoy.
 //!
-//! gRPC falls back to the next server in a list only for resources that it has not cached, so one DNS name
-//! for all members works better. gRPC also accepts several addresses as one target (`ipv4:a:1,b:2`), but then
-//! sends that list as the authority, which members reject.
+//! For gRPC clients, one DNS name that resolves to all members works best. Given a list of servers, gRPC
+//! falls back to the next one only for resources that it has not cached. Given several addresses in one
+//! target (`ipv4:a:1,b:2`), gRPC sends the whole list as the HTTP/2 authority, which members reject.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -54,8 +54,8 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
                 Ok(status) => {
                     status.into_inner().members.into_iter().map(|member| member.client_address).collect()
                 }
-                // A plain client has no role to read the membership, so fall back to the configured
-                // endpoints.
+                // The caller lacks the role required to read the membership, so use the configured endpoints
+                // as the members' addresses.
                 Err(failure) if failure.exit_code() == DENIED => {
                     let names = context.api.names().into_iter();
                     names.map(|name| name.trim_start_matches("https://").to_owned()).collect()
@@ -122,7 +122,9 @@ fn envoy(members: &[String], node: &Node, listen: SocketAddr, tls: &TlsArguments
     let socket = |host: &str, port: u16| json!({"socket_address": {"address": host, "port_value": port}});
     let endpoint = |member: &String| {
         let (host, port) = member.rsplit_once(':').unwrap_or((member, "7400"));
-        let port = port.parse().map_err(|_| Failure::usage(format!("{member} has no port")))?;
+        let port = port.parse().map_err(|_| {
+            Failure::usage(format!("the member address {member} has no valid port; expected HOST:PORT"))
+        })?;
         let host = host.trim_matches(['[', ']']);
         Ok(json!({"endpoint": {"address": socket(host, port)}}))
     };
@@ -136,7 +138,8 @@ fn envoy(members: &[String], node: &Node, listen: SocketAddr, tls: &TlsArguments
     let mut server = json!({
         "name": SERVER,
         "type": "STRICT_DNS",
-        // By default Envoy takes the IPv6 address alone if a name has both.
+        // Use all addresses of a DNS name. By default, Envoy ignores the IPv4 addresses of a name that also
+        // has IPv6 addresses.
         "dns_lookup_family": "ALL",
         "connect_timeout": "1s",
         "typed_extension_protocol_options": {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": http2},

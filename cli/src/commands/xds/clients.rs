@@ -79,8 +79,8 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
                 moment(Some(client.connected_ms)),
                 moment(client.accepted_ms),
             ]);
-            for (kind, why) in &client.refusals {
-                further += &style.bad(&format!("{} rejected (NACK) its {kind}: {why}\n", client.node));
+            for (resource_type, nack_reason) in &client.refusals {
+                further += &style.bad(&format!("{} rejected (NACK) its {resource_type}: {nack_reason}\n", client.node));
             }
             for (service, count) in &client.left_out {
                 further += &style.warn(&format!(
@@ -90,7 +90,7 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
             }
         }
         for member in &document.silent {
-            further += &style.warn(&format!("member {member} does not respond\n"));
+            further += &style.warn(&format!("member {member} does not respond, so its xDS clients are not listed\n"));
         }
         format!("{}{further}", table.render(style))
     })

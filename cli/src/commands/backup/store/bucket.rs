@@ -35,8 +35,8 @@ impl Bucket {
     /// Creates the client without sending a request. `path` is the part of the URL after `s3://`.
     pub fn new(location: &str, path: &str) -> Outcome<Bucket> {
         let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
-        // rustls requires the application to install a crypto provider. One that is already installed is
-        // fine.
+        // rustls requires the application to install a crypto provider. Ignore the error, which only means
+        // that a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let retry = RetryConfig { max_retries: 5, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
         let store = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry).build();
@@ -122,19 +122,19 @@ impl Bucket {
         self.location.clone()
     }
 
-    fn failed(&self, what: &str, error: &Error) -> Failure {
+    fn failed(&self, action: &str, error: &Error) -> Failure {
         let location = &self.location;
         match error {
             Error::Unauthenticated { .. } | Error::PermissionDenied { .. } => {
                 let failure = Failure::other(format!(
-                    "cannot {what} {location}: credentials are missing, invalid or not authorized for this bucket"
+                    "cannot {action} {location}: credentials are missing, invalid or not authorized for this bucket"
                 ));
                 failure.with_hint(
                     "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or attach an IAM role to the instance",
                 )
             }
             Error::NotFound { .. } => {
-                Failure::other(format!("cannot {what} {location}: the bucket does not exist"))
+                Failure::other(format!("cannot {action} {location}: the bucket does not exist"))
             }
             error => {
                 // Report the root cause. The outer errors only repeat the request.
@@ -144,11 +144,12 @@ impl Bucket {
                 }
                 let message = cause.to_string();
                 if message.contains("NoSuchBucket") {
-                    return Failure::other(format!("cannot {what} {location}: the bucket does not exist"));
+                    return Failure::other(format!("cannot {action} {location}: the bucket does not exist"));
                 }
-                // Keep only the first line: the response may be a whole HTML page.
+                // Keep only the first line of the error message, because it may contain a whole HTML error
+                // page.
                 let message = message.lines().next().unwrap_or_default();
-                Failure::unavailable(format!("cannot {what} {location}: {message}"))
+                Failure::unavailable(format!("cannot {action} {location}: {message}"))
             }
         }
     }

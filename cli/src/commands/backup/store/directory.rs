@@ -32,8 +32,8 @@ impl Directory {
             let what = format!("another `quorate backup run` is already writing to {}", self.path.display());
             return Err(Failure::conflict(what));
         }
-        // Ignore file systems without locks. Two writers would only store duplicate entries, which is
-        // harmless.
+        // Continue without a lock if the file system does not support locks. Two concurrent writers would
+        // only store duplicate log entries, which is harmless.
         self.lock = Some(file);
         Ok(())
     }
@@ -81,7 +81,7 @@ impl Directory {
         whole.as_deref().unwrap_or(Path::new("")).display().to_string()
     }
 
-    fn failed(&self, what: &str, error: &std::io::Error) -> Failure {
-        Failure::other(format!("cannot {what} {}: {error}", self.path.display()))
+    fn failed(&self, action: &str, error: &std::io::Error) -> Failure {
+        Failure::other(format!("cannot {action} {}: {error}", self.path.display()))
     }
 }

@@ -36,7 +36,8 @@ pub struct StoredObject {
 /// A backup file that is readable on the local file system.
 pub struct LocalFile {
     pub path: PathBuf,
-    /// The temporary download, if any. It is deleted on drop.
+    /// The temporary local copy of a file from a bucket, which is deleted on drop. `None` for a directory
+    /// store.
     _copy: Option<PartialFile>,
 }
 
@@ -70,9 +71,9 @@ impl Store {
         match store.archive().await? {
             Some(archive) if archive.cluster_id == cluster_id => {}
             Some(archive) => {
-                let held = archive.cluster_id;
+                let other_cluster_id = archive.cluster_id;
                 return Err(Failure::conflict(format!(
-                    "{location} contains a backup of cluster {held}, but this is cluster {cluster_id}"
+                    "{location} contains a backup of cluster {other_cluster_id}, but this is cluster {cluster_id}"
                 ))
                 .with_hint("a restored cluster has a new id; back it up to a new location"));
             }
@@ -102,7 +103,7 @@ impl Store {
             Some(path) => Backend::Bucket(Box::new(Bucket::new(location, path)?)),
             #[cfg(not(feature = "s3"))]
             Some(_) => {
-                let failure = Failure::usage(format!("{location}: this build has no S3 support"));
+                let failure = Failure::usage(format!("cannot open {location}: this build has no S3 support"));
                 return Err(
                     failure.with_hint("install a release package, or build with: cargo build --release")
                 );
@@ -124,9 +125,9 @@ impl Store {
             Failure::other(format!("{} in {location} is damaged: {error}", Archive::NAME))
         })?;
         if archive.format > Archive::FORMAT {
-            let known = Archive::FORMAT;
+            let supported_version = Archive::FORMAT;
             let what = format!(
-                "{location} has unsupported format version {}; this release supports {known}",
+                "{location} has unsupported format version {}; this release supports {supported_version}",
                 archive.format
             );
             return Err(
