@@ -51,7 +51,7 @@ pub struct Children {
     pub children: Vec<Child>,
     /// The parent node's Stat.
     pub stat: Stat,
-    /// Whether the limit truncated the list.
+    /// Whether the node has more children than were returned, because the call's limit was reached.
     pub more: bool,
     /// The last zxid that the member had applied.
     pub zxid: Zxid,
@@ -78,12 +78,12 @@ macro_rules! write_call {
     };
 }
 
-/// Implements `send` and `IntoFuture` for a read call. Only `send` guarantees that the read sees no later
-/// write.
+/// Implements `send` and `IntoFuture` for a read call. A read queued with `send` never sees writes that were
+/// queued after it. A read that is awaited directly has no such guarantee.
 macro_rules! read_call {
     ($call:ident -> $output:ty) => {
         impl $call<'_> {
-            /// Queues the call. It does not see writes that are sent after it.
+            /// Queues the read. The read does not see writes that are sent after it.
             ///
             /// # Errors
             /// The errors of the read itself, and [`Error::Overtaken`].

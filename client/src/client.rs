@@ -30,8 +30,8 @@ use crate::watch::WatchCall;
 
 /// A handle to a session. Cheap to clone; the session is closed when the last clone is dropped.
 ///
-/// Requests take effect in the order in which they were queued, each write exactly once, across
-/// lost connections and leader changes. All methods may be called from any task.
+/// Requests take effect in the order in which they were queued. Each write is applied exactly once, even
+/// across lost connections and leader changes. All methods may be called from any task.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,
@@ -216,7 +216,7 @@ impl Client {
         self.ensure_nodes(path, ends.map(|end| (&path[..end], CreateMode::Persistent))).await
     }
 
-    /// Creates each of `nodes` that is missing, ancestors first. The last of them must be `path`.
+    /// Creates the missing nodes among `nodes`, which must list ancestors first and end with `path`.
     pub(crate) async fn ensure_nodes<'a>(
         &self,
         path: &str,
@@ -319,8 +319,8 @@ impl Client {
         self.handle.member_id()
     }
 
-    /// Returns the highest zxid that this client has seen. Another client that reads with
-    /// [`Consistency::AtLeast`] this zxid sees everything that this client has seen.
+    /// Returns the highest zxid that this client has seen. Another client can pass this zxid to
+    /// [`Consistency::AtLeast`] to see everything that this client has seen.
     pub fn last_zxid(&self) -> Zxid {
         self.handle.last_zxid()
     }

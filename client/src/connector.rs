@@ -17,9 +17,11 @@ use crate::tls;
 
 /// How long a member may take to accept a session.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The capacity of the outbound frame queue. It is small so that later requests are batched into one frame.
+/// The capacity of the outbound frame queue. It is kept small so that, under load, requests wait in the
+/// session task, which batches them into one frame.
 const OUTBOUND_FRAMES_MAX: usize = 2;
-/// The maximum size of an inbound frame; a larger one closes the connection. It exceeds any list response.
+/// The maximum size of an inbound frame. A larger frame closes the connection, so the limit is set above the
+/// size of any list response.
 const FRAME_BYTES_MAX: usize = 256 << 20;
 
 /// Connects a session to a member, and to another one after a failure.
@@ -107,7 +109,7 @@ async fn handshake(
         Some(server_frame::Greeting::Refused(detail)) => Err(detail.try_into().unwrap_or_else(|error| {
             Rejection::new(
                 ErrorKind::Unavailable,
-                format!("the member rejected the session with an invalid error: {error}"),
+                format!("the member rejected the session, and its reason could not be decoded: {error}"),
             )
         })),
         None => Err(Rejection::new(ErrorKind::Unavailable, "the stream ended during the session handshake")),

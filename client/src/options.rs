@@ -134,8 +134,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets the maximum number of requests in flight: 65,536 by default, 16 million at most. The same number
-    /// again can be queued in the client. Further calls fail with [`Error::TooManyRequests`].
+    /// Sets the maximum number of requests in flight: 65,536 by default, 16 million at most. The client also
+    /// queues up to `limit` requests that are not yet in flight. When that queue is full, calls fail with
+    /// [`Error::TooManyRequests`].
     pub fn outstanding_max(mut self, limit: usize) -> ClientBuilder {
         self.options.outstanding_max = limit.clamp(1, OUTSTANDING_MAX);
         self

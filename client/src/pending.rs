@@ -23,7 +23,7 @@ type Finish<T> = Box<dyn FnOnce(Result<Response>) -> Result<T> + Send>;
 ///
 /// # Cancel safety
 /// Dropping the future discards the response but does not cancel the request: a write is still applied.
-#[must_use = "dropping it discards the response, including any error"]
+#[must_use = "dropping this future discards the response, including any error"]
 pub struct Pending<T> {
     receiver: oneshot::Receiver<Result<Response>>,
     finish: Option<Finish<T>>,

@@ -179,7 +179,8 @@ mod files {
     }
 
     fn read(path: &Path, label: &str) -> Result<String> {
-        let bad = |why: &dyn std::fmt::Display| Error::BadArguments(format!("{}: {why}", path.display()));
+        let bad =
+            |reason: &dyn std::fmt::Display| Error::BadArguments(format!("{}: {reason}", path.display()));
         let contents = std::fs::read(path).map_err(|error| bad(&error))?;
         let text = decode(&contents).unwrap_or_default();
         match text.contains(&format!("{label}-----")) && !text.contains("ENCRYPTED") {
@@ -188,8 +189,9 @@ mod files {
         }
     }
 
-    /// Explains a single error of a source chain, if it is a TLS error. `io::Error` omits its inner error
-    /// from the chain, and h2 keeps only that error's text, so both cases are handled here.
+    /// Returns a readable explanation if `error` is a TLS error. Also recognizes two wrapped forms that the
+    /// source chain does not expose: a TLS error inside an `io::Error`, and one that h2 has reduced to its
+    /// text.
     pub(super) fn reason(error: &(dyn StdError + 'static)) -> Option<String> {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let inner: Option<&(dyn StdError + 'static)> = inner.map(|inner| inner as _);
@@ -210,7 +212,7 @@ mod files {
                 "the client's private key does not match its certificate: use a matching pair of files".into()
             }
             TlsError::AlertReceived(alert) => return explain_alert(&format!("{alert:?}")),
-            other => format!("TLS: {other}"),
+            other => format!("TLS error: {other}"),
         })
     }
 
@@ -222,7 +224,7 @@ mod files {
                 "the member rejected the client certificate: check that it is signed by the CA in tls_client_ca"
                     .into()
             }
-            "CertificateExpired" => "the client certificate has expired".into(),
+            "CertificateExpired" => "the client certificate has expired: renew it".into(),
             other => format!("the member rejected the TLS handshake: {other}"),
         })
     }

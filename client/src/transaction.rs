@@ -83,7 +83,7 @@ impl<'a> Transaction<'a> {
         self.and(MultiOperation::Delete { path, version })
     }
 
-    /// Requires that the node exists and has this version (−1: any).
+    /// Requires that the node exists and has this version. A version of −1 matches any version.
     pub fn check(self, path: &str, version: i32) -> Self {
         let path = self.client.chroot.to_server_path(path);
         self.and(MultiOperation::Check { path, version })

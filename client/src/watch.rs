@@ -74,8 +74,8 @@ impl<'a> WatchCall<'a> {
     }
 
     /// Sets the consistency of the watch's starting point. Defaults to the client's setting. A linearizable
-    /// watch reports no change that was acknowledged before the call. A session-consistent watch may report
-    /// such changes if its member lags. Has no effect together with [`WatchCall::since`].
+    /// watch never reports a change that was acknowledged before this call. A session-consistent watch may
+    /// report such changes if its member lags. This setting is ignored if [`WatchCall::since`] is set.
     pub fn consistency(mut self, consistency: Consistency) -> Self {
         self.consistency = consistency;
         self
@@ -107,7 +107,8 @@ impl<'a> WatchCall<'a> {
         self
     }
 
-    /// Queues the call. The watch gets events of writes that are sent after it.
+    /// Queues the watch's registration. The watch reports the changes of all writes that are sent after this
+    /// call.
     ///
     /// # Errors
     /// Same as [`Client::watch`]. Also [`Error::Overtaken`] if the watch has no [`WatchCall::since`] and a
@@ -119,7 +120,8 @@ impl<'a> WatchCall<'a> {
     fn queue(self, order: ReadOrder) -> Pending<Watch> {
         let WatchCall { client, path, kind, since, with_value, capacity, consistency } = self;
         let (consistency, order) = match since {
-            // A watch with an explicit start position gets the same events whenever it is registered.
+            // A watch with an explicit start position gets the same events no matter when it is registered,
+            // so it is always safe to retry.
             Some(_) => (Consistency::Session, ReadOrder::Relaxed),
             None => (consistency, order),
         };
@@ -180,14 +182,14 @@ impl Stream for Watch {
 /// # Cancel safety
 /// Dropping it removes the watch.
 #[derive(Debug)]
-#[must_use = "dropping it removes the watch"]
+#[must_use = "dropping this future removes the watch"]
 pub struct OneShot {
     listener: Listener,
 }
 
 impl Future for OneShot {
-    /// The event. The future fails if the session ends, or with `WatchGap` if the change log no longer shows
-    /// whether the watch should have fired.
+    /// The event that fired the watch. The future fails if the session ends. It fails with `WatchGap` if the
+    /// change log was truncated, so that the member cannot tell whether the watch should have fired.
     type Output = Result<NodeEvent>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<NodeEvent>> {
@@ -223,7 +225,8 @@ impl<'a, T: 'static> AndWatch<'a, T> {
         AndWatch { client, request, path, kind, consistency, finish }
     }
 
-    /// Queues the call. The read does not see writes that are sent after it, but the watch does.
+    /// Queues the call. The read does not see writes that are sent after this call, but those writes do
+    /// trigger the watch.
     ///
     /// # Errors
     /// The errors of the read itself, and [`Error::Overtaken`]. After an error no watch is registered.

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use jepsen_tests::simulation::runner::{Batch, Summary, run};
 
-/// Bugs that Quorate once had, each with a seed that reaches it. A change to the simulation or to the server's timing
-/// can move a seed; `jepsen-tests breaks --bugs NAME --time 8s` finds a new one.
+/// Fixed bugs, each with a simulation seed that triggered it. After a change to the simulation or to the
+/// server's timing, a seed may no longer trigger its bug. `jepsen-tests breaks --bugs NAME --time 8s` finds a
+/// new seed.
 const REGRESSION_SEEDS: &[(&str, u64)] = &[];
 
 /// The seeds of the short run. Together they take under a minute on two busy cores in a debug build.

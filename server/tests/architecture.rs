@@ -1,5 +1,6 @@
-//! Checks what the compiler does not: the order of the server's crates, where libraries are used, that every file
-//! starts with a description, and that links in documents resolve.
+//! Checks project rules that the compiler does not enforce: the dependency order of the server's crates,
+//! which crates may use which libraries, that every file starts with a description, and that links in
+//! documents resolve.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ const LAYERS: [&str; 9] = [
     "admin",
     "frontends",
 ];
-/// A larger crate should be split.
+/// The maximum number of lines in one crate. A larger crate should be split.
 const CRATE_LINES_MAX: usize = 15_000;
 
 fn root() -> PathBuf {
@@ -43,7 +44,7 @@ fn read(path: &Path) -> String {
     fs::read_to_string(path).expect("a readable text file")
 }
 
-/// Returns a file's text without its comment lines, which may mention anything.
+/// Returns a file's text without its comment lines, so that the checks apply only to code.
 fn code(path: &Path) -> String {
     read(path).lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }

@@ -45,7 +45,8 @@ impl ReplayBody {
         (!self.buffer().is_unreplayable).then(|| ReplayBody { shared: self.shared.clone(), frames_read: 0 })
     }
 
-    /// Returns whether no attempt has read any of the body. If so, no instance can have executed the request.
+    /// Returns whether the body is still completely unread. In that case no instance has received the
+    /// request, so a retry is safe.
     pub(super) fn is_unread(&self) -> bool {
         let buffer = self.buffer();
         buffer.frames.is_empty() && !buffer.is_unreplayable

@@ -32,7 +32,7 @@ pub(super) struct Budgets {
     waiting: AtomicU64,
 }
 
-/// A token bucket.
+/// The token bucket that enforces the service policy's rate limit.
 struct Tokens {
     limit: RateLimit,
     left: f64,
@@ -123,7 +123,7 @@ impl InFlight {
     pub(super) fn finish(self, code: Code) {
         let latency = self.since.elapsed();
         match code {
-            // These codes indicate a fault of the instance rather than of the request.
+            // These status codes mean that the instance is faulty, not that the request was invalid.
             Code::Unavailable | Code::DeadlineExceeded | Code::Internal | Code::DataLoss => {
                 self.target.record_failure(latency);
             }
@@ -192,7 +192,7 @@ impl Shared {
                     Code::Unavailable => Err(response),
                     _ => return Ok(response),
                 },
-                // There is no time left for another attempt.
+                // The deadline covers all attempts and has passed, so do not retry.
                 Err(status) if status.code() == Code::DeadlineExceeded => return Err(status),
                 Err(status) => Ok(status),
             };
@@ -224,7 +224,8 @@ impl Shared {
                 ready.borrow_and_update();
                 let freed = self.freed.notified();
                 tokio::pin!(freed);
-                // Register before picking, so that each request that completes from now on wakes one waiter.
+                // Register for the `freed` notification before picking. Otherwise a request that completes
+                // between the pick and the wait might not wake this task.
                 freed.as_mut().enable();
                 if let Some(candidate) = self.current.load().pick(hash) {
                     return Some(candidate.clone());
@@ -310,7 +311,7 @@ async fn send(
             candidate.target.mark_broken(number);
             in_flight.finish(Code::Unavailable);
             let id = &candidate.entry.instance.id;
-            Err(Status::unavailable(format!("instance {id}: {}", chain(&error))))
+            Err(Status::unavailable(format!("request to instance {id} failed: {}", chain(&error))))
         }
         Err(status) => {
             candidate.target.record_timeout(number, in_flight.since.elapsed());

@@ -21,7 +21,7 @@
 //! - registry: if the client's session expires, the channel keeps using the known instances, opens a new
 //!   session ([`Client::ensure_session`]) and watches the service again;
 //! - retries: a request that was never sent is retried on another instance, within the policy's retry budget.
-//!   With [`Builder::assume_idempotent`], so is a request that was sent but got no response.
+//!   With [`Builder::assume_idempotent`], a request that was sent but got no response is retried too.
 
 mod body;
 mod call;
@@ -98,13 +98,13 @@ impl Builder {
         }
     }
 
-    /// Uses this picker instead of the policy's.
+    /// Uses `picker` instead of the balancing algorithm that the service's policy specifies.
     pub fn picker(mut self, picker: impl Picker + 'static) -> Builder {
         self.picker = Some(Arc::new(picker));
         self
     }
 
-    /// Sets the caller's zone, which a zone-aware policy prefers.
+    /// Sets the caller's zone. If the service's policy is zone-aware, instances in this zone are preferred.
     pub fn zone(mut self, zone: impl Into<String>) -> Builder {
         self.locale.zone = zone.into();
         self
@@ -116,7 +116,7 @@ impl Builder {
         self
     }
 
-    /// Uses the value of this header as the key of requests without a [`Key`].
+    /// Sets the header whose value is hashed to pick an instance when a request has no [`Key`].
     pub fn key_header(mut self, header: http::HeaderName) -> Builder {
         self.header = Some(header);
         self
@@ -193,7 +193,7 @@ pub struct Balanced {
 #[derive(Debug)]
 struct Shared {
     current: Arc<ArcSwap<Selection>>,
-    /// Notified whenever `current` is replaced.
+    /// Notifies waiting requests whenever the background task publishes a new selection.
     ready: watch::Receiver<()>,
     /// Wakes the background task to recompute the selection.
     changed: Arc<Notify>,

@@ -1,5 +1,5 @@
-//! Pickers choose an instance for a request. There is one per balancing algorithm, and a trait for custom
-//! ones.
+//! Pickers choose an instance for a request. Each balancing algorithm has a built-in picker, and applications
+//! can add their own by implementing [`Picker`].
 //!
 //! A picker keeps no list of instances: each call passes the current candidates.
 
@@ -51,7 +51,7 @@ impl Choice<'_> {
         self.is_eligible(index)
     }
 
-    /// Returns a random candidate, by weight.
+    /// Returns the index of a random candidate, chosen with a probability proportional to its weight.
     pub fn weighted(&self) -> Option<usize> {
         let total = *self.pool.weights.last()?;
         let point = fastrand::u64(..total);
@@ -106,9 +106,11 @@ impl Picker for RoundRobin {
     }
 }
 
-/// Picks instances in proportion to their weights, evenly interleaved. Each candidate owns an arc of a circle
-/// in proportion to its weight, and each pick advances around the circle by the golden ratio. Such steps
-/// never cluster, so every run of picks gives each candidate close to its share.
+/// Picks instances in proportion to their weights, evenly interleaved.
+///
+/// Each candidate owns an arc of a circle, sized by its weight. Each pick advances around the circle by the
+/// golden ratio. These steps spread evenly over the circle, so even a short run of picks gives each candidate
+/// close to its share.
 #[derive(Debug)]
 pub struct WeightedRoundRobin {
     counter: AtomicU64,
@@ -120,7 +122,7 @@ impl Default for WeightedRoundRobin {
     }
 }
 
-/// 2⁶⁴ divided by the golden ratio.
+/// The distance that weighted round robin advances per pick: 2⁶⁴ divided by the golden ratio.
 const GOLDEN_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 impl Picker for WeightedRoundRobin {
@@ -143,7 +145,7 @@ impl Picker for Random {
     }
 }
 
-/// Picks a random instance, by weight.
+/// Picks a random instance, with a probability proportional to its weight.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WeightedRandom;
 
@@ -153,7 +155,7 @@ impl Picker for WeightedRandom {
     }
 }
 
-/// Picks the one of two random instances that has fewer requests in flight relative to its weight.
+/// Samples two random instances, and picks the one with fewer requests in flight relative to its weight.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeastRequest;
 
@@ -167,8 +169,9 @@ impl Picker for LeastRequest {
 /// is higher than any real latency.
 const UNKNOWN_LATENCY: f64 = 1000.0;
 
-/// Picks the one of two random instances that has the lower product of latency and requests in flight. An
-/// instance that was never called ranks first, and one whose first response is still outstanding ranks last.
+/// Samples two random instances, and picks the one with the lower cost. The cost grows with the instance's
+/// latency and with its requests in flight. An instance that was never called has the lowest cost, and one
+/// that has not yet sent its first response has the highest.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PeakEwma;
 
@@ -182,8 +185,8 @@ impl Picker for PeakEwma {
     }
 }
 
-/// Picks the one of two random instances that reports the lower load. An instance that reports no load counts
-/// as half loaded.
+/// Samples two random instances, and picks the one that reports the lower load. An instance that reports no
+/// load counts as half loaded.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LeastLoad;
 
@@ -193,9 +196,9 @@ impl Picker for LeastLoad {
     }
 }
 
-/// Picks by consistent hashing (ring or Maglev table) with bounded loads. If the key's owner has 25 % more of
-/// this client's requests in flight than the average, the next instance gets the request. A request without a
-/// key uses a random hash.
+/// Picks by consistent hashing (ring or Maglev table) with bounded loads. The instance that owns the key gets
+/// the request, unless it has 25 % more requests in flight than the average instance. In that case the next
+/// instance gets it. Only this client's requests are counted. A request without a key uses a random hash.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ByKey {
     slack: Slack,

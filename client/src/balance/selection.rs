@@ -1,5 +1,5 @@
-//! The instances that are currently eligible: healthy, connected, in the nearest failover tier, and of the
-//! right version.
+//! The instances that are currently eligible for requests: healthy, connected, in the nearest failover tier,
+//! and running a version that the policy routes traffic to.
 //!
 //! A selection is immutable. The channel builds a new one after each change.
 
@@ -73,7 +73,8 @@ pub struct Pool {
     ring: Option<KeyedPlacement>,
 }
 
-/// A hash placement of *all* serving instances, with each one's index among the candidates, if it is one.
+/// A consistent hash ring or Maglev table over *all* serving instances, including those that are not
+/// candidates. `candidates` maps each of these instances to its candidate index, if it has one.
 struct KeyedPlacement {
     placement: Arc<dyn Placement>,
     candidates: Vec<Option<usize>>,
@@ -128,8 +129,8 @@ impl Selection {
         let limit = self.policy.circuit_breaker.map_or(u64::MAX, |breaker| breaker.requests.into());
         let choice = Choice { pool, hash, limit };
         let picked = self.picker.pick(&choice).filter(|picked| choice.is_eligible(*picked));
-        // If the pick has failed since the selection was built, or is at its limit, fall back to any eligible
-        // candidate.
+        // The picked instance may have failed since the selection was built, or reached the circuit breaker's
+        // limit. In that case fall back to any eligible candidate.
         let picked = picked.or_else(|| {
             let (count, start) = (pool.candidates.len(), fastrand::usize(..pool.candidates.len().max(1)));
             (0..count).map(|step| (start + step) % count).find(|index| choice.is_eligible(*index))
@@ -180,8 +181,8 @@ impl Pool {
         Pool { candidates, weights, ring }
     }
 
-    /// Returns the candidate indexes for this hash: the owner first, then its fallbacks. Empty unless the
-    /// policy uses consistent hashing.
+    /// Returns the candidate indexes for a key's hash: first the instance that owns the key, then its
+    /// fallbacks. Returns nothing unless the policy uses consistent hashing.
     pub fn walk(&self, hash: u64) -> impl Iterator<Item = usize> + '_ {
         let ring = self.ring.as_ref();
         ring.into_iter()
@@ -206,8 +207,8 @@ impl KeyedPlacement {
     }
 }
 
-/// Returns the instances in this caller's nearest usable failover tier. Critical instances count towards the
-/// size of their tier, but are not returned.
+/// Returns the instances in the caller's nearest usable failover tier. Instances whose health is critical
+/// count towards the size of their tier, but are not returned.
 fn nearest(
     service: &Service,
     known: Vec<WeightedTarget>,

@@ -4,8 +4,8 @@
 //! - an instance without a connection is not picked, even if the registry lists it as healthy; a task
 //!   reconnects with exponential backoff. A connection counts as broken after several consecutive request
 //!   timeouts;
-//! - at most the policy's share of all instances is ejected for failures at once. An instance without a
-//!   connection does not count as ejected.
+//! - the service's policy limits the fraction of instances that may be ejected at the same time. An instance
+//!   without a connection does not count as ejected.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -28,15 +28,15 @@ const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 /// The idle time before TCP keepalive probes start, and the timeout of HTTP/2 pings.
 const KEEPALIVE: Duration = Duration::from_secs(10);
-/// The HTTP/2 ping interval. gRPC servers close a connection that pings more often than every 5 minutes, or
-/// while no call is active.
+/// The HTTP/2 ping interval. It is just over 5 minutes, because gRPC servers close a connection that pings
+/// more often than that.
 const PING: Duration = Duration::from_secs(310);
 /// How often an instance's weight is recomputed during slow start.
 const SLOW_START_TICK: Duration = Duration::from_millis(250);
-/// The maximum ejection time, as a multiple of the base ejection time. An instance's ejection count is reset
-/// after it has been back in service for this long.
+/// The maximum ejection time, as a multiple of the policy's base ejection time. Once an instance has been
+/// back in service for the maximum ejection time, its ejection count is reset.
 const EJECTION_FACTOR_MAX: u32 = 10;
-/// A request that times out sooner than this does not count as a sign of a broken connection.
+/// The shortest request timeout that counts as evidence of a broken connection. Shorter timeouts are ignored.
 const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// The time constant of the exponentially weighted average latency.
 const DECAY: Duration = Duration::from_secs(10);
@@ -112,8 +112,9 @@ impl Target {
         self.changed.notify_one();
     }
 
-    /// Records that a request on connection `number` timed out after `after`. Several consecutive timeouts
-    /// close the connection, which TCP alone would keep retrying for minutes.
+    /// Records that a request on connection `number` timed out after the duration `after`. Closes the
+    /// connection after several consecutive timeouts, because TCP would take minutes to detect that it is
+    /// dead.
     pub(super) fn record_timeout(&self, number: u64, after: Duration) {
         if after < COUNTED_TIMEOUT_MIN {
             return;
@@ -194,7 +195,8 @@ impl Target {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends an expired ejection, and returns the instance's slow-start weight factor (0 to 1).
+    /// Returns the instance to service if its ejection time has elapsed. Returns its slow-start weight factor
+    /// (0 to 1).
     fn refresh(&self, now: Instant, slow_start: Duration) -> f64 {
         let mut times = self.times();
         if times.ejected_until.is_some_and(|until| now >= until) {
@@ -277,8 +279,8 @@ impl Targets {
     ) -> Selection {
         let policy = service.policy();
         self.slow_start = Duration::from_millis(policy.outlier.slow_start_ms.into());
-        // Include instances of linked clusters: this client may be unable to reach local ones that the
-        // registry lists as healthy.
+        // Also connect to instances of linked clusters, as a fallback: the registry may list local instances
+        // as healthy even though this client cannot reach them.
         let candidates = service.candidates();
         // The candidates are sorted by id, so binary search works.
         let find = |id: &String| candidates.binary_search_by(|entry| entry.instance.id.cmp(id)).ok();

@@ -76,7 +76,7 @@ fn shares(selection: &Selection, picks: usize) -> BTreeMap<String, usize> {
 fn round_robin_spreads_picks_evenly_by_weight() {
     let fixture = Fixture::new(with(Balancing::WeightedRoundRobin), instances(&[1, 2, 7]));
     let selection = fixture.select(&Locale::default());
-    // The shares must hold in every run of 100 picks, not only on average.
+    // Each instance must get its weighted share in every run of 100 picks, not only on average.
     for _ in 0..50 {
         let shares = shares(&selection, 100);
         for (id, due) in [("i00", 10), ("i01", 20), ("i02", 70)] {
@@ -140,7 +140,7 @@ fn a_key_stays_with_its_owner_until_that_is_full() {
                 "the picker agrees with the ring"
             );
         }
-        // All requests have one key: no instance gets more than a quarter above the mean.
+        // Even if all requests have the same key, no instance gets more than 25 % above the mean load.
         for placed in 1..=100u64 {
             let id = pick("customer-42");
             let held = fixture.targets[&id].in_flight.fetch_add(1, Ordering::Relaxed) + 1;

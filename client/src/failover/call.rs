@@ -10,11 +10,12 @@ use tonic::Status;
 use super::{Connection, Failover, Unreachable, backoff};
 use crate::tls::explain;
 
-/// The default of [`Timeouts::attempt`], unless half of the total is less.
+/// The default of [`Timeouts::attempt`]. It is capped at half of [`Timeouts::total`].
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Longer timeouts are clamped to this value, so that deadlines cannot overflow.
+/// The upper limit of a call's total timeout. It keeps the deadline calculation from overflowing.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// An attempt counts as progress if it receives at least this many bytes more than any earlier attempt.
+/// The minimum progress of a retry, in bytes. If an attempt receives this many more bytes than any earlier
+/// attempt, the call's deadline is extended.
 const PROGRESS_MIN: u64 = 16 << 10;
 
 /// The retry policy of a request.
@@ -33,9 +34,10 @@ pub enum Retry {
 /// How long a call may go without progress. Transferring the request or response counts as progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// The time after which the call fails.
+    /// How long the call may go without progress, across all attempts, before it fails.
     pub total: Duration,
-    /// The time after which a retryable request is sent to another member. It doubles after each expiry.
+    /// How long one attempt may go without progress before a retryable request is sent to another member.
+    /// This timeout doubles each time that it expires.
     pub attempt: Duration,
 }
 
@@ -52,7 +54,8 @@ pub enum CallError {
     /// No member could be reached. The request had no effect.
     #[error("{0}")]
     Unreachable(Unreachable),
-    /// The last member's error. Its kind is `OutcomeUnknown` if a write may have taken effect.
+    /// The error from the last member that was tried. Its kind is `OutcomeUnknown` if a write may have taken
+    /// effect.
     #[error("{0}")]
     Failed(Rejection),
 }
@@ -78,7 +81,7 @@ pub fn is_transient(error: &Rejection) -> bool {
     error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown
 }
 
-/// The state of one call.
+/// The retry state of one call, across all its attempts.
 struct Attempts {
     retry: Retry,
     timeouts: Timeouts,
@@ -115,7 +118,8 @@ impl Failover {
         timeouts: Timeouts,
         mut send: impl AsyncFnMut(Connection) -> Result<T, Status>,
     ) -> Result<T, CallError> {
-        // Only this loop is generic: `begin` and `fail` are compiled once for all calls.
+        // Keep this generic loop small. Most of the logic is in `begin` and `fail`, which are not generic and
+        // so are compiled only once.
         let timeouts = Timeouts { total: timeouts.total.min(TIMEOUT_MAX), ..timeouts };
         let mut attempts = Attempts {
             retry,
@@ -201,11 +205,13 @@ impl Failover {
             Retry::Write => error.kind.is_retryable(),
             Retry::MultiStepWrite => false,
         };
-        // The backoff grows once per pass over the endpoints, so the first pass is fast.
+        // Increase the backoff only after every endpoint has been tried, so that the first failovers are
+        // fast.
         let pause = backoff(attempts.failures / self.targets.len() as u32);
         attempts.failures += 1;
-        // If the member was slow to reject the request, a retry would time out and hide the reason. So
-        // require enough time for an equally slow attempt, unless an untried member is left.
+        // If the member was slow to reject the request, a retry might time out, and the timeout would hide
+        // the member's error. So once all members have been tried, retry only if there is time for an equally
+        // slow attempt.
         let is_last_resort = !is_lost && attempts.failures as usize >= self.targets.len();
         let needed = if is_last_resort { pause + attempt.started.elapsed() } else { pause };
         if !may_repeat || needed >= attempts.time_left() {

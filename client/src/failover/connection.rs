@@ -21,13 +21,14 @@ use super::{STAGGER, Unreachable};
 use crate::error::{Error, Result};
 use crate::tls::{self, Tls};
 
-/// The minimum bytes per tick that count as progress of a request. Less than this is just ping traffic.
+/// The minimum number of bytes that must arrive in one tick to count as progress of a request. Smaller
+/// amounts are assumed to be ping traffic.
 const PROGRESS_MIN: u64 = 256;
 /// The timeout of HTTP/2 pings. It is effectively disabled, because [`Socket`] detects a dead member much
 /// earlier.
 const PING_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// An endpoint as it was configured.
+/// A configured member endpoint, with the settings for connecting to it.
 #[derive(Clone, Debug)]
 pub(super) struct Target {
     name: String,
@@ -47,7 +48,8 @@ impl Target {
         };
         let endpoint = Endpoint::from_shared(url)
             .map_err(|error| Error::BadArguments(format!("endpoint {name:?}: {error}")))?
-            // Covers name resolution and the TLS handshake, which take several round trips.
+            // The connect timeout is doubled, because name resolution and the TLS handshake take several
+            // round trips.
             .connect_timeout(keep_alive_timeout * 2)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(8 << 20)
@@ -78,7 +80,7 @@ impl Target {
         let phase = phase.wait_for(|phase| *phase != Phase::Opening).await.map(|phase| *phase);
         match phase {
             Ok(Phase::Open | Phase::Closed) => Ok(Connection { index, channel, traffic }),
-            _ => Err(failed("accepts connections but does not respond", None)),
+            _ => Err(failed("the endpoint accepts connections but does not respond", None)),
         }
     }
 
@@ -99,8 +101,8 @@ impl Target {
         let mut attempts = FuturesUnordered::new();
         let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name resolved to no addresses");
         loop {
-            // TCP retransmits a lost SYN at growing intervals, so a new attempt finds a recovered member
-            // sooner.
+            // Time out each TCP connect. TCP retransmits a lost SYN at growing intervals, so a new attempt
+            // reaches a recovered member sooner than waiting would.
             let attempt = |address| timeout(self.keep_alive_timeout, TcpStream::connect(address));
             attempts.extend(addresses.next().map(attempt));
             match timeout(STAGGER, attempts.next()).await {
@@ -160,7 +162,8 @@ impl Connection {
 
     async fn stalled(&self, timeout: Duration) {
         let mut idle = Duration::ZERO;
-        // The request's own headers must not extend a short timeout.
+        // Keep waiting while the request may still be uploading. Ignore upload times below one tick, so that
+        // sending a small request does not extend a short timeout.
         while idle < timeout || self.traffic.upload_time() >= TICK + (idle - timeout) {
             let before = self.traffic.received();
             let step = if idle < timeout { TICK.min(timeout - idle) } else { TICK };

@@ -43,10 +43,11 @@ use crate::tls::Tls;
 
 /// The delay before a connection attempt to the next endpoint starts in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
-/// After this long without a member that confirms a quorum, any member that responds is used.
+/// How long to search for a member that confirms a quorum. After this time, any member that responds is used.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// Bounds how long a client takes to notice that the cluster is back.
+/// The maximum delay between retries. It bounds how long a client takes to notice that the cluster has
+/// recovered.
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
 /// Returns the delay after `failures` failed attempts: exponential, with jitter so that clients do not all
@@ -59,7 +60,7 @@ pub fn backoff(failures: u32) -> Duration {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Unreachable {
-    /// The endpoint and its error.
+    /// A description of the failure, with the endpoint's address if it is known.
     pub reason: String,
     /// Why the TLS handshake failed, if that was the cause.
     pub tls: Option<String>,
@@ -89,7 +90,7 @@ enum Candidate {
 impl Failover {
     pub(crate) fn new(endpoints: &[String], tls: &Tls, keep_alive_timeout: Duration) -> Result<Failover> {
         if endpoints.is_empty() {
-            return Err(Error::BadArguments("no endpoints".into()));
+            return Err(Error::BadArguments("no endpoints were configured: add a member's address".into()));
         }
         let targets = endpoints.iter().map(|name| Target::parse(name, tls, keep_alive_timeout));
         let targets = targets.collect::<Result<Vec<Target>>>()?;
@@ -144,8 +145,8 @@ impl Failover {
         Ok(self.current.insert(connection).clone())
     }
 
-    /// Connects to the best available member, by the rules in the module documentation. Does not cache the
-    /// connection.
+    /// Connects to the first member that confirms a quorum or, failing that, to any member that responds.
+    /// Does not cache the connection.
     pub(crate) async fn search(
         &self,
         excluded: &[usize],
@@ -206,8 +207,9 @@ impl Failover {
         }
     }
 
-    /// Returns a member to use even though it has not confirmed a quorum. The member that failed last is
-    /// skipped while others are still connecting; otherwise it would always win against a more distant one.
+    /// Returns a member to use when none has confirmed a quorum. The member that failed most recently is
+    /// skipped while others are still connecting. Otherwise a nearby faulty member would always be chosen
+    /// over a more distant healthy one.
     fn fallback<'a>(&self, candidates: &'a [Candidate], is_due: bool) -> Option<&'a Connection> {
         let is_connecting = candidates.iter().any(|candidate| matches!(candidate, Candidate::Connecting));
         let syncing = candidates.iter().filter_map(|candidate| match candidate {
@@ -228,7 +230,8 @@ impl Failover {
 async fn probe(rank: usize, connection: Connection) -> (usize, Candidate) {
     match connection.sync().await {
         Err(status) if is_transient(&classify(&status)) => (rank, Candidate::Stale(connection)),
-        // Any other error is not specific to this member, so use the member and let the caller see the error.
+        // The sync succeeded, or failed with an error that every member would return. Use this member, so
+        // that the caller sees any such error.
         _ => (rank, Candidate::Current(connection)),
     }
 }

@@ -15,30 +15,34 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// The resolution of timeouts. Counting ticks keeps a pause of this process from being blamed on the member.
+/// The interval of the idle timer. Idle time is counted in ticks rather than read from the clock, so that a
+/// pause of this process does not make the member appear unresponsive.
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// The upload rate of the slowest supported link, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 64 << 10;
-/// A member's flow control window for one stream. No more than this is in flight without a response.
+/// The size of a member's flow control window for one stream, in bytes. The client cannot send more than this
+/// before the member acknowledges some of it.
 const IN_FLIGHT_MAX: u64 = 1 << 20;
 
-/// Once this many bytes are in flight, the writes count as an upload.
+/// The number of unacknowledged bytes from which outgoing data counts as an upload, whose progress is
+/// tracked.
 const UPLOAD_BYTES_MIN: u64 = 64 << 10;
-/// The number of reads after the start of an upload that may just acknowledge earlier pings or settings.
+/// How many socket reads to ignore after an upload starts. These reads may only acknowledge earlier pings or
+/// settings, so they do not show that the upload is progressing.
 const EARLIER_READS_MAX: u64 = 3;
 
 /// The life cycle of a socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum Phase {
-    /// Nothing has been received yet. A TCP connect alone means little: the kernel also accepts for a frozen
-    /// process.
+    /// The member has sent nothing yet. A successful TCP connect does not show that the member is alive,
+    /// because the kernel accepts connections even for a frozen process.
     #[default]
     Opening,
     /// The member has sent something.
     Open,
-    /// Closed before the member sent anything.
+    /// The socket closed before the member sent anything.
     Failed,
-    /// Closed after the member had sent something.
+    /// The socket closed after the member had sent data.
     Closed,
 }
 
@@ -59,7 +63,8 @@ impl Traffic {
         self.received.load(Relaxed)
     }
 
-    /// Returns how long the written bytes may still need to reach the member, which cannot respond before that.
+    /// Estimates how long the bytes already written still need to reach the member. The member cannot respond
+    /// before they arrive.
     pub(super) fn upload_time(&self) -> Duration {
         Duration::from_millis(self.in_flight.load(Relaxed) * 1000 / UPLOAD_RATE_MIN)
     }
@@ -71,7 +76,8 @@ impl Traffic {
         if self.earlier_reads.fetch_update(Relaxed, Relaxed, |reads| reads.checked_sub(1)).is_ok() {
             return;
         }
-        // During an upload the member sends a window update when half of the window has arrived.
+        // Assume that this read is a window update. A member sends one when it has received half of the flow
+        // control window, so halve the estimate of bytes in flight.
         self.in_flight.store(self.in_flight.load(Relaxed) / 2, Relaxed);
     }
 

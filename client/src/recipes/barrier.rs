@@ -72,7 +72,8 @@ impl Barrier {
                 return Ok(());
             }
             wait_for_event(changed).await?;
-            // The watch reports every change after the first read, so session consistency is now sufficient.
+            // Only the first read must be linearizable. The watch has reported every change since then, so
+            // later reads can use session consistency.
             consistency = Consistency::Session;
         }
     }

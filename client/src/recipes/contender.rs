@@ -29,8 +29,8 @@ use crate::error::{Error, Result};
 use crate::pending::Pending;
 use crate::watch::OneShot;
 
-/// How long a contender trusts a read of its own node. After that it re-reads the queue before reporting that
-/// it is first.
+/// How long a contender may assume that its own node still exists after reading it. Once the read is older,
+/// the contender reads the queue again before it reports that it is first.
 const OWN_READ_MAX_AGE: Duration = Duration::from_millis(50);
 
 /// The delay before retrying a failed check of the contender's own node.
@@ -93,8 +93,8 @@ impl Contender {
         self.before_in(queue)
     }
 
-    /// Returns at least the two nearest predecessors in queue order, or all if there are fewer. The reads are
-    /// queued before the future is polled.
+    /// Returns the names of this contender's nearest predecessors in queue order: at least two, unless fewer
+    /// exist. The reads are queued immediately, before the future is polled.
     pub(super) fn nearest(&self) -> impl Future<Output = Result<Vec<String>>> {
         let pending = self.number().map(|own| (own, nearest::list_pages(&self.client, &self.parent, own)));
         let check_own_node = self.check_own_node();
@@ -118,9 +118,9 @@ impl Contender {
         list.into_future()
     }
 
-    /// Queues a read that checks that this contender's node still exists. Sent after a read of the queue, it
-    /// confirms that the queue was not deleted and recreated, in which case another contender may have the
-    /// same name.
+    /// Queues a read that checks that this contender's node still exists. Call this after reading the queue,
+    /// to confirm that the queue was not deleted and recreated. In a recreated queue, another contender may
+    /// have this contender's name.
     fn check_own_node(&self) -> impl Future<Output = Result<()>> {
         let own = self.client.exists(self.path()).consistency(Consistency::Session).into_future();
         async move {
@@ -140,9 +140,9 @@ impl Contender {
 
     /// Waits until this contender is first.
     ///
-    /// With several predecessors, this watches the second nearest. Once that one is deleted, the nearest is
-    /// usually the holder. That is confirmed while the lock is still held, so the handover needs no further
-    /// read.
+    /// A contender with several predecessors watches the second nearest one. When that node is deleted, the
+    /// nearest predecessor usually holds the lock, and the contender reads the queue to confirm this. The
+    /// contender can then take over as soon as the holder's node is deleted, without another read.
     pub(super) async fn wait_until_first(&self) -> Result<()> {
         let mut likely_holder: Option<String> = None;
         loop {
@@ -269,7 +269,8 @@ impl Drop for PendingCreate {
     fn drop(&mut self) {
         let Some(pending) = self.pending.take() else { return };
         let client = self.client.clone();
-        // The task ends when the response arrives or the session ends.
+        // The spawned cleanup task cannot leak: it ends when the create's response arrives or the session
+        // ends.
         self.client.handle.runtime().spawn(async move {
             if let Ok(created) = pending.await {
                 client.queue_delete_own(&created.path, created.stat.czxid);
@@ -309,7 +310,9 @@ pub(super) fn require_stat(path: &str, stat: Option<Stat>) -> Result<Stat> {
 fn lost(token: Zxid) -> Error {
     let error = quorate_core::error::Error::new(
         ErrorKind::GuardFailed,
-        format!("the contender node with fencing token {token} was deleted"),
+        format!(
+            "the contender node with fencing token {token} was deleted, so its lock, leadership or position is lost"
+        ),
     );
     Error::Refused { error, zxid: token }
 }

@@ -1,9 +1,10 @@
 //! A double barrier: no participant starts before all have entered, and none continues before all have left.
 //!
 //! Participants are ephemeral nodes under `<path>/members`. The participant that sees that all have entered
-//! creates `<path>/ready`. A round consists of the participants that were created before its `ready` node. So
-//! a fast participant of the next round does not start before this round has ended, and this round does not
-//! wait for it. If all participants crash during a round, the next one to enter deletes `ready`.
+//! creates `<path>/ready`. A round consists of the participants that entered before its `ready` node was
+//! created. A participant that enters later belongs to the next round: it waits until the current round has
+//! ended, and the current round does not wait for it. If all participants crash during a round, the next one
+//! to enter deletes `ready`.
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
@@ -35,7 +36,7 @@ impl DoubleBarrier {
     /// The session has ended; `GuardFailed` if another client deleted this participant's node.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the barrier again.
+    /// If the future is dropped, this participant leaves the barrier.
     pub async fn enter(&self) -> Result<DoubleBarrierGuard> {
         let (members, ready) = (child(&self.path, "members"), child(&self.path, "ready"));
         let member = Contender::join(&self.client, &members, Bytes::new()).await?;
@@ -50,7 +51,8 @@ impl DoubleBarrier {
                 end_round(&self.client, &members, &ready, round).await?;
                 continue;
             }
-            // The last participant to enter sees all the others.
+            // The last participant to enter has all the others as predecessors, so it creates the `ready`
+            // node.
             if member.before(false).await?.len() + 1 >= self.members {
                 match self.client.create(&ready, Bytes::new()).await {
                     Ok(_) => {}
@@ -66,7 +68,7 @@ impl DoubleBarrier {
 
 /// A guard for a participant that has entered a [`DoubleBarrier`] and not yet left it.
 #[derive(Debug)]
-#[must_use = "dropping it leaves the barrier without waiting for the others"]
+#[must_use = "dropping the guard leaves the barrier without waiting for the others"]
 pub struct DoubleBarrierGuard {
     member: Contender,
     members: String,
@@ -81,7 +83,7 @@ impl DoubleBarrierGuard {
     /// The session has ended.
     ///
     /// # Cancel safety
-    /// The leave is queued when the future is first polled.
+    /// The request to leave is queued when the future is first polled.
     pub async fn leave(self) -> Result<()> {
         let DoubleBarrierGuard { member, members, ready, round } = self;
         let client = member.client().clone();

@@ -126,7 +126,7 @@ impl LeaderObserver {
 /// A guard for a won election. Leadership lasts until the guard is dropped or the session ends. Dropping the
 /// guard resigns in the background.
 #[derive(Debug)]
-#[must_use = "dropping it resigns"]
+#[must_use = "dropping the guard gives up the leadership"]
 pub struct Leadership {
     contender: Contender,
     election: String,
@@ -164,7 +164,7 @@ impl Leadership {
         self.contender.lost().await
     }
 
-    /// Resigns, and waits until another candidate may lead.
+    /// Gives up the leadership, and waits until the resignation is committed.
     ///
     /// # Errors
     /// Fails if the session has ended, which also ends the leadership.

@@ -34,13 +34,14 @@ impl Group {
         Group { client: client.clone(), path: path.into() }
     }
 
-    /// Joins the group for as long as the returned membership lives.
+    /// Joins the group. The member stays in the group until the returned guard is dropped or the session
+    /// ends.
     ///
     /// # Errors
     /// The session has ended; `NoAuth`.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the group again.
+    /// If the future is dropped, this member leaves the group.
     pub async fn join(&self, data: impl Into<Bytes>) -> Result<Membership> {
         let contender = Contender::join(&self.client, &self.path, data.into()).await?;
         Ok(Membership { contender })
@@ -121,7 +122,7 @@ impl GroupObserver {
 /// A guard for a group membership, which lasts until the guard is dropped or the session ends. Dropping the
 /// guard leaves the group in the background.
 #[derive(Debug)]
-#[must_use = "dropping it leaves the group"]
+#[must_use = "dropping the guard leaves the group"]
 pub struct Membership {
     contender: Contender,
 }
@@ -162,7 +163,7 @@ impl Membership {
     /// Fails if the session has ended, which also ends the membership.
     ///
     /// # Cancel safety
-    /// The leave is queued when the future is first polled.
+    /// The request to leave is queued when the future is first polled.
     pub async fn leave(self) -> Result<()> {
         self.contender.leave().await
     }

@@ -88,7 +88,7 @@ impl Lock {
 /// A guard for an acquired lock. The lock is held until the guard is dropped or the session ends. Dropping
 /// the guard releases the lock in the background.
 #[derive(Debug)]
-#[must_use = "dropping it releases the lock"]
+#[must_use = "dropping the guard releases the lock"]
 pub struct LockGuard {
     contender: Contender,
 }
@@ -114,7 +114,7 @@ impl LockGuard {
         self.contender.lost().await
     }
 
-    /// Releases the lock, and waits until others can take it.
+    /// Releases the lock, and waits until the release is committed.
     ///
     /// # Errors
     /// Fails if the session has ended, which also releases the lock.

@@ -13,7 +13,8 @@ use crate::pending::Pending;
 
 /// The number of children to list from the front of the queue: enough for a contender and two predecessors.
 const FIRST: u32 = 3;
-/// How many sequence numbers before the contender's own are searched for two predecessors.
+/// The size of the search window: how many sequence numbers below the contender's own are searched for its
+/// two nearest predecessors.
 const NEAR: u32 = 32;
 /// A name that sorts after every contender name of this SDK.
 const AFTER_ALL: &str = "lock-:";
@@ -23,8 +24,8 @@ pub(super) fn list_pages(client: &Client, parent: &str, own: u32) -> Pending<Vec
     lists(client, &pages(own).map(|(after, limit)| client.list(parent).after(after).limit(limit)))
 }
 
-/// Returns the start name and limit of each list: the front of the queue, foreign names, and nearby
-/// contenders.
+/// Returns the start name and limit of three list requests. They cover the front of the queue, the names that
+/// sort after all of this SDK's contenders, and the contenders just before sequence number `own`.
 fn pages(own: u32) -> [(String, u32); 3] {
     let near = format!("{CONTENDER}{:010}", own.saturating_sub(NEAR + 1));
     [(String::new(), FIRST), (AFTER_ALL.to_owned(), 1), (near, NEAR)]

@@ -11,7 +11,8 @@ use crate::client::Client;
 use crate::error::Result;
 
 const PREFIX: &str = "item-";
-/// The number of items to read at once, so that losing one to another consumer needs no new read.
+/// The number of items to read at once. If another consumer takes the first item, this consumer can try the
+/// next one without reading again.
 const PREFETCH: u32 = 16;
 
 /// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
@@ -24,8 +25,8 @@ pub struct Queue {
 /// An item of a [`Queue`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// The path of the item's node. After [`Queue::peek`], delete it in the transaction that processes the
-    /// item.
+    /// The path of the item's node. After [`Queue::peek`], delete this node in the same transaction that
+    /// processes the item.
     pub path: String,
     /// The zxid at which the item was added. Later items have higher tokens.
     pub token: Zxid,
@@ -124,7 +125,8 @@ impl Queue {
                 return Ok(items);
             }
             wait_for_event(changed).await?;
-            // The watch reports every change after the first read, so session consistency is now sufficient.
+            // Only the first read must be linearizable. The watch has reported every change since then, so
+            // later reads can use session consistency.
             consistency = Consistency::Session;
         }
     }

@@ -61,9 +61,9 @@ macro_rules! guard {
     ($guard:ident, $doc:literal) => {
         #[doc = $doc]
         ///
-        /// Dropping it releases the lock without waiting.
+        /// Dropping the guard releases the lock in the background.
         #[derive(Debug)]
-        #[must_use = "dropping it releases the lock"]
+        #[must_use = "dropping the guard releases the lock"]
         pub struct $guard {
             contender: Contender,
         }
@@ -88,7 +88,7 @@ macro_rules! guard {
                 self.contender.lost().await
             }
 
-            /// Releases the lock, and waits until others can take it.
+            /// Releases the lock, and waits until the release is committed.
             ///
             /// # Errors
             /// Fails if the session has ended, which also releases the lock.

@@ -63,7 +63,7 @@ impl Semaphore {
 /// An acquired permit. It is held until this value is dropped or the session ends. Dropping it releases the
 /// permit in the background.
 #[derive(Debug)]
-#[must_use = "dropping it releases the permit"]
+#[must_use = "dropping the permit releases it"]
 pub struct Permit {
     contender: Contender,
 }
@@ -88,7 +88,7 @@ impl Permit {
         self.contender.lost().await
     }
 
-    /// Releases the permit, and waits until others can acquire it.
+    /// Releases the permit, and waits until the release is committed.
     ///
     /// # Errors
     /// Fails if the session has ended, which also releases the permit.

@@ -190,8 +190,8 @@ impl Follower {
                 .iter()
                 .map(|path| {
                     let list = self.client.list(path).with_stat().with_data();
-                    // Pipeline the lists. Unlike `send`, `into_future` lets a retry see this session's later
-                    // writes.
+                    // Pipeline the list requests. Use `into_future` rather than `send`, so that they are
+                    // retried after a reconnect instead of failing with `Overtaken`.
                     list.consistency(Consistency::Session).into_future()
                 })
                 .collect();

@@ -43,7 +43,7 @@ impl RegistrationState {
 /// A registered instance that is registered again whenever its session expires. See
 /// [`Registry::keep_registered`]. Dropping it removes the instance without waiting.
 #[derive(Debug)]
-#[must_use = "dropping it removes the instance"]
+#[must_use = "dropping the registration removes the instance"]
 pub struct ManagedRegistration {
     service: ServiceName,
     id: String,

@@ -48,7 +48,7 @@ use crate::error::{Error, Result};
 use crate::session::{ReadOrder, SessionState};
 use crate::watch::{NodeEvent, Watch, WatchEvent};
 
-/// The maximum number of attempts of a write that conflicts with other clients' writes.
+/// How many times a registry write is attempted if it keeps conflicting with other clients' writes.
 const ATTEMPTS_MAX: usize = 8;
 /// The capacity of a [`ServiceFollower`]'s event queue.
 const EVENT_QUEUE_CAPACITY: usize = 16_384;
@@ -248,7 +248,8 @@ impl Registry {
         let mut instance = instance.clone();
         instance.init_health(None);
         let instance = &instance;
-        // The common case: the id is free, and the service exists.
+        // First try a plain create, which succeeds in the common case: the instance id is free and the
+        // service exists.
         let create = registration::register(service, instance, session, None);
         let mut write = create.map_err(|error| self.rejected(error))?;
         let mut last = None;
@@ -341,11 +342,11 @@ impl Registry {
     }
 }
 
-/// A registered instance. It lives as long as this value and the session. Dropping it removes the instance
-/// without waiting, unless another registration has replaced it. [`Registry::keep_registered`] also
-/// registers again after the session is lost.
+/// A registered instance. The instance stays registered until this value is dropped or the session ends.
+/// Dropping this value removes the instance in the background, unless another registration has replaced it.
+/// To register again automatically after a session expires, use [`Registry::keep_registered`].
 #[derive(Debug)]
-#[must_use = "dropping it removes the instance"]
+#[must_use = "dropping the registration removes the instance"]
 pub struct Registration {
     registry: Registry,
     service: ServiceName,
@@ -450,8 +451,8 @@ impl ServiceFollower {
                         shared.store(service);
                         sender.send_replace((version, None));
                     }
-                    // For example, the request queue is full. The copy stays stale until a full reload
-                    // succeeds.
+                    // A read failed with a transient error, such as a full request queue. The local copy of
+                    // the service stays stale until a full reload succeeds.
                     Err(error) if error.is_retryable() => {
                         source.needs_reload = true;
                         tokio::time::sleep(RETRY_DELAY).await;
@@ -501,8 +502,8 @@ struct Updater {
     /// An event that is held back, because more events of its transaction may still be in flight.
     held: Option<NodeEvent>,
     catalog: Catalog,
-    /// Whether a node was read during this catch-up round. Its data may be newer than the events received so
-    /// far.
+    /// Whether a node was read from the member during this catch-up round. The data that was read may be
+    /// newer than the events received so far.
     has_read: bool,
     /// Whether an event was dropped because a read failed. If so, the whole service must be reloaded.
     needs_reload: bool,
@@ -527,14 +528,17 @@ impl Updater {
         self.catch_up().await
     }
 
-    /// Applies events up to a transaction boundary, and returns the resulting service. A response arrives
-    /// after the events of every change that it reflects. So all events up to its zxid have arrived, while
-    /// those of a later transaction may be incomplete.
+    /// Applies events up to a transaction boundary, and returns the resulting service.
+    ///
+    /// To find a boundary, this sends a read. A member sends all events up to a response's zxid before the
+    /// response, so those transactions are complete. Events with a later zxid are held back, because the rest
+    /// of their transaction may not have arrived.
     async fn catch_up(&mut self) -> Result<Arc<Service>> {
         loop {
             self.has_read = false;
             let applied_zxid = self.applied_zxid().await?;
-            // Bypass tokio's cooperative budget, which would report queued events as pending.
+            // Bypass tokio's cooperative scheduling budget. Otherwise the poll could return `Pending` even
+            // though events are queued.
             while self.held.is_none()
                 && let Some(event) = tokio::task::unconstrained(self.watch.next()).now_or_never()
             {
@@ -548,7 +552,8 @@ impl Updater {
             if !self.has_read {
                 return Ok(self.settle());
             }
-            // A read in this round may have returned newer data, so catch up again.
+            // A read in this round may have returned data that is newer than the applied events, so run
+            // another round.
             if let Some(event) = self.held.take() {
                 self.apply(event).await?;
             }

@@ -5,8 +5,9 @@
 //!   the node's czxid and version;
 //! - it recreates the node only after searching the change log for a deregistration.
 //!
-//! A deletion event does not name its cause. So each registration also creates an ephemeral *marker* node. The end
-//! of the session deletes both in one transaction; a deregistration leaves the marker.
+//! A deletion event does not say whether the instance expired or was deregistered. To tell the two apart,
+//! each registration also creates an ephemeral *marker* node. When the session ends, the instance's node and
+//! the marker are deleted in one transaction. A deregistration leaves the marker in place.
 
 use std::collections::VecDeque;
 
@@ -25,10 +26,11 @@ use crate::failover::backoff;
 use crate::session::SessionState;
 use crate::watch::{NodeEvent, WatchEvent};
 
-/// The maximum number of sessions to remember whose registration attempt had an unknown outcome.
+/// The maximum number of sessions that the task remembers as possible owners of the instance's node. A
+/// session is a possible owner if its registration attempt had an unknown outcome.
 const SESSIONS_MAX: usize = 16;
-/// The watch capacity for a replay. It exceeds what the change log holds for one node, so a replay never
-/// pauses.
+/// The event capacity of a watch that replays the change log. The change log holds fewer events than this for
+/// one node, so the watch never fills up and pauses.
 const REPLAY_MAX: usize = 1 << 20;
 
 pub(super) struct RegistrationTask {
@@ -37,11 +39,11 @@ pub(super) struct RegistrationTask {
     /// The registry handle of the newest session.
     registry: Registry,
     service: ServiceName,
-    /// The last known record.
+    /// The last known registry record of the instance.
     instance: Instance,
     /// The sessions that may own the instance's node, oldest first.
     sessions: VecDeque<SessionId>,
-    /// Makes this task's marker paths unique within a session.
+    /// A random number that makes this task's marker paths unique within a session.
     nonce: u32,
     /// The zxid up to which the instance is known not to have been deregistered.
     checked: Zxid,
@@ -101,12 +103,12 @@ impl RegistrationTask {
                 | ErrorKind::NoNode
                 | ErrorKind::BadVersion
                 | ErrorKind::GuardFailed => {}
-                // The expired session counts against quotas until the cluster has ended it too.
+                // Retry: the expired session still counts against quotas until the cluster has ended it.
                 ErrorKind::QuotaExceeded => {}
                 _ if error.is_retryable() => {}
                 _ => return RegistrationState::Failed(error),
             }
-            tracing::debug!(service = %self.service, id = self.instance.id, %error, "registration check failed");
+            tracing::debug!(service = %self.service, id = self.instance.id, %error, "registration check failed; retrying");
             sleep(backoff(failures)).await;
             failures = failures.saturating_add(1);
         }
@@ -144,7 +146,8 @@ impl RegistrationTask {
                 }
                 Err(error) if error.kind() != ErrorKind::NoNode => return Err(error),
                 gone => {
-                    // The sync fails if the node was deleted because the session expired.
+                    // Rule out a session expiry as the cause of the deletion: this sync fails if the session
+                    // has expired.
                     client.sync("/").await?;
                     let is_replaced = gone.is_ok();
                     return Ok(if is_replaced {
@@ -157,7 +160,8 @@ impl RegistrationTask {
             tokio::select! {
                 event = events.next() => drop(event.unwrap_or(Err(Error::Closed))?),
                 _ = session.changed() => {}
-                // Re-read periodically, so that `checked` stays within the range of the change log.
+                // Read the node periodically to advance `checked`. After an expiry, the change log must still
+                // reach back to that zxid.
                 () = sleep(client.session_timeout()) => {}
             }
         }
@@ -234,8 +238,8 @@ impl RegistrationTask {
         Ok(None)
     }
 
-    /// Replays the change log since `checked`, and returns the final state if the instance was removed other
-    /// than by an expiry. Also records the instance's last record.
+    /// Replays the change log after the zxid `checked`. Returns `Deregistered` or `Replaced` if that is why
+    /// the instance was removed, otherwise `None`. Also saves the latest instance record found in the log.
     async fn find_removal(&mut self) -> Result<Option<RegistrationState>> {
         let events = self.replay(&self.path(), self.checked).await?;
         let own: Vec<&NodeEvent> =
@@ -267,7 +271,7 @@ impl RegistrationTask {
     async fn replay(&self, path: &str, after: Zxid) -> Result<Vec<NodeEvent>> {
         let client = &self.registry.client;
         if after > client.last_zxid() {
-            // The cluster was created again, with a shorter history.
+            // The cluster has not reached this zxid, so it must have been recreated and has no such events.
             return Ok(Vec::new());
         }
         let watch = client.watch(path).since(Position::after(after)).with_value().capacity(REPLAY_MAX);
@@ -286,8 +290,8 @@ impl RegistrationTask {
         Ok(events)
     }
 
-    /// Deletes the instance's node and its marker, if the newest session owns them. A registration that is
-    /// still in flight is ordered before these requests.
+    /// Deletes the instance's node and its marker, if the newest session owns them. A session's requests are
+    /// applied in order, so this also removes a registration that is still in flight.
     async fn remove(&self) -> Result<()> {
         let client = &self.registry.client;
         let (path, session) = (self.path(), client.session_id());

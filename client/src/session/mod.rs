@@ -156,7 +156,7 @@ pub(crate) struct Handle {
 /// Opens a session and starts its task.
 pub(crate) async fn open(options: Options, connector: Connector) -> Result<Handle> {
     let (jobs, jobs_receiver) = mpsc::channel(options.outstanding_max);
-    // Control messages are bounded by the number of watches.
+    // An unbounded channel is safe here, because the number of watches limits the number of control messages.
     let (control, control_receiver) = mpsc::unbounded_channel();
     let shared = Arc::new(SharedState::default());
     let (state_sender, state) = watch::channel(SessionState::Connected);
@@ -203,7 +203,8 @@ impl Handle {
             self.jobs.try_send(Job { kind: JobKind::Write(operation), respond })
         {
             let jobs = self.jobs.clone();
-            // The task ends with the session at the latest, and the session's end deletes the node too.
+            // The spawned task waits at most until the session ends. The cluster then deletes the ephemeral
+            // node anyway.
             self.runtime.spawn(async move { drop(jobs.send(job).await) });
         }
     }

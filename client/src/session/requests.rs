@@ -21,40 +21,40 @@ pub(crate) struct Entry {
     pub(crate) request: v1::Request,
     pub(crate) respond: Responder,
     pub(crate) purpose: Purpose,
-    /// Whether the request was sent at least once. From then on a write may have been applied.
+    /// Whether the request was sent at least once. A write that was sent may have been applied.
     pub(crate) sent: bool,
-    /// For a read that must not see later writes: the number of the next write after it, which may not be
-    /// queued yet.
+    /// For a read that must not see later writes: the write number of the first write after this read. That
+    /// write may not have been queued yet.
     next_write: Option<WriteNumber>,
 }
 
 /// The effect that a response has on the session, besides being returned to the caller.
 #[derive(Debug)]
 pub(crate) enum Purpose {
-    /// No effect.
+    /// The response does not change the session's state.
     Call,
-    /// The watch with this key starts at the response's zxid.
+    /// The response confirms the watch with this key, which starts at the response's zxid.
     Watch(u64),
-    /// The credential is sent on every later connection.
+    /// The response confirms this credential, which is then sent on every later connection.
     Auth(v1::Credential),
-    /// The session is closed.
+    /// The response confirms that the session is closed.
     Close,
 }
 
 /// The queue of a session's outstanding requests.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    /// `None` marks a completed request. The front entry is never `None`.
+    /// The requests in xid order. `None` marks a completed request, and the front entry is never `None`.
     entries: VecDeque<Option<Entry>>,
     /// The xid of the front entry.
     front: u64,
     /// The xid of the next entry to send.
     next: u64,
-    /// The xids of the writes after `acknowledged`. `None` marks a completed write.
+    /// The xids of the writes whose numbers are above `acknowledged`. `None` marks a completed write.
     writes: VecDeque<Option<u64>>,
     acknowledged: u64,
-    /// Writes up to this number were applied before the reconnect. The member resends their responses on its
-    /// own.
+    /// The highest write number that was applied before the last reconnect. The client does not resend writes
+    /// up to this number, because the member resends their responses automatically.
     applied: u64,
 }
 
@@ -115,7 +115,7 @@ impl Requests {
         let mut taken = Vec::new();
         let mut bytes = 0;
         while self.has_unsent() && bytes < bytes_max {
-            let index = usize::try_from(self.next - self.front).expect("within the queue");
+            let index = usize::try_from(self.next - self.front).expect("a queue index fits in usize");
             if let Some(entry) = &mut self.entries[index] {
                 let number = entry.request.write_number;
                 if number == 0 || number > self.applied {
@@ -266,13 +266,13 @@ mod tests {
     #[test]
     fn a_reconnect_resends_only_outstanding_unapplied_requests() {
         let mut requests = Requests::default();
-        write(&mut requests); // 1: completed
-        read(&mut requests); // xid 1: no response
-        write(&mut requests); // 2: applied, no response
-        write(&mut requests); // 3: lost
+        write(&mut requests); // write 1: completed
+        read(&mut requests); // read with xid 1: its response is lost
+        write(&mut requests); // write 2: applied, but its response is lost
+        write(&mut requests); // write 3: lost before it is applied
         sent(&mut requests);
         requests.complete_write(WriteNumber(1)).expect("write 1 is outstanding");
-        write(&mut requests); // 4: not sent yet
+        write(&mut requests); // write 4: not sent yet
         assert!(overtaken(&mut requests, 2).is_empty(), "this read may see later writes");
         assert_eq!(sent(&mut requests), [1, -3, -4]);
         assert!(requests.complete_write(WriteNumber(2)).is_some(), "the member resends this response");
@@ -284,9 +284,9 @@ mod tests {
     fn a_strict_read_is_not_retried_after_a_later_write_applied() {
         let mut requests = Requests::default();
         read_at(&mut requests, ReadOrder::Strict); // xid 0
-        write(&mut requests); // 1: applied
+        write(&mut requests); // write 1: applied
         read_at(&mut requests, ReadOrder::Strict); // xid 2: after write 1
-        write(&mut requests); // 2: lost
+        write(&mut requests); // write 2: lost before it is applied
         read_at(&mut requests, ReadOrder::Strict); // xid 4
         sent(&mut requests);
         assert_eq!(overtaken(&mut requests, 1), [0]);
@@ -296,7 +296,7 @@ mod tests {
         // The connection fails again, and this time write 2 has been applied.
         assert_eq!(overtaken(&mut requests, 2), [2]);
         assert_eq!(sent(&mut requests), [4]);
-        write(&mut requests); // 3: not sent
+        write(&mut requests); // write 3: not sent yet
         assert!(overtaken(&mut requests, 2).is_empty());
         assert_eq!(sent(&mut requests), [4, -3]);
     }

@@ -2,8 +2,9 @@
 //! reconnects to another member when the connection fails.
 //!
 //! Invariants:
-//! - the deadline is measured from when the last acknowledged heartbeat (or the accepted `Connect`) was
-//!   *sent*, so the cluster cannot expire the session before it;
+//! - the session's deadline is measured from when the last acknowledged heartbeat (or the accepted `Connect`)
+//!   was *sent*. The cluster starts its timer later, on receipt, so it cannot expire the session before this
+//!   deadline;
 //! - a write is resent only with its original number and only in its own session. When the session ends,
 //!   writes in flight fail with `OutcomeUnknown`;
 //! - events are delivered before any response that arrived after them.
@@ -40,7 +41,8 @@ const FRAME_BYTES_MAX: usize = 256 << 10;
 /// The maximum size of one request, leaving headroom for the rest of its frame. A member closes the
 /// connection on an oversized frame.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The average delay before reconnecting if the last connection received nothing or the session moved.
+/// The average delay before reconnecting. It applies only if the last connection received no frames, or if
+/// another connection took over the session.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long to try to close the session after the last handle is dropped. After that the session is left to
 /// expire.
@@ -63,7 +65,7 @@ pub(crate) struct Task {
     jobs: mpsc::Receiver<Job>,
     control: mpsc::UnboundedReceiver<Control>,
     state: watch::Sender<SessionState>,
-    /// Publishes `deadline`.
+    /// Publishes the session's deadline to the client handles.
     deadlines: watch::Sender<std::time::Instant>,
     shared: Arc<SharedState>,
 
@@ -82,9 +84,10 @@ pub(crate) struct Task {
     /// When the last frame arrived on this connection, if any has.
     last_received: Option<Instant>,
     acknowledged_sent: u64,
-    /// No handle is left, so there are no more requests.
+    /// Whether all client handles were dropped, so that no more requests can arrive.
     closing: bool,
-    /// Whether a member reported the expiry, as opposed to the local deadline passing.
+    /// Whether a member reported that the session expired. It is false if only the client's local deadline
+    /// passed.
     is_expiry_confirmed: bool,
 }
 
@@ -174,9 +177,10 @@ impl Task {
                 ConnectionEnd::Ended(error) => break error,
                 ConnectionEnd::Lost(reason) => reason,
             };
-            tracing::info!(session = %self.session, %reason, "connection lost");
+            tracing::info!(session = %self.session, %reason, "member connection lost");
             if self.is_abandoned() {
-                // Without a connection the session cannot be closed.
+                // All handles were dropped, so do not reconnect just to close the session. The cluster will
+                // expire it.
                 break Error::Closed;
             }
             // Close the old stream before opening a new one.
@@ -225,7 +229,7 @@ impl Task {
                 Some(control) = self.control.recv() => self.control(control),
                 permit = outbound.reserve(), if self.has_something_to_send() => match permit {
                     Ok(permit) => permit.send(self.next_frame()),
-                    Err(_) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the request stream was closed")),
+                    Err(_) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the request stream to the member was closed")),
                 },
                 frame = inbound.message() => match frame {
                     Ok(Some(frame)) => {
@@ -240,7 +244,7 @@ impl Task {
                             }
                         }
                     }
-                    Ok(None) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member ended the stream")),
+                    Ok(None) => return ConnectionEnd::Lost(Rejection::new(ErrorKind::Unavailable, "the member ended the session's stream")),
                     Err(status) => return ConnectionEnd::Lost(stream_error(&status)),
                 },
                 _ = heartbeat.tick() => self.schedule_heartbeat(),
@@ -261,13 +265,13 @@ impl Task {
         self.heartbeat_due.get_or_insert_with(Instant::now);
     }
 
-    /// Returns the deadline for the oldest outstanding heartbeat's response, or `None` to fail over now.
-    /// Called when a third of the session timeout is left.
+    /// Returns how long to keep waiting for the oldest outstanding heartbeat's response, or `None` if the
+    /// client must fail over now. Called when a third of the session timeout is left.
     ///
     /// A member that does not acknowledge heartbeats does not keep the session alive, even if it serves
-    /// requests, so the client must fail over while there is time left. A member that has sent other frames
-    /// since the heartbeat became due gets a quarter of the remaining third as a grace period. The wait is
-    /// measured from when the heartbeat became due, so a stall of this process does not count against the
+    /// requests. The client must therefore fail over before the session expires. If the member has sent other
+    /// frames since the heartbeat became due, it gets a grace period of a twelfth of the session timeout. The
+    /// wait starts when the heartbeat became due, so a stall of this process does not count against the
     /// member.
     fn heartbeat_timeout(&mut self) -> Option<Instant> {
         self.schedule_heartbeat();
@@ -362,8 +366,8 @@ impl Task {
         let Job { kind, respond } = job;
         let order = match &kind {
             JobKind::Read(_, _, order, _) => *order,
-            // Writes are ordered by their numbers, and an auth request gives the same result whenever it is
-            // retried.
+            // These requests need no protection from being overtaken. Writes are ordered by their write
+            // numbers, and an auth request gives the same result whenever it is retried.
             JobKind::Write(_) | JobKind::Close | JobKind::Auth(..) => ReadOrder::Relaxed,
         };
         let (request, purpose) = match kind {
@@ -394,7 +398,7 @@ impl Task {
         match request {
             Ok(request) if request.encoded_len() > REQUEST_BYTES_MAX => {
                 let detail = format!(
-                    "the request has {} bytes, but the limit is {REQUEST_BYTES_MAX}",
+                    "the request is too large: it has {} bytes, but the limit is {REQUEST_BYTES_MAX} bytes",
                     request.encoded_len()
                 );
                 let error = quorate_core::error::Error::new(ErrorKind::TooLarge, detail);
@@ -439,7 +443,8 @@ impl Task {
         let mut requests = self.watches.take_requests();
         let watches = &self.watches;
         requests.extend(self.requests.take_unsent(FRAME_BYTES_MAX, |purpose, request| {
-            // Start after the last delivered event, so that a resent watch repeats no event.
+            // Start each watch after its last delivered event, so that resending the request repeats no
+            // event.
             if let (Purpose::Watch(key), Some(v1::request::Operation::AddWatch(add))) =
                 (purpose, &mut request.operation)
             {
@@ -577,7 +582,7 @@ impl Task {
         self.jobs.close();
         for entry in self.requests.drain() {
             let error = match (&entry.purpose, entry.sent && entry.request.write_number != 0) {
-                // The session is known to have ended, so the close has achieved its goal.
+                // The session is known to have ended, so report the pending close request as successful.
                 (Purpose::Close, true) if self.is_expiry_confirmed || error == Error::Closed => Error::Closed,
                 (_, true) => Error::OutcomeUnknown,
                 (_, false) => error.clone(),

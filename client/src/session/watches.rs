@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - a watch's position advances only when an event is queued for its listener, or when the member reports
-//!   that there was none. Re-registering the watch at its position therefore neither loses nor repeats an
-//!   event;
+//!   that it has no events up to a later position. Re-registering the watch at its position therefore neither
+//!   loses nor repeats an event;
 //! - a watch pauses when its listener's bounded queue is full. Once the listener has caught up, the watch is
 //!   re-registered and the cluster replays the missed events;
 //! - a watch gets a new id each time it is registered, so that late events for the old id are not mistaken
@@ -31,10 +31,10 @@ const REMOVAL_FLAG: u64 = 1 << 62;
 #[derive(Debug)]
 pub(crate) enum WatchMessage {
     Event(Arc<EventBody>),
-    /// Events were lost. Later events are after this position.
+    /// The watch missed events. All events that follow this message come after the given position.
     Gap(Position),
-    /// The queue was full. No more events follow until the listener has reached this message and resumes the
-    /// watch.
+    /// The watch is paused, because the listener's queue was full. No more events follow until the listener
+    /// reads this message and resumes the watch.
     Paused,
     /// The watch has ended with this error.
     Failed(Error),
@@ -120,7 +120,8 @@ impl Watches {
     }
 
     /// Removes a watch whose listener was dropped, locally and on the member. If the registration is still in
-    /// flight, the removal is deferred until its response, so that the removal cannot arrive first.
+    /// flight, the removal waits for its response. Otherwise the removal could reach the member before the
+    /// registration.
     pub(crate) fn remove(&mut self, key: u64) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
         if !watch.was_registered {
@@ -213,7 +214,8 @@ impl Watches {
         }
     }
 
-    /// Advances all active watches to `position`, up to which the member has sent every event.
+    /// Advances all active watches to `position`. The member has reported that it sent every event up to that
+    /// position.
     pub(crate) fn delivered_through(&mut self, position: Position) {
         for watch in self.by_key.values_mut().filter(|watch| watch.is_active && !watch.gap) {
             watch.position = watch.position.max(Some(position));
@@ -247,12 +249,14 @@ impl Watches {
             WatchMessage::Failed(_) => (None, true),
         };
         if !ends && watch.sender.queue.capacity() <= 1 {
-            // Remove the watch on the member. The listener resumes it after catching up.
+            // The listener's queue is full, so pause the watch by removing it on the member. The listener
+            // resumes the watch after catching up.
             self.requests.push(removal_request(watch));
             watch.is_active = false;
             watch.paused = true;
             if watch.gap {
-                // Clear the position: resuming from it would deliver events before the gap is reported.
+                // A gap still has to be reported. Clear the position, because resuming from it would deliver
+                // events before the gap notification.
                 watch.position = None;
             }
             self.keys.remove(&watch.wire_id);
@@ -328,7 +332,8 @@ mod tests {
         Position { zxid: Zxid(zxid), ordinal: 0 }
     }
 
-    /// Takes the internal requests, and returns each one's xid and start position (`None` for a removal).
+    /// Takes the internal requests, and returns each one's xid and start position. The outer `Option` is
+    /// `None` for a request that removes a watch.
     fn sent(watches: &mut Watches) -> Vec<(u64, Option<Option<Position>>)> {
         let requests = watches.take_requests().into_iter();
         requests

@@ -18,7 +18,8 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower::{Service, ServiceExt};
 
-/// The test timeout. It is shorter than the 5 s that a request waits for an available instance.
+/// The test timeout. It is shorter than the 5 s that a request waits for an available instance, so a request
+/// that is stuck waiting fails the test.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// A gRPC service that responds after the number of milliseconds given in the request path.
@@ -163,7 +164,7 @@ async fn a_connection_without_calls_sends_nothing() {
     let mut begin = [0; PREFACE];
     stream.read_exact(&mut begin).await.expect("the client should send the preface");
     stream.write_all(&SETTINGS).await.expect("write should succeed");
-    // gRPC servers count pings on an idle connection, and close it after the third.
+    // The client must not ping: gRPC servers close an idle connection after its third ping.
     let frames = async {
         loop {
             let mut header = [0; 9];

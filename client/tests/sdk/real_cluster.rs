@@ -74,8 +74,8 @@ async fn fresh_path(client: &Client, name: &str) -> String {
         .path
 }
 
-/// Drops all connections at a fixed interval, and transfers leadership every fourth time, until it is
-/// dropped.
+/// A background task that drops all connections at a fixed interval, and transfers leadership in every fourth
+/// round. Dropping this value stops the task.
 struct FaultInjector(tokio::task::JoinHandle<()>);
 
 impl FaultInjector {

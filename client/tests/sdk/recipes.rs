@@ -64,7 +64,8 @@ async fn a_lock_excludes_and_its_tokens_grow() {
             tokens
         }));
     }
-    // The 25 acquires and releases take at least 50 writes. Disconnect after every fourth of the first 40.
+    // The 25 acquire and release pairs take at least 50 writes. Disconnect after every fourth write, up to
+    // write 40.
     for round in 1..=10 {
         wait_until(|| fake.member.received_writes().len() >= 4 * round).await;
         fake.member.cut();
@@ -222,7 +223,7 @@ async fn cancelled_contenders_do_not_reorder_the_queue() {
     let fake = Fake::start().await;
     let (tasks, mut acquired) = contenders(&fake, 6).await;
     assert_eq!(with_timeout(acquired.recv()).await.expect("an update should arrive").0, 0);
-    // Other contenders watch 2 and 1, but none watches 4.
+    // Cancel three contenders. Contenders 2 and 1 are watched by later contenders, and contender 4 is not.
     for given_up in [2, 1, 4] {
         tasks[given_up].1.abort();
         assert_blocks(acquired.recv()).await;
@@ -250,7 +251,7 @@ async fn a_waiter_that_was_taken_out_of_the_queue_does_not_get_the_lock() {
     let client = fake.client().await;
     let mut queue = client.list("/l").await.expect("list should succeed").children;
     client.delete(&format!("/l/{}", queue.remove(1).name)).await.expect("delete should succeed");
-    // Wait until the contender no longer trusts its last read of its own node.
+    // Wait until the contender's last read of its own node is too old to rely on, so that it must read again.
     assert_blocks(acquired.recv()).await;
     tasks[0].1.abort();
     let mut results = [
@@ -326,10 +327,12 @@ async fn a_waiter_fails_if_its_queue_is_recreated() {
         let held = Lock::new(&holder, "/l").acquire().await.expect("acquire should succeed");
         let mut waiting = tokio::spawn(acquire(waiter));
         wait_until(|| fake.member.watches() == 1).await;
-        // A waiter trusts a read of its own node for 50 ms, which is less than `BLOCKED_FOR`.
+        // Wait for `BLOCKED_FOR`, which is longer than the 50 ms for which a waiter assumes that its node
+        // still exists.
         assert_blocks(&mut waiting).await;
         let recreated = recreate_queue(&other).await;
-        // A waiter that mistook a new node for its own would watch its predecessor again.
+        // The waiter should fail. If it mistakes the recreated node for its own, it registers a watch
+        // instead, so wait for either outcome.
         wait_until(|| waiting.is_finished() || fake.member.watches() > 0).await;
         other.delete(&recreated[0]).await.expect("delete should succeed");
         let lost = with_timeout(waiting).await.expect("the task should not panic");
@@ -572,7 +575,8 @@ async fn a_counter_counts_every_addition_once() {
     }
     for _ in 0..5 {
         fake.member.cut_after(3);
-        // The disconnect needs a fourth write, which may never come once a client has finished.
+        // The fake member disconnects on the fourth write. That write may never come once a client has
+        // finished, so stop waiting in that case too.
         let is_cut = || fake.member.faults.writes_until_cut.load(Ordering::SeqCst) == u64::MAX;
         wait_until(|| is_cut() || tasks.iter().any(JoinHandle::is_finished)).await;
     }

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns an instance whose address accepts connections: that of the fake member.
+/// Returns an instance with the fake member's address, so that connections to the instance succeed.
 fn instance(fake: &Fake, id: &str) -> Instance {
     let (address, port) = fake.address.rsplit_once(':').expect("host:port");
     Instance::new(id, address, port.parse().expect("the port is a number"))
@@ -145,7 +145,7 @@ async fn registering_needs_no_permission_on_existing_ancestors() {
     client.ensure_path("/quorate/registry").await.expect("create should succeed");
     client.set_acl("/", read_only()).await.expect("set_acl should succeed");
     register(&client, &fake, "a").await;
-    // With the registry root read-only too, only existing namespaces accept registrations.
+    // Make the registry root read-only too. A registration in a new namespace must then be rejected.
     client.set_acl("/quorate/registry", read_only()).await.expect("set_acl should succeed");
     let registry = client.registry();
     let rejected = registry.register_persistent("elsewhere/orders", instance(&fake, "a")).await;

@@ -143,7 +143,8 @@ async fn reads_are_retried_after_a_lost_connection() {
     assert_eq!(read.await.expect("read should succeed").data.as_deref(), Some(&b"value"[..]));
 }
 
-/// Waits until the member has received `writes` writes in total, then unmutes it and drops all connections.
+/// Waits until the member has received `writes` writes in total. Then lets it send responses again, and drops
+/// all connections.
 async fn cut_after_writes(fake: &Fake, writes: usize) {
     while fake.member.received_writes().len() < writes {
         tokio::time::sleep(Duration::from_millis(1)).await;
@@ -301,7 +302,7 @@ async fn a_client_side_stall_causes_no_failover() {
     let client = fake.client_with_timeout(timeout).await;
     let state = client.state();
     tokio::time::sleep(timeout / 4).await;
-    // Block the client's thread past the time at which it would fail over.
+    // Block the client's thread for longer than its heartbeat timeout, to simulate a process pause.
     std::thread::sleep(timeout / 2);
     tokio::time::sleep(timeout).await;
     assert!(!state.has_changed().expect("the session task is running"), "{:?}", *state.borrow());

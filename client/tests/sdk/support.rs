@@ -52,8 +52,8 @@ pub struct Faults {
     pub ignore_heartbeats: AtomicBool,
     /// Stops reading frames.
     pub stop_reading: AtomicBool,
-    /// The number of writes to apply, without responding, before the next write drops all connections.
-    /// `u64::MAX` disables this fault.
+    /// How many more writes the member applies without responding. On the write after those, it drops all
+    /// connections. `u64::MAX` disables this fault.
     pub writes_until_cut: AtomicU64,
     /// Drops responses. Events are still sent.
     pub drop_responses: AtomicBool,
@@ -270,7 +270,7 @@ impl Inner {
 
 impl Connection {
     fn send(&self, message: v1::ServerMessage) {
-        // The client may have disconnected.
+        // Ignore send errors: the client may have disconnected.
         let _ = self.frames.send(Ok(v1::ServerFrame { greeting: None, messages: vec![message] }));
     }
 }

@@ -63,7 +63,8 @@ async fn a_watch_overtaken_by_a_later_write_is_not_registered() {
     fake.member.faults.drop_responses.store(false, Ordering::SeqCst);
     fake.member.cut();
 
-    // If these two watches were registered now, they would miss the write that was sent after them.
+    // Both watches must fail: registering them after the reconnect would miss the write that was sent after
+    // them.
     assert_eq!(once.await.expect_err("a later write was applied"), Error::Overtaken);
     assert_eq!(persistent.await.expect_err("a later write was applied"), Error::Overtaken);
     set.await.expect("set should succeed");

@@ -1,4 +1,4 @@
-//! The checkers for long faults, on handwritten histories. Times are in seconds.
+//! Tests the checkers for long faults on synthetic histories. Times are in seconds.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const BOUND: Duration = Duration::from_secs(5);
 const STALENESS: Staleness = Staleness { bound: BOUND };
 const AVAILABILITY: MajorityAvailability = MajorityAvailability { bound: BOUND };
 const HEALTH: Health = Health { bounds: Bounds::TARGETS };
-/// Follower 1 cannot serve.
+/// An impairment in which member 1, a follower, cannot serve requests.
 const DISABLED: Impairment =
     Impairment { member: 1, was_leader: false, impact: Impact::Disabled, in_flight_ms: 0 };
 const RECOVERABLE: Impairment = Impairment { impact: Impact::Recoverable, ..DISABLED };
@@ -38,7 +38,7 @@ fn during(impairment: Impairment, observed: impl IntoIterator<Item = Entry>) -> 
     HistoryBuilder(History { entries })
 }
 
-/// Returns one acknowledged write in each of these seconds. Its number is the second.
+/// Returns one acknowledged write for each of `seconds`. Each write uses its second as its write number.
 fn writes(member: u64, is_pinned: bool, seconds: impl IntoIterator<Item = u64>) -> Vec<Entry> {
     let write = |number| {
         let write = Operation::Probe(Observation::Write { member, is_pinned, number });
@@ -98,7 +98,7 @@ fn writes_must_resume_during_the_fault_except_through_a_disabled_member() {
     during(DISABLED, []).is_unknown(AVAILABILITY);
 }
 
-/// Returns health reports that are correct from second 12 on, after `change` has edited each.
+/// Returns health reports that are correct from second 12 on. `change` may edit each report to make it wrong.
 fn reports(change: impl Fn(u64, &mut Observation)) -> Vec<Entry> {
     let mut entries = Vec::new();
     for second in 1..30 {
@@ -136,7 +136,7 @@ fn cluster_check_must_name_the_faulty_member_and_no_other() {
     check(10..19, true, true, &[]).is_valid(HEALTH);
     check(10..30, true, true, &[]).is_rejected(HEALTH, "the cause\" was still false");
     check(25..26, true, true, &[]).is_rejected(HEALTH, "the cause\" was true only after 16000 ms");
-    // These findings have no cause.
+    // These reports name a member but not the cause of the fault, so the checker must reject them.
     check(10..30, false, false, &[1]).is_rejected(HEALTH, "the cause\" was still false");
     check(10..30, false, false, &[1, 2]).is_rejected(HEALTH, "names no healthy member");
     check(12..13, false, true, &[1]).is_rejected(HEALTH, "exit code");

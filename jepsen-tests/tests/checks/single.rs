@@ -367,7 +367,8 @@ fn an_accepted_write_of_a_stale_holder_is_an_anomaly() {
         .is_rejected(Fencing, "token 10 was accepted at zxid 22, after token 20");
 }
 
-/// The stale write precedes the new holder's first write, so the zxid order of writes alone shows no anomaly.
+/// The old holder's stale write is applied before the new holder's first write. The zxid order of the writes
+/// looks valid, so the checker must use real time to find the anomaly.
 #[test]
 fn a_use_that_begins_after_a_greater_tokens_grant_is_rejected() {
     let expired = || HistoryBuilder::default().sequential(1, ACQUIRE, granted(10));
@@ -407,7 +408,7 @@ fn a_use_after_the_release_is_rejected() {
         .is_rejected(Fencing, "after its release");
 }
 
-/// The real-time checks also apply to writes that have no zxid.
+/// The fencing checker also uses real-time order to check guarded writes that have no zxid.
 #[test]
 fn a_guarded_write_without_a_zxid_is_checked_by_real_time() {
     let held = || HistoryBuilder::default().sequential(1, ACQUIRE, granted(10));
@@ -526,7 +527,7 @@ fn a_change_that_took_effect_twice_is_rejected() {
 #[test]
 fn a_change_of_unknown_outcome_happened_for_all_watchers_or_for_none() {
     const OTHER: Process = 8;
-    // Change 2 is of unknown outcome.
+    // The client never learns whether change 2 was applied.
     let history = || {
         HistoryBuilder::default()
             .ok(WATCHER, Operation::Watch { since: Some(10) })
@@ -548,7 +549,8 @@ fn a_change_of_unknown_outcome_happened_for_all_watchers_or_for_none() {
     other(received(), &[(11, 1), (12, 2), (13, 3)]).is_valid(Watch);
     other(receives(history(), &[(11, 1), (13, 3)]), &[(11, 1), (13, 3)]).is_valid(Watch);
     other(received(), &[(11, 1), (13, 3)]).is_rejected(Watch, "watcher 8 never received change 2");
-    // A watcher may miss the change if it got a gap there, or if its events end before the change.
+    // A watcher may miss change 2 if it was notified of a gap at that zxid, or if its events end before that
+    // zxid.
     let gap = received().ok_at(OTHER, 11, event(1)).ok_at(OTHER, 12, Operation::Gap);
     other(gap, &[(13, 3)]).is_valid(Watch);
     let late = receives(history(), &[(11, 1), (13, 3), (14, 2)]);
@@ -625,7 +627,8 @@ fn a_cluster_that_does_not_recover_is_rejected() {
     HistoryBuilder::default().is_rejected(checker, "no operation succeeded");
 }
 
-/// A client can abandon a session without the cluster, so that does not count as a successful operation.
+/// A client can abandon a session without contacting the cluster, so doing so does not show that the cluster
+/// is available.
 #[test]
 fn abandoning_a_session_does_not_count_as_a_success() {
     let checker = Availability { recovery_max: Duration::from_millis(5) };

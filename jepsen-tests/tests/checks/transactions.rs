@@ -1,5 +1,5 @@
-//! The checkers of transactions, sessions, ephemeral nodes, leaders and the registry: each rejects a bad
-//! history and accepts a good one.
+//! Tests the checkers of transactions, sessions, ephemeral nodes, leaders and the registry. Each must reject
+//! a bad history and accept a good one.
 
 use crate::history_builder::HistoryBuilder;
 use jepsen_tests::checkers::append::Append;
@@ -257,7 +257,8 @@ fn a_lost_increment_a_stale_read_and_one_that_counts_twice_are_rejected() {
     HistoryBuilder::default()
         .sequential(1, increment(None), increment(Some(0)))
         .is_rejected(Counter, "returned 0 after 0 had been observed");
-    // The concurrent increment returned 3, so it cannot explain why the first one returned 2.
+    // Process 1's increment returned 2, so another increment must have preceded it. Process 2's concurrent
+    // increment cannot be that one, because it returned 3.
     HistoryBuilder::default()
         .invoke(1, increment(None))
         .invoke(2, increment(None))
@@ -499,7 +500,8 @@ fn an_ephemeral_deleted_too_early_or_too_late_is_rejected() {
         .is_rejected(Ephemeral, "no client created node 8");
 }
 
-/// A session that the client gave up after a timeout must expire, like one abandoned on purpose.
+/// If a client gives up a session after a timeout, the cluster must expire that session and delete its
+/// ephemeral nodes.
 #[test]
 fn an_ephemeral_of_a_session_that_a_fault_ended_is_rejected_at_the_end() {
     let given_up = |nodes: &[u64]| {

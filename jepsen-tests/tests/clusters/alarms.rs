@@ -25,8 +25,8 @@ const MIB: u64 = 1 << 20;
 /// The disk space that members of these clusters keep free.
 const RESERVE_MIB: u64 = 16;
 
-/// A Prometheus process that monitors a cluster with the shipped alerting rules, with all durations
-/// shortened.
+/// A Prometheus process that monitors a cluster. It uses the shipped alerting rules, with their durations
+/// shortened for testing.
 struct Prometheus {
     process: Child,
     address: String,
@@ -221,7 +221,7 @@ async fn wait_until_checkpointed(http: &str) {
         shown.lines().find_map(|line| line.strip_prefix(METRIC)).map(str::to_owned)
     };
     let (began, first) = (Instant::now(), time().await);
-    // Before the first checkpoint, the metric holds the member's start time.
+    // Until the first checkpoint, the metric holds the member's start time. Wait for the value to change.
     while time().await == first {
         assert!(began.elapsed() < TIMEOUT, "{http} did not write a checkpoint");
         sleep(Duration::from_millis(100)).await;
@@ -258,8 +258,8 @@ fn a_diverged_member_is_reported_and_fires_its_alert() -> Result<(), Failure> {
         cluster.launch(follower)?;
         let differs = format!("member {follower} holds data that differs from the majority");
         wait_until_reported(&cluster, &differs).await?;
-        // Repeat the digest comparison, in case Prometheus had not yet scraped the member before the first
-        // one.
+        // Repeat the digest comparison until the alert fires. Prometheus may not have scraped the member
+        // before the first comparison.
         let began = Instant::now();
         while let Some(prometheus) = &prometheus
             && !prometheus.fires("QuorateMembersDiffer").await

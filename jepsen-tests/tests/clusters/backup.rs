@@ -97,7 +97,7 @@ async fn restored(location: &str, at: &str, file: &Path) -> Result<serde_json::V
                 serde_json::from_slice(&shown.stdout).unwrap_or_else(|_| panic!("{}", output_text(&shown)))
             );
         }
-        // The latest changes may not have reached the backup yet.
+        // Retry, because the latest changes may not have reached the backup yet.
         assert!(output_text(&output).contains("does not cover"), "{}", output_text(&output));
         assert!(began.elapsed() < TIMEOUT, "{}", output_text(&output));
         sleep(Duration::from_millis(100)).await;
@@ -120,8 +120,8 @@ fn any_point_in_time_is_restorable_despite_kills() -> Result<(), Failure> {
                 let (path, data) = (format!("/app/{}", number % 7), format!("{round} {number}"));
                 let client = client.clone();
                 async move {
-                    // The create may be rejected because the node exists. A rejected write also consumes a
-                    // zxid.
+                    // Ignore errors: the create is rejected if the node exists. A rejected write still
+                    // consumes a zxid.
                     let _ = client.create(&path, data.clone()).await;
                     let _ = client.set(&path, data).await;
                 }
@@ -243,8 +243,8 @@ fn invalid_backups_and_restores_fail_without_overwriting() -> Result<(), Failure
         files.sort();
         let entries: Vec<_> =
             files.iter().filter(|file| file.extension().is_some_and(|end| end == "qlog")).collect();
-        // The first run's log entries may precede the first snapshot and so be unneeded. The second run's
-        // entries are needed.
+        // Corrupt a log file that the restore needs. The first backup run's entries may all precede the first
+        // snapshot, so use a file from the second run.
         let [.., needed, _] = entries[..] else { panic!("expected log files from two runs: {files:?}") };
         let mut bytes = std::fs::read(needed)?;
         let middle = bytes.len() / 2;

@@ -158,8 +158,8 @@ fn long_running_commands_survive_an_outage_that_outlasts_their_timeouts() -> Res
         let before = instance(&connect(&endpoints).await?, "a-1").await.expect("the instance is registered");
 
         cluster.kill(1)?;
-        // The first command times out during the outage, which sets the outage's length. The second one
-        // outlasts it.
+        // The outage lasts until the first command has timed out. The second command has a longer timeout, so
+        // it is still waiting when the cluster recovers.
         let mut rejected = Cli::start(&endpoints, "--timeout 5s get /")?;
         let mut waiting = Cli::start(&endpoints, "--timeout 60s create /a back")?;
         assert_eq!(rejected.exit().await.code(), Some(5));
@@ -245,7 +245,7 @@ fn a_registration_with_a_forbidden_check_is_rejected() -> Result<(), Failure> {
         let line = "service register web a-1 --port 1 --check tcp --check-interval 1h --address";
         let mut forbidden = Cli::start_with(&cluster.endpoints(), line, &["127.0.0.2"])?;
         assert_eq!(forbidden.exit().await.code(), Some(2), "{}", forbidden.read("stderr"));
-        // The cluster's own client port is the target of the allowed check.
+        // A health check of an allowed address is accepted. Use the cluster's own client port as its target.
         let endpoints = cluster.endpoints();
         let (_, port) = endpoints[0].rsplit_once(':').expect("the endpoint is HOST:PORT");
         let allowed = Cli::start(&endpoints, &format!("service register web a-1 --port {port} --check tcp"))?;
@@ -360,7 +360,7 @@ fn a_transfer_that_makes_progress_outlasts_the_timeout() -> Result<(), Failure> 
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let slow = [listener.local_addr()?.to_string()];
         let member = cluster.member(1).client.clone();
-        // The tasks end with the test's runtime.
+        // The proxy tasks need no cleanup: they end with the test's runtime.
         spawn_local(async move {
             while let (Ok((client, _)), Ok(member)) =
                 (listener.accept().await, TcpStream::connect(&member).await)

@@ -37,7 +37,8 @@ async fn wait_for_boot_count(cluster: &Cluster, id: u64, starts: u64) -> Result<
         }
     };
     timeout(TIMEOUT, counted).await.expect("the boot counter is written to disk");
-    // The member proposes its boot counter immediately, so this write commits after it.
+    // The member proposes its boot counter as soon as it is on disk. Once a later write through this member
+    // has committed, the counter has committed too.
     let client = Client::builder().endpoints([cluster.member(id).client.clone()]).connect().await?;
     client.set("/paid", "nothing").await?;
     client.close().await?;
@@ -79,7 +80,7 @@ fn a_member_on_an_older_disk_copy_cannot_vote() -> Result<(), Failure> {
         cluster.launch(3)?;
         expect_startup_failure(&mut cluster, 3, &["older copy", "boot number 2", "quorate cluster replace"])
             .await?;
-        // The rejection is persistent: the member also fails to start when no peer is running.
+        // Member 3 remembers that it was rejected, so it fails to start even when no peer is running.
         cluster.kill(2)?;
         cluster.launch(3)?;
         expect_startup_failure(&mut cluster, 3, &["older copy"]).await?;
@@ -105,7 +106,7 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
         }
         cluster.wipe(1)?;
         let directory = cluster.member(1).data_dir.display().to_string();
-        // Restore without addresses. The member publishes its own once it is running.
+        // Restore without specifying addresses. The member publishes its addresses once it is running.
         let restore = ["snapshot", "restore", "--data-dir", &directory, &backup, "--", "--member-id", "1"];
         let restored = cluster.quorate(&restore).await?;
         assert!(restored.status.success(), "{}", String::from_utf8_lossy(&restored.stderr));

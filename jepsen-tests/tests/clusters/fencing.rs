@@ -1,5 +1,5 @@
-//! Fencing: a deposed leader or a member on an old disk copy has no effect, and no membership change stalls
-//! the cluster.
+//! Tests fencing: neither a deposed leader nor a member started from an old copy of its disk can change the
+//! cluster's state. Also tests that no membership change stalls the cluster.
 
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
@@ -83,13 +83,14 @@ fn a_deposed_leaders_queued_import_does_not_replace_a_newer_one() -> Result<(), 
         let (old, followers) = roles(&east).await?;
         let znodes = ZnodesClient::new(channel(&east, old).await);
         followers.iter().try_for_each(|id| east.kill(*id))?;
-        // These cannot commit and fill the leader's pipeline, so the import of b stays in its queue.
+        // Without followers, these creates cannot commit. They fill the leader's pipeline, so the import of
+        // instance b stays in the leader's queue.
         for _ in 0..4 {
             let request = v1::CreateRequest { path: "/blocked".into(), ..Default::default() };
             let _ = timeout(POLL, znodes.clone().create(request)).await;
         }
         register("b").await;
-        // The exporting cluster sends a change within two seconds.
+        // Wait for instance b to arrive: the exporting cluster sends each change within two seconds.
         sleep(Duration::from_millis(2500)).await;
         east.pause(old)?;
         followers.iter().try_for_each(|id| east.launch(*id))?;
@@ -127,7 +128,7 @@ fn a_report_delayed_by_a_partition_does_not_replace_a_newer_one() -> Result<(), 
 
         [leader, other].iter().try_for_each(|id| cluster.pause(*id))?;
         report(&cluster, cut_off, Health::Critical).await;
-        // The outage outlasts the report's normal delay.
+        // Keep the quorum down for longer than a member normally waits before it writes a health report.
         sleep(Duration::from_millis(1500)).await;
         cluster.pause(cut_off)?;
         [leader, other].iter().try_for_each(|id| cluster.resume(*id))?;
@@ -139,7 +140,8 @@ fn a_report_delayed_by_a_partition_does_not_replace_a_newer_one() -> Result<(), 
         .await;
 
         cluster.resume(cut_off)?;
-        // A member retries a report once a second.
+        // The resumed member retries its outdated report once a second. Check for two seconds that it never
+        // overwrites the newer report.
         for _ in 0..20 {
             write_through(&cluster, cut_off).await;
             assert_eq!(health(&cluster, cut_off).await, Some(Health::Warning));
@@ -165,8 +167,8 @@ async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf
     Ok(copy)
 }
 
-/// Stops a member and copies its data directory, with the `starts` (boot counter) file as it was before the
-/// first boot was recorded. In a real run, that state lasts only milliseconds.
+/// Stops a member and copies its data directory. Writes `starts` to the copy's boot counter file, to simulate
+/// a copy taken before the first boot was recorded. In a real run, that state lasts only milliseconds.
 fn copy_with_boot_counter(cluster: &mut Cluster, id: u64, starts: &str) -> Result<PathBuf, Failure> {
     let copy = cluster.base_dir().join(starts);
     cluster.kill(id)?;
@@ -178,12 +180,13 @@ fn copy_with_boot_counter(cluster: &mut Cluster, id: u64, starts: &str) -> Resul
 
 /// Waits until all members have applied the record of this member's first boot.
 async fn wait_first_start(cluster: &Cluster, id: u64) -> Result<(), Failure> {
-    // Creating a link requires cluster version 2, which is also the version that records boots.
+    // Boots are recorded only from cluster version 2 on. Creating a link also requires that version, so wait
+    // until it succeeds.
     run(cluster, "link create unused --endpoints 127.0.0.1:1 --as east --replace").await;
     let file = cluster.member(id).data_dir.join("starts");
     let is_counted = || std::fs::read_to_string(&file).is_ok_and(|text| text.contains("latest 1 "));
     wait_until("the boot counter is written", async || is_counted()).await;
-    // The member checks every 20 ms whether it can propose the record.
+    // The member checks every 20 ms whether it can propose its boot record. Allow time for several checks.
     for _ in 0..3 {
         write_through(cluster, id).await;
         sleep(POLL).await;
@@ -236,7 +239,7 @@ fn a_copy_from_during_a_join_does_not_vote() -> Result<(), Failure> {
         wait_first_start(&cluster, 2).await?;
         cluster.join().await?;
 
-        // Release 0.2.0 wrote the first form, this release writes the second.
+        // Test both formats of an unrecorded boot counter: first that of release 0.2.0, then the current one.
         for starts in ["anew", "latest 0 0000000000000000"] {
             let uncounted = copy_with_boot_counter(&mut cluster, 2, starts)?;
             expect_rejected(&mut cluster, 2, &uncounted, "older copy").await?;
@@ -292,7 +295,8 @@ fn a_write_that_is_rejected_as_overloaded_does_not_execute_after_a_leader_change
     run_local(async {
         let cluster = Cluster::start(Options::members(3)).await?;
         run(&cluster, "create /limited").await;
-        // The leader tracks quota usage, so a new leader accepts writes that the old one rejected.
+        // Only the leader tracks the write rate for a quota, so a new leader accepts writes that the old
+        // leader rejected.
         run(&cluster, "quota set /limited --writes 50").await;
         let is_done = Cell::new(false);
         let write = async |writer: u64| {
@@ -315,7 +319,8 @@ fn a_write_that_is_rejected_as_overloaded_does_not_execute_after_a_leader_change
         };
         let transfers = async {
             for _ in 0..8 {
-                // Long enough to use up the new leader's quota.
+                // Give the writers time to use up the quota on the current leader before transferring
+                // leadership.
                 sleep(Duration::from_millis(400)).await;
                 run(&cluster, "cluster transfer").await;
             }

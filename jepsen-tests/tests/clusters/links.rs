@@ -74,7 +74,7 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
             assert!(link["problem"].as_str().is_some_and(|problem| problem.contains(printed)), "{link}");
             run_json(&east, &format!("link remove {name}")).await?;
         }
-        // A service that is too large for a node must not block the import of other services.
+        // A service that is too large to store in one znode must not block the import of other services.
         for number in 0..80 {
             let large = "x".repeat(16_000);
             let register = format!(

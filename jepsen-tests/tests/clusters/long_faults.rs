@@ -1,5 +1,5 @@
-//! Short versions of the long-running faults. Each hits the leader, then a follower, and is checked while it
-//! is active.
+//! Short versions of the long-running faults. Each fault is injected into the leader and then into a
+//! follower. The cluster's behaviour is checked while the fault is active.
 //!
 //! The time bounds are generous: the cluster only has to react before the fault is healed, even on a slow
 //! machine.
@@ -19,7 +19,7 @@ fn check(nemesis: &str) -> Result<(), RunError> {
         workers: 1,
         rate: 1,
         protocol: Protocol::Grpc,
-        // The probes' sessions time out after 4 s.
+        // Each fault lasts longer than the 4 s session timeout of the probe clients.
         long: LongFaults { fault_ms: 6_000, bound_ms: Some(30_000) },
     };
     let outcome = run_local(run(&plan, &directory.path().join("run")))?;

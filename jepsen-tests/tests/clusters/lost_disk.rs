@@ -32,8 +32,8 @@ fn a_learner_with_a_lost_disk_rejoins_under_its_id() -> Result<(), RunError> {
         cluster.wait_ready(4).await?;
         client.set("/n", "1").await.expect("the write succeeds");
         cluster.wait_digests_agree(TIMEOUT).await?;
-        // A learner has never voted, so it may rejoin under the same id. The leader still remembers its old
-        // log position.
+        // A learner has never voted, so it may rejoin under the same id after losing its disk. It must catch
+        // up even though the leader still remembers its old log position.
         cluster.kill(4)?;
         cluster.wipe(4)?;
         cluster.restart(4).await?;

@@ -175,7 +175,7 @@ fn the_leader_checks_health_and_writes_only_what_changes() {
     });
 }
 
-/// Not a test: the entry point of the service processes that the test below spawns.
+/// The entry point of the service processes that another test in this file spawns. It is not a test itself.
 #[test]
 #[ignore = "helper process for another test"]
 fn serve_until_killed() {

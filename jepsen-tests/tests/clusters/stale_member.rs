@@ -1,4 +1,4 @@
-//! A member that is cut off, removed or unable to apply stops serving.
+//! Tests that a member stops serving when it is partitioned, is removed, or cannot apply log entries.
 
 use std::time::Duration;
 
@@ -122,7 +122,8 @@ fn a_cut_off_leader_ends_its_streams_and_keeps_only_session_reads() -> Result<()
 #[test]
 fn zookeeper_responses_are_withheld_before_the_member_is_stale() -> Result<(), Failure> {
     run_local(async {
-        // With this timing the member stays current for ten seconds, far beyond the session's timeout.
+        // With this election timeout, a partitioned member becomes stale only after ten seconds. The session
+        // times out much earlier.
         let options = Options::members(3).with_fault_injection().zookeeper().flag("--election-max-ms", 2000);
         let cluster = Cluster::start(options).await?;
         let follower = cluster.leader().await? % 3 + 1;

@@ -16,7 +16,7 @@ async fn connect(cluster: &Cluster, members: &[u64]) -> Result<Client, Failure> 
     Ok(Client::builder().endpoints(endpoints).session_timeout(Duration::from_secs(40)).connect().await?)
 }
 
-/// Starts three members, and returns them with the leader first.
+/// Starts a three-member cluster. Returns the cluster and the member ids, with the leader's id first.
 async fn start(options: Options) -> Result<(Cluster, [u64; 3]), Failure> {
     let cluster = Cluster::start(options.with_fault_injection()).await?;
     let leader = cluster.leader().await?;

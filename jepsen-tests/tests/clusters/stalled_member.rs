@@ -23,8 +23,8 @@ use tokio::sync::Notify;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// Longer than an election (under 1 s), but shorter than the request timeout (2 s) and the connection timeout
-/// (4 s).
+/// The time allowed for a failover. It is longer than an election (under 1 s), but shorter than the request
+/// timeout (2 s) and the connection timeout (4 s).
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 struct Cluster {

@@ -21,8 +21,9 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval for polling whether a page has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The port ranges that the manual uses, each with its offset in a block of 128 free ports. The first range
-/// covers `quorated dev` and members that a page starts, the second the ZooKeeper ports.
+/// The port ranges that the manual uses. Each range is mapped to the given offset in a block of 128 free
+/// ports. The first range covers `quorated dev` and members that a page starts. The second covers the
+/// ZooKeeper ports.
 const PORTS: [(std::ops::Range<u16>, u16); 2] = [(7400..7520, 0), (2181..2189, 120)];
 
 /// A script that starts the cluster, waits until it is ready and runs the page. $1 is the cluster's first
@@ -107,7 +108,8 @@ impl Terminal {
     fn wait(&mut self) -> Option<ExitStatus> {
         let deadline = Instant::now() + TIMEOUT;
         while Instant::now() < deadline {
-            // Do not use `wait`, which would close the guard's pipe.
+            // Poll with `try_wait`. `wait` would close the shell's stdin, which makes the guard process kill
+            // the whole process group.
             if let Some(status) = self.shell.try_wait().expect("the shell can be polled") {
                 return Some(status);
             }

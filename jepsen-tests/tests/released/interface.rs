@@ -97,7 +97,8 @@ fn released_commands_flags_and_variables_still_exist() {
             let new = options(&String::from_utf8_lossy(&output.stdout));
             for (option, promised) in options(old) {
                 let name = format!("{command} {option}");
-                // An unknown flag fails before `-h` is read.
+                // Check that the program accepts the flag by passing it before `-h`. An unknown flag causes
+                // an error before the help is printed.
                 let is_accepted = || {
                     let value = promised.contains("takes a value").then_some("1");
                     let mut command = Command::new(program);
@@ -200,7 +201,8 @@ fn assert_metrics_compatible(release: &str, page: &str) {
 /// published its address.
 async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
     let file = released(release, "quorate.default.toml").display().to_string();
-    // The responses were recorded without a file, and the file of 0.2.0 restricts administration to roles.
+    // The responses were recorded without a configuration file. The default file of release 0.2.0 restricts
+    // administration to roles, so override that setting.
     let cluster =
         Cluster::start(Options::members(1).flag("--config", file).flag("--admin-access", "anyone")).await?;
     let started = Instant::now();
@@ -260,7 +262,8 @@ fn membership_command_output_matches_the_release() -> Result<(), RunError> {
     })
 }
 
-/// Also covers each release's SDK, which its CLI uses for locks, elections, registrations and watches.
+/// This test also covers each release's SDK, because the released CLI uses it for locks, elections,
+/// registrations and watches.
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn released_binaries_work_with_the_current_server() -> Result<(), RunError> {

@@ -1,8 +1,8 @@
 //! Replays commands that were recorded with a release's `quorate`, and checks that the output is still the
 //! same.
 //!
-//! Fields may be added. Where two runs of the release itself differed, only the type is compared:
-//! `{"any":"number"}`.
+//! The current output may contain additional fields. If a value differed between two runs of the release
+//! itself, the recording holds only its type, as in `{"any":"number"}`.
 
 use std::collections::HashMap;
 use std::io::Write;

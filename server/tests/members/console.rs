@@ -93,7 +93,8 @@ async fn exchange(mut stream: impl AsyncRead + AsyncWrite + Unpin, request: &str
         let mut response = Vec::new();
         match stream.read_to_end(&mut response).await {
             Err(error) if response.is_empty() => Err(error),
-            // A member that rejects a connection does not read the request, so a reset follows the response.
+            // A connection reset after the response is not an error. It occurs when the member rejects a
+            // connection without reading the request.
             _ => Ok(response),
         }
     };
@@ -300,7 +301,8 @@ async fn the_api_returns_503_during_bootstrap() {
     }
 }
 
-/// Any client that may create nodes can give a lock's node this many children.
+/// Any client with permission to create nodes can add many children to a lock's node. The console must still
+/// list the other locks.
 #[tokio::test]
 async fn a_lock_with_many_children_does_not_hide_other_locks() {
     let member = start(|_| {}).await;

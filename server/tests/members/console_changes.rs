@@ -1,5 +1,5 @@
-//! Tests changes and queries in the web console. Every change requires a same-origin request, the permission,
-//! and the current version of the object.
+//! Tests changes and queries in the web console. A change is accepted only if it comes from the console's own
+//! origin, the caller has permission, and the request names the object's current version.
 
 use std::time::{Duration, Instant};
 
@@ -94,7 +94,7 @@ async fn changes_to_an_outdated_version_are_rejected() {
 #[tokio::test]
 async fn a_login_grants_its_permissions_until_logout() {
     let member = start(|settings| settings.admin_access = Some(AdminAccess::Roles)).await;
-    // ann:secret
+    // The ACL entry holds the digest of the credential `ann:secret`.
     let entry = AclEntry {
         permissions: 31,
         scheme: "digest".into(),

@@ -22,7 +22,8 @@ fn free_mb() -> u64 {
 
 #[test]
 fn below_the_reserve_only_writes_that_grow_the_tree_are_rejected() {
-    // Keep the free space below the reserve but above a quarter of it, even if other processes use the disk.
+    // Set the reserve to twice the free space. The free space then stays between a quarter of the reserve and
+    // the full reserve, even if other processes use the disk.
     let reserve = (free_mb() * 2).to_string();
     let member = Member::start(&[("--disk-reserve-mb", &reserve)]);
 
@@ -67,8 +68,8 @@ async fn a_retry_succeeds_after_disk_space_is_freed_in_namespace() {
     if !is_isolated("disk_reserve::a_retry_succeeds_after_disk_space_is_freed_in_namespace") {
         return;
     }
-    // Mount a 100 MB disk. The ballast file will leave less than the reserve free, but more than a quarter of
-    // it.
+    // Mount a 100 MB disk. A ballast file later reduces the free space to between a quarter of the reserve
+    // and the full reserve.
     run("ip", &["link", "set", "lo", "up"]);
     let disk = std::env::temp_dir();
     run("mount", &["-t", "tmpfs", "-o", "size=100m", "tmpfs", disk.to_str().expect("a UTF-8 path")]);

@@ -56,15 +56,16 @@ pub async fn until<F: Future<Output = bool>>(what: &str, holds: impl Fn() -> F) 
     );
 }
 
-/// Waits until exactly `count` sessions are attached to `member`. An acquire call is attached while it waits.
+/// Waits until exactly `count` sessions are attached to `member`. A waiting acquire call counts as one
+/// attached session.
 async fn until_attached(member: &Member, count: u32) {
     let sample = format!("\nquorate_sessions_attached {count}\n");
     until(&format!("{count} sessions are attached"), || async { member.page("/metrics").contains(&sample) })
         .await;
 }
 
-/// Commits a write through `member`, so that the commands it proposed earlier, such as closing a session, are
-/// applied.
+/// Commits a write through `member`. Afterwards, all commands that the member proposed earlier, such as
+/// closing a session, have been applied.
 async fn flush_proposals(member: &Member) {
     let set = v1::SetRequest { path: "/".into(), ..Default::default() };
     ZnodesClient::new(connect(member).await).set(set).await.expect("the write is committed");
@@ -284,7 +285,7 @@ async fn a_report_made_without_a_quorum_is_written_after_recovery() {
     register(&registry, 0, None).await;
     other.signal("STOP");
     assert_eq!(report(&registry, Health::Critical, &[]).await.expect("the report is accepted"), 0);
-    // The attempt to write the report fails when the member becomes stale.
+    // Wait until the member is stale. At that point its first attempt to write the report has failed.
     let channel = connect(&member).await;
     until("the member is stale", || async { health(&channel, "").await == ServingStatus::NotServing }).await;
     other.signal("CONT");
@@ -342,8 +343,8 @@ async fn an_unauthorized_report_does_not_replace_a_pending_one() {
     assert_eq!((rejected.code(), kind), (Code::PermissionDenied, ErrorKind::NoAuth));
     until("the owner's report is visible", || is(&registry, Health::Critical, &owner)).await;
 
-    // Calls that write immediately fail the same way, without exposing the index of the failed internal
-    // operation.
+    // Calls that write immediately, unlike health reports, are also rejected with `NoAuth`. The error must
+    // not expose the index of the failed internal operation.
     let (service, instance_id) = ("orders".to_string(), "a".to_string());
     let set = v1::SetModeRequest {
         service: service.clone(),
@@ -601,7 +602,8 @@ async fn cancelling_many_calls_does_not_close_the_connection() {
     member.signal("CONT");
     let root = v1::ExistsRequest { path: "/".into(), ..Default::default() };
     nodes.clone().exists(root).await.expect("served");
-    // If the connection had been closed, the watch would have ended before that response arrived.
+    // Check that the connection is still open. If it had closed, the health watch would have ended before the
+    // `exists` response arrived.
     let more = statuses.message().now_or_never();
     assert!(!matches!(more, Some(Ok(None) | Err(_))), "the health watch ended: {more:?}");
 }
@@ -620,7 +622,7 @@ async fn an_unread_keep_stream_keeps_its_lease() {
     };
     let stream = RegistryClient::new(unread).keep(keep).await.expect("registered");
     let registry = RegistryClient::new(connect(&member).await);
-    // Outlast two consecutive leases that have the same TTL and are never renewed.
+    // Let two TTLs pass, by waiting for two lock leases with the same TTL to expire one after the other.
     let locks = LocksClient::new(connect(&member).await);
     for _ in 0..2 {
         acquire(locks.clone(), acquire_request(TTL_MIN_MS, None)).await.expect("the lock is free");

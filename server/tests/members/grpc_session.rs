@@ -24,8 +24,8 @@ use tonic::{Status, Streaming};
 /// The minimum session timeout that a member grants.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Flags that make sessions outlive the test's timeout. Otherwise session expiry would free the memory and
-/// hide a leak.
+/// Flags that make sessions outlive the test's timeout. Otherwise an expiring session would free its memory,
+/// which would hide a leak.
 const LONG_SESSIONS: [(&str, &str); 2] =
     [("--session-timeout-min-ms", "600000"), ("--session-timeout-max-ms", "600000")];
 
@@ -113,7 +113,8 @@ async fn a_slow_request_neither_expires_the_session_nor_blocks_heartbeats() {
     let member = Member::start(&[]);
     let mut stream = Stream::open(&member).await;
     let began = Instant::now();
-    // A read at a zxid that has not been applied waits for ten seconds.
+    // A read at a zxid that the member has not applied blocks for ten seconds, which is longer than the
+    // session timeout.
     let root = ReadRequest::Exists { path: "/".into(), watch: None };
     let read = read_request(1, root, Consistency::AtLeast(Zxid(1 << 40))).expect("a valid request");
     stream.send(vec![read], None).await;
@@ -165,7 +166,7 @@ async fn superuser_authentication_gets_exactly_one_response() {
         }
         other => panic!("not identities: {other:?}"),
     });
-    // The counts include the client's IP address.
+    // Both identity counts include the client's IP address, which is an identity too.
     assert_eq!(counts, [2, 3]);
 }
 
@@ -277,7 +278,8 @@ async fn pipelined_reads_see_exactly_the_preceding_writes() {
     }
     assert_eq!(rejection(stream.reply().await).kind(), v1::ErrorKind::TooLarge);
 
-    // Queue more read data behind one write than the client's outbox can hold.
+    // Queue reads after one write. Together their responses are larger than the member's outgoing buffer for
+    // this client.
     let large = vec![7; 1 << 20];
     stream.send(vec![set(400, large.clone())], None).await;
     stream.send((0..80).map(|xid| get(xid, None)).collect(), None).await;

@@ -98,7 +98,8 @@ async fn a_stopping_member_reports_not_ready() {
     };
     let client_side = async move {
         timeout(WAIT_TIMEOUT, is_ready).await.expect("a quorum of one").expect("served");
-        // An established connection is served for as long as the test's runtime exists.
+        // Connect before stopping the member. An established connection is served for as long as the test's
+        // runtime exists.
         let mut stream = connect(port).await;
         assert_eq!(get(&mut stream, "/readyz").await, (200, "ready\n".into()));
         stop.send(()).expect("the member serves clients");

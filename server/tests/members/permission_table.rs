@@ -16,7 +16,7 @@ use crate::support::has;
 
 /// A marker contained in every value and name that only clients with the role may see.
 pub const SECRET: &str = "secret";
-/// The port and address of the instance.
+/// The IP address and port of the service instance in the sample requests.
 const ENDPOINT: &str = "10.0.0.1:80";
 
 /// The permission that a call requires, in addition to a certificate from the cluster's CA.
@@ -24,15 +24,16 @@ const ENDPOINT: &str = "10.0.0.1:80";
 pub enum Needs {
     /// No permission: the call neither reveals nor changes other clients' data.
     Nothing,
-    /// This built-in role, or a higher one.
+    /// The call requires this built-in role, or a more privileged one.
     Role(&'static str),
-    /// A role on the path. Other callers get `PERMISSION_DENIED`.
+    /// The call requires a role on the path. Callers without the role get `PERMISSION_DENIED`.
     PathRole,
-    /// A role on the path. Other callers get `NOT_FOUND`.
+    /// The call requires a role on the path. Callers without the role get `NOT_FOUND`.
     PathRoleToFind,
-    /// A role on the path. Other callers get a response without the [`SECRET`].
+    /// The call succeeds for everyone, but only callers with a role on the path see the [`SECRET`] in the
+    /// response.
     PathRoleToSee,
-    /// The password of the lease in the request.
+    /// The call requires the password of the lease that the request names.
     Lease,
 }
 

@@ -24,7 +24,7 @@ use crate::permission_table::{
 use crate::roles::{Member, ROLES, create, start, with};
 use crate::support::WAIT_TIMEOUT;
 
-/// The name of the client that has the role on the table's paths, and no built-in role.
+/// The name of the client that has a role on the paths in the permission table, but no built-in role.
 const HOLDER: &str = "shop";
 
 #[test]
@@ -117,7 +117,7 @@ async fn every_rpc_serves_the_holder_of_the_role() {
     let (_member, holder) = start_shop().await;
     let mut failed = Vec::new();
     for index in 0..rows(&v1::Lease::default()).len() {
-        // Some calls end the lease.
+        // Acquire a new lease for each call, because some calls end the lease.
         let lease = acquire(&holder).await;
         let row = &rows(&lease)[index];
         let response = call(&holder, row).await;

@@ -33,9 +33,9 @@ pub fn free_port() -> u16 {
     free_ports(1)
 }
 
-/// Returns whether `port` can be bound. The probe does not listen: a child process of another test holds a
-/// copy of the socket until its exec, and a listening copy would keep the member from binding (socket(7),
-/// `SO_REUSEADDR`).
+/// Returns whether `port` can be bound. The probe socket binds but does not listen. A child process that
+/// another test spawns holds a copy of the socket until it calls exec. If that copy were listening, the
+/// member could not bind the port (see `SO_REUSEADDR` in socket(7)).
 fn is_free(port: u16) -> bool {
     let probe = TcpSocket::new_v4().expect("a socket");
     probe.set_reuseaddr(true).expect("every socket supports SO_REUSEADDR");

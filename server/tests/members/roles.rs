@@ -23,7 +23,8 @@ use crate::permission_table::message;
 use crate::ports::free_port;
 use crate::support::WAIT_TIMEOUT;
 
-/// A client without a role, then the built-in roles in order of increasing privilege.
+/// The client names in order of increasing privilege: a client without a role, then one for each built-in
+/// role.
 pub const ROLES: [&str; 4] = ["nobody", "reader", "operator", "admin"];
 
 /// A single-member cluster with TLS and roles enabled.
@@ -144,7 +145,8 @@ pub fn with<M>(message: M, header: &'static str, value: &str) -> Request<M> {
     request
 }
 
-/// A new cluster starts at a cluster version without roles, and must protect the role nodes even then.
+/// A new cluster starts at a cluster version that does not support roles yet. Even then, clients must not be
+/// able to write the nodes that define roles.
 #[tokio::test]
 async fn no_client_makes_itself_admin_of_a_new_cluster() {
     let member = start().await;

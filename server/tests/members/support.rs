@@ -107,8 +107,8 @@ impl Member {
         Member::spawn(id, first + (id - 1) * PORTS, &extra)
     }
 
-    /// Returns whether the member serves clients and has published its membership. All later transactions are
-    /// the test's.
+    /// Returns whether the member serves clients and has published its membership. From then on, every new
+    /// transaction comes from the test.
     fn serves(&self) -> bool {
         let response = self.four_letter_word("srvr");
         response.contains("Mode: ") && !response.contains("Zxid: 0x0\n")
@@ -236,8 +236,9 @@ impl Drop for Member {
     }
 }
 
-/// Returns true if this process has its own network and mount namespaces and temporary directory. Otherwise runs
-/// `test` in such a child process and returns false, after which the caller must return.
+/// Returns true if this process is already isolated, with its own network namespace, mount namespace and
+/// temporary directory. Otherwise runs `test` in an isolated child process and returns false. The caller must
+/// then return without running the test again.
 ///
 /// # Panics
 /// Panics if the namespaces cannot be created, or if the test fails in the child process.

@@ -1,5 +1,5 @@
-//! Fuzzes the ZooKeeper decoder with random and mutated frames. It must never panic, or produce a result that
-//! is larger than its input allows.
+//! Fuzzes the ZooKeeper decoder with random and mutated frames. The decoder must never panic, and must never
+//! produce more data than the input frame could contain.
 //!
 //! `FUZZ_SECONDS=600 cargo test --release -p quorate-server --test members zookeeper_decoder -- --nocapture` runs for
 //! ten minutes (`FUZZ_FRAMES` sets a number of frames). `FUZZ_SEED` sets the seed.

@@ -123,7 +123,8 @@ fn an_idle_connection_times_out() {
     let partial_handshake = [0, 0, 0, 45, 0, 0, 0, 0];
     let half_a_request = &request(1, CREATE, &create("/half", b"data", 0))[..20];
     scope(|scope| {
-        // Go idle before the handshake, during it, and after it (where the session timeout applies).
+        // Test connections that go idle before the handshake, during it, and after it. After the handshake,
+        // the session timeout closes the connection.
         for beginning in [&[][..], &partial_handshake] {
             let mut wire = member.connect();
             wire.send_raw(beginning);
@@ -156,7 +157,8 @@ fn watch_count_and_path_length_are_limited() {
         assert_eq!((response.xid, response.error), (number, rejected));
     }
 
-    // A reconnecting client restores its watches in batches, to which the same limits apply.
+    // A reconnecting client restores its watches in batches. The limits on watch count and path length apply
+    // to these batches too.
     let (mut wire, _) = member.session();
     let paths: Vec<String> = (0..WATCHES_MAX * 2).map(|number| format!("/{number}")).collect();
     let too_long = format!("/{}", "x".repeat(900_000));
@@ -181,7 +183,7 @@ fn watch_count_and_path_length_are_limited() {
 fn the_path_limit_includes_the_sequence_suffix() {
     let member = Member::start(&[]);
     let (mut wire, _) = member.session();
-    // The sequence suffix may need 11 of a path's 4,096 bytes.
+    // A path may have 4,096 bytes, and a sequential create must leave 11 of them for the sequence suffix.
     wire.send_request(1, CREATE, &create(&format!("/{}", "x".repeat(4_085)), b"", SEQUENTIAL));
     assert_eq!(wire.receive().expect("a response").error, -8);
     wire.send_request(2, CREATE, &create(&format!("/{}", "x".repeat(4_084)), b"", SEQUENTIAL));

@@ -66,7 +66,8 @@ fn a_member_without_a_quorum_serves_read_only_clients() {
     resumed.expect_end();
     let wrong = Session { password: vec![7; 16], ..resume };
     assert!(first.connect().handshake(&wrong).is_none());
-    // Resuming a read-only session starts a new one, because the client would otherwise retry forever.
+    // A request to resume a read-only session gets a new session. If it were rejected, the client would retry
+    // forever.
     let again = Session { read_only: true, ..session };
     let begun = first.connect().handshake(&again).expect("a connect response");
     assert!(begun.read_only && begun.id != 0);

@@ -161,7 +161,8 @@ fn no_operation_bypasses_a_role() {
         let row = rows.iter().find(|(known, ..)| *known == code);
         let mut stranger = guarded.session("stranger");
         let Some((_, body, expected)) = row else {
-            // Reconfig requires a separate permission, and a check is valid only inside a multi.
+            // Two valid opcodes have no row: reconfig, which requires a separate permission, and check, which
+            // is valid only inside a multi.
             let body = match code {
                 RECONFIG => record(&[ANY, &text("9"), ANY, ANY, ANY]),
                 _ => read("/closed", false),
@@ -235,7 +236,7 @@ fn get_acl_reveals_digests_only_with_admin_permission() {
     }
 }
 
-/// A role node lists password hashes just as an ACL does, so it must not reveal them either.
+/// Like an ACL, a role's node contains password hashes. The member must not reveal them to clients.
 #[test]
 fn a_role_hides_its_hashes_from_clients() {
     let (guarded, mut root) = start();

@@ -168,7 +168,8 @@ fn a_client_certificate_authenticates_its_subject() {
     bob.send_request(1, GET_DATA, &read("/hers", false));
     assert_eq!(bob.receive().expect("a response").error, -102);
 
-    // Each response must have its own TLS record, because kazoo reads one record and then polls the socket.
+    // Each response must have its own TLS record. The kazoo client reads one response and then polls the
+    // socket, so it would miss a second response in the same record.
     let before = records.load(Relaxed);
     let batch: Vec<u8> = (5..25).flat_map(|xid| request(xid, GET_DATA, &read("/hers", false))).collect();
     ann.send_raw(&batch);

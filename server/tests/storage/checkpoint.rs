@@ -237,7 +237,8 @@ fn a_failed_write_of_a_snapshot_file_leaves_the_old_one() {
     assert_eq!(again.newest().expect("readable"), Some(second), "the new snapshot survives a crash");
 }
 
-/// Corrupts a small snapshot file in every way. The reader must reject it with the file name and offset.
+/// Truncates a small snapshot file at every length, and flips each of its bits. The reader must reject every
+/// such file with an error that gives the file name and offset.
 #[test]
 fn every_truncation_and_flipped_bit_of_a_snapshot_is_rejected() {
     let (files, store) = (MemoryFiles::new(), MemoryCheckpoints::new());
@@ -417,11 +418,12 @@ fn snapshot_installation_is_atomic_across_crashes() {
     let finished = image("finished");
     drop(store);
 
-    // CURRENT written under its temporary name, but not renamed.
+    // Crash point: the `CURRENT` file was written under its temporary name, but not yet renamed.
     let named = image("named");
     copy_tree(&sealed, &named);
     std::fs::rename(finished.join("CURRENT"), named.join("CURRENT.tmp")).expect("renamed");
-    // CURRENT names the new checkpoint, but the old one has not been removed yet.
+    // Crash point: the `CURRENT` file names the new checkpoint, but the old checkpoint has not been removed
+    // yet.
     let switched = directory.path().join("switched");
     copy_tree(&sealed, &switched);
     copy_tree(&home, &switched);
@@ -547,8 +549,8 @@ fn flipped_bits_of_the_store_never_give_another_state() {
                 assert!(state.all_records().eq(expected.1.iter().cloned()), "bit {bit}");
                 whole += 1;
             }
-            // sled may have truncated its own log, leaving no checkpoint. Startup then fails because the Raft
-            // log was purged.
+            // sled may have truncated its own log at the corruption, leaving no checkpoint. Startup must then
+            // fail, because the purged Raft log cannot rebuild the state.
             Ok(None) => {
                 check_covers_purged(None, Some(id(1, 1)), &copy).expect_err("the log was purged");
                 rejected += 1;

@@ -15,7 +15,8 @@ use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoin
 use quorate_storage::types::StoredMembership;
 
 const CHECKPOINTS: u32 = 15;
-/// Records per checkpoint and bytes per record. They model change log blocks under heavy load.
+/// The number of records in each checkpoint. Their number and size model the change log's blocks under heavy
+/// load.
 const RECORDS: u32 = 2000;
 const RECORD: usize = 16_000;
 /// A checkpoint takes at most a second, so exceeding this timeout indicates a deadlock.

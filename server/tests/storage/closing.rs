@@ -12,7 +12,7 @@ use quorate_testing::MemoryFiles;
 
 use crate::support::{appended, entry, id};
 
-/// Only a failing test waits this long.
+/// The upper bound on any wait in this test. It is reached only if the test fails.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]

@@ -28,7 +28,8 @@ fn a_checkpoint_that_fills_the_disk_frees_its_space() {
     run_with_file_limit("a_checkpoint_that_fills_the_disk_frees_its_space");
 }
 
-/// Each run fits within the file size limit, but merging or compacting the runs does not.
+/// A checkpoint is written as several sorted runs. Each run fits within the file size limit, but the output
+/// of merging or compacting them does not.
 #[test]
 fn a_checkpoint_is_durable_without_space_for_compaction() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {
@@ -111,7 +112,7 @@ fn fill_disk(directory: &Path) {
         assert!(matches!(error, Some(CheckpointError::Io { .. })), "expected an I/O error: {error:?}");
         drop(replacement);
         let given_up = Instant::now();
-        // sled's background threads close the file shortly afterwards.
+        // Poll, because sled's background threads close the deleted file shortly after the checkpoint fails.
         while let Some(file) = removed_but_open() {
             assert!(given_up.elapsed() < TIMEOUT, "{file} is still open");
             std::thread::sleep(Duration::from_millis(10));

@@ -24,8 +24,8 @@ use quorate_storage::types::{StoredMembership, TypeConfig, Vote};
 
 const DIRECTORY: &str = "QUORATE_KILL_DIRECTORY";
 
-/// Creates a temporary directory, in memory if possible. A kill does not affect the page cache, so no disk is
-/// needed.
+/// Creates a temporary directory, in memory if possible. Killing a process does not discard the page cache,
+/// so a real disk would not make the test stricter.
 fn scratch() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { tempfile::tempdir_in(memory) } else { tempfile::tempdir() }.expect("a directory")
@@ -35,8 +35,8 @@ fn cycles() -> u64 {
     std::env::var("QUORATE_KILL_CYCLES").ok().and_then(|count| count.parse().ok()).unwrap_or(50)
 }
 
-/// Runs a child, waits for `reports` lines plus the delay `then`, kills it, and returns all lines it
-/// reported.
+/// Runs a child process until it has reported `reports` lines, waits for the further delay `then`, and kills
+/// it. Returns all lines that the child reported.
 fn run_and_kill(child: &str, directory: &Path, reports: u64, then: Duration) -> Vec<String> {
     let mut process = Command::new(std::env::current_exe().expect("this test"))
         .args(["--exact", &format!("kill::{child}"), "--ignored", "--nocapture", "--quiet"])
@@ -193,7 +193,7 @@ fn meta(number: u64) -> CheckpointMeta {
 }
 
 fn open_checkpoints(directory: &Path) -> SledCheckpoints {
-    // Use small limits, so that the large checkpoints are written as runs.
+    // Use small size limits, so that the large checkpoints are written as sorted runs.
     SledCheckpoints::open_sized(&directory.join("state"), 128 << 10, 256 << 10).expect("opened")
 }
 

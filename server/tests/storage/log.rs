@@ -112,8 +112,9 @@ fn a_tail_that_contradicts_an_installed_snapshot_is_removed() {
     assert_eq!(read_all(&mut log), [entry(3, 13, 10)]);
 }
 
-/// The snapshot ends after the log, or within its uncommitted entries. Raft compares terms first, so in both
-/// cases it would consider the log more up to date than the snapshot.
+/// Tests two cases: the snapshot ends after the log's last entry, or among its uncommitted entries. The log
+/// has a later term than the snapshot, and Raft compares terms first. So unless the log is purged, Raft would
+/// consider it more up to date than the snapshot.
 #[test]
 fn a_later_term_log_that_conflicts_with_a_snapshot_is_purged() {
     for end in [10, 8] {
@@ -173,7 +174,8 @@ fn after_a_failed_write_or_sync_every_later_write_fails() {
         files.inject(fault);
         let error = append(&mut log, [entry(1, 2, 10)]).expect_err("the fault fails the append").to_string();
         assert!(error.contains("log-0000000000000001.seg"), "{fault:?}: {error}");
-        // The disk works again, but its contents are unknown, so writes must keep failing.
+        // The disk works again, but the log cannot know what the failed operation left on it. Later writes
+        // must therefore keep failing.
         let syncs = files.syncs();
         assert!(append(&mut log, [entry(1, 3, 10)]).is_err());
         assert!(block_on(log.save_vote(&Vote::new(9, 9))).is_err());
@@ -226,9 +228,9 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
     }
 }
 
-/// A member is killed before a sync, or a sync fails. The next startup reads the unsynced data from the page
-/// cache, and Raft relies on it, so it must survive a later power loss. The faults hit the syncs of batches,
-/// new segments, seals and recovery itself.
+/// If a member is killed before a sync, or a sync fails, the next startup reads the unsynced entries from the
+/// page cache. Raft then relies on those entries, so recovery must make them survive a later power loss. The
+/// test injects faults into the syncs of batches, new segments, seals and recovery itself.
 #[test]
 fn recovered_entries_survive_a_later_power_loss() {
     let mut rng = Rng(2);
@@ -304,8 +306,8 @@ enum Verdict {
     Rejected,
 }
 
-/// Reopens a corrupted log. Asserts that it returns the written entries, missing at most the last `may_miss`,
-/// or fails with an error that names the file and an offset.
+/// Reopens a corrupted log, and asserts one of two outcomes. Either the log returns the written entries, with
+/// at most `may_miss` missing at the end, or it fails with an error that names the file and an offset.
 fn check_reopen(
     files: &MemoryFiles,
     entries: &[Entry],
@@ -354,7 +356,7 @@ fn every_flipped_bit_is_rejected_or_harmless() {
             let what = format!("segment {position} bit {bit} of {}", used * 8);
             // A single flipped bit never looks like a torn write, so no entry may be missing.
             let verdict = check_reopen(&files, &entries, path, 0, &what);
-            // Only a flip after the last batch or the seal is harmless.
+            // The log may open only if the flipped bit is in the unused space after the segment's data.
             assert_eq!(verdict == Verdict::Opened, bit >= used * 8, "{what}");
         }
     }
@@ -435,8 +437,9 @@ fn log_with_forged_value(forged: &[u8]) -> (MemoryFiles, Vec<Entry>) {
     (files, entries)
 }
 
-/// Client data that looks like a batch must not turn a torn write into corruption. It is ignored if the torn
-/// batch's header survives, and otherwise unless both its sequence number and its checksum are valid.
+/// Client data that looks like a batch must not make recovery mistake a torn write for corruption. If the
+/// torn batch's header survives, recovery ignores the forged batch. If the header is lost, recovery ignores
+/// the forged batch unless both its sequence number and its checksum are valid.
 #[test]
 fn a_torn_batch_is_truncated_despite_forged_batches_in_its_payload() {
     // The torn batch is the fifth, after the state record and three entries.

@@ -1,6 +1,6 @@
-//! Tests that a panic aborts the process although release builds unwind, and that a sled panic caused by
-//! corruption rebuilds the checkpoint instead. Each case runs in a child process, because the panic hook is
-//! global.
+//! Tests that a panic aborts the process, even though release builds are compiled to unwind. The exception is
+//! a sled panic caused by corruption, after which the member rebuilds the checkpoint. Each case runs in a
+//! child process, because the panic hook is global.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};

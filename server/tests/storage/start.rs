@@ -156,7 +156,8 @@ fn a_first_startup_interrupted_at_any_point_can_be_retried() {
             if end != End::Killed {
                 files.crash(|| rng.below(2) == 0);
             }
-            // The bootstrap may or may not have been recorded before the crash.
+            // The crash may have come before or after the bootstrap was recorded, so startup must succeed
+            // both as a new member and as an existing one.
             for is_new in [true, true, false] {
                 start(&disk(files.clone()), directory, is_new)
                     .unwrap_or_else(|error| panic!("{end:?} after {operations} operations: {error}"));

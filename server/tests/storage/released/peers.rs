@@ -17,7 +17,8 @@ use serde::{Deserialize, Serialize};
 
 use super::{RELEASES, released};
 
-/// Rust names in the recordings that have changed since. They are not part of the wire format.
+/// Type and field names that were renamed after the messages were recorded, as (old, new) pairs. These names
+/// are not part of the wire format.
 const RENAMED: [(&str, &str); 8] = [
     ("Founding", "Bootstrap"),
     ("birth", "incarnation_id"),
