@@ -23,9 +23,9 @@ use crate::observation::{Impairment, Observation};
 /// The id of a workload client. A process has at most one operation in flight.
 pub type Process = u32;
 
-/// The process that injects faults.
+/// The process id under which faults are recorded in a history.
 pub const NEMESIS: Process = 1_000_000;
-/// The process that records the harness's own checks of the cluster, such as the final digest comparison.
+/// The process id under which the harness records its own checks, such as the final digest comparison.
 pub const HARNESS_PROCESS: Process = 1_000_001;
 
 /// The type of a history entry: an invocation, or one of three outcomes.
@@ -42,8 +42,8 @@ pub enum Kind {
     Info,
 }
 
-/// The response to one pipelined request: (zxid, value). For a read, the zxid is the member's last applied
-/// one. For a write, the value is `None`.
+/// The response to one pipelined request, as (zxid, value). A read has the member's last applied zxid and the
+/// value read. A write has its own zxid and no value.
 pub type PipelineResponse = (u64, Option<u64>);
 
 /// An operation in a history. The completion repeats the invocation's fields, with the result filled in.
@@ -54,7 +54,7 @@ pub enum Operation {
     Read {
         /// The register's key.
         key: u32,
-        /// The result: (value, version).
+        /// The result: the register's value and version.
         value: Option<(u64, i32)>,
     },
     /// Writes a register unconditionally.
@@ -63,7 +63,7 @@ pub enum Operation {
         key: u32,
         /// The value to write.
         value: u64,
-        /// The result: the new version.
+        /// The result: the register's new version.
         version: Option<i32>,
     },
     /// Writes a register if it has the expected version.
@@ -176,7 +176,7 @@ pub enum Operation {
         node: u64,
         /// The kind of write.
         act: Act,
-        /// The result of a set: the new version.
+        /// The result: the node's new version, if the write was a set.
         version: Option<i32>,
     },
     /// Pipelines writes and reads of a node that no other process accesses, without waiting for responses.
@@ -185,8 +185,8 @@ pub enum Operation {
         session: u64,
         /// The requests in order: `Some(value)` is a write, and `None` is a read.
         sent: Vec<Option<u64>>,
-        /// The result: the response to each request. It is `None` for a read that failed with
-        /// `Error::Overtaken`.
+        /// The result: one response per request. A response is `None` if it belongs to a read that failed
+        /// with `Error::Overtaken`.
         #[serde(rename = "told")]
         responses: Option<Vec<Option<PipelineResponse>>>,
     },
@@ -230,20 +230,20 @@ pub enum Operation {
     Follow {
         /// The result: the numbers of the instances.
         instances: Option<Vec<u64>>,
-        /// The result: a hash of the mapping from keys to instances. `None` if the list was read directly
-        /// from the members.
+        /// The result: a hash of the client's consistent-hash ring, which maps keys to instances. `None` if
+        /// the instances were read directly from the cluster.
         ring: Option<u64>,
     },
     /// A fault is injected or healed.
     Fault {
-        /// The name of the nemesis.
+        /// The name of the nemesis (fault injector) that caused the fault.
         nemesis: String,
         /// `false` when the fault is injected, and `true` when it is healed.
         healed: bool,
         /// The ids of the affected members.
         members: Vec<u64>,
     },
-    /// The effect of the fault that just began, if the harness knows it.
+    /// Describes how the fault that just began affects a member. Recorded only if the nemesis knows this.
     Impair(Impairment),
     /// An observation of the `probes` workload.
     Probe(Observation),
@@ -488,7 +488,7 @@ impl Validator {
 /// The time window in which a fault was active.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FaultWindow {
-    /// The name of the nemesis.
+    /// The name of the nemesis (fault injector) that caused the fault.
     pub nemesis: String,
     /// The ids of the affected members.
     pub members: Vec<u64>,

@@ -13,33 +13,33 @@ pub enum Observation {
     Held {
         /// The lock's path.
         lock: String,
-        /// The start of the interval.
+        /// When the process began to consider itself the lock holder.
         from_us: u64,
-        /// The end of the interval.
+        /// When the process stopped considering itself the lock holder.
         until_us: u64,
     },
-    /// A change that every stream must deliver. Numbers grow in the order of invocation.
+    /// A numbered write that every open stream must deliver. Writes are numbered in invocation order.
     Write {
         /// The member that the client first connected to.
         member: u64,
-        /// Whether the client knows only that member.
+        /// Whether the client is configured with only one member, and therefore cannot fail over.
         is_pinned: bool,
-        /// The change's number.
+        /// The write's sequence number.
         number: u64,
     },
     /// The process opened a stream.
     Opened {
-        /// The kind of stream and its member.
+        /// A name for the stream, made of its kind and the member that serves it.
         stream: String,
     },
     /// The process's stream delivered a change.
     Delivered {
-        /// The change's number.
+        /// The sequence number of the delivered write.
         number: u64,
     },
     /// The process's stream ended.
     Closed {
-        /// The error, or `None` if the probe closed it.
+        /// The error that ended the stream, or `None` if the probe closed the stream itself.
         reason: Option<String>,
     },
     /// An SDK session lost its connection.
@@ -47,11 +47,11 @@ pub enum Observation {
         /// The member that the client first connected to.
         member: u64,
     },
-    /// What a member reports about itself. No response counts as `false`.
+    /// The health that a member reports about itself. A flag is `false` if the member did not respond.
     Member {
         /// The member's id.
         member: u64,
-        /// When the requests were sent.
+        /// When the health requests were sent to the member.
         from_us: u64,
         /// Whether /readyz returned 200.
         is_ready: bool,
@@ -66,7 +66,7 @@ pub enum Observation {
         from_us: u64,
         /// Whether the exit code was 0.
         succeeded: bool,
-        /// `is_healthy` of its JSON, or `None` if it printed none.
+        /// The `is_healthy` field of the command's JSON output, or `None` if it printed no JSON.
         is_healthy: Option<bool>,
         /// The member and the cause of each warning or critical finding about a member.
         findings: Vec<(u64, String)>,
@@ -78,11 +78,11 @@ pub enum Observation {
 pub struct Impairment {
     /// The member's id.
     pub member: u64,
-    /// Whether it was the leader when the fault began.
+    /// Whether the member was the leader when the fault began.
     pub was_leader: bool,
     /// Whether the member can still serve.
     pub impact: Impact,
-    /// The time needed to transfer the data in flight, in milliseconds. It is added to every bound.
+    /// The time needed to transfer the data in flight, in milliseconds. Checkers add it to their time limits.
     pub in_flight_ms: u64,
 }
 

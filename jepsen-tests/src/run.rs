@@ -44,21 +44,22 @@ pub struct Plan {
     pub workers: u32,
     /// The maximum number of operations per second, across all workers.
     pub rate: u32,
-    /// The protocol of the clients.
+    /// The protocol that the workload's clients use.
     #[serde(default, rename = "door")]
     pub protocol: Protocol,
-    /// The timing of long faults.
+    /// The duration and time limits for long faults, which outlast a session timeout.
     #[serde(default)]
     pub long: LongFaults,
 }
 
-/// How long the long faults last, and which bounds the checkers apply during them.
+/// The duration of long faults, which outlast a session timeout, and the time limits checked during them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LongFaults {
     /// The minimum duration of a long fault, in milliseconds. A fault is extended until the cluster has
-    /// reacted or all bounds have passed.
+    /// reacted or all time limits have passed.
     pub fault_ms: u64,
-    /// One bound for all checkers, instead of the product's targets.
+    /// A single time limit in milliseconds for all checks during a fault. If `None`, [`Bounds::TARGETS`]
+    /// applies.
     pub bound_ms: Option<u64>,
 }
 
@@ -295,7 +296,8 @@ async fn inject_faults(
 ) -> Result<Option<Duration>, RunError> {
     let (recorder, length) = (&context.recorder, Duration::from_millis(plan.time_ms));
     let mut faults = Schedule::draw(plan.seed, length, nemeses.len()).faults;
-    // However short the run is, long faults hit both the leader and a follower.
+    // If all nemeses are long, start with two faults of each. Even a short run then tests each fault on both
+    // the leader and a follower.
     let required = if nemeses.iter().all(|nemesis| nemesis.is_long()) { 2 * nemeses.len() } else { 0 };
     let first = (0..required).map(|index| (Duration::ZERO, Duration::ZERO, index / 2));
     faults.splice(..0, first);
@@ -303,14 +305,14 @@ async fn inject_faults(
     for (index, (pause, lasts, which)) in faults.into_iter().enumerate() {
         let nemesis = &nemeses[which];
         let lasts = if nemesis.is_long() { Duration::from_millis(plan.long.fault_ms) } else { lasts };
-        // Skip faults that leave no time for recovery. The first fault is exempt, so that a short run has
-        // one.
+        // Skip faults that would leave no time for recovery before the run ends. The first fault needs no
+        // recovery time, so that a short run still has a fault.
         let quiet_end = if index == 0 { Duration::ZERO } else { Schedule::quiet_end(length) };
         if index >= required && recorder.elapsed() + pause + lasts + quiet_end > length {
             break;
         }
         tokio::time::sleep(pause).await;
-        // Record unexpected exits, which make the run invalid, and restart those members so that it can
+        // Record unexpected exits, which make the run invalid. Restart those members so that the run can
         // continue.
         for id in cluster.detect_exits()? {
             cluster.restart(id).await?;
@@ -320,8 +322,8 @@ async fn inject_faults(
         }
         context.topology.begin_fault();
         let mut random = Schedule::choices(plan.seed, index);
-        // Record the fault only after injection, so that earlier successes do not count as being under the
-        // fault.
+        // Record the fault only after it has been injected. Otherwise operations that succeeded during
+        // injection would count as successes during the fault.
         let members = nemesis.inject(cluster, &mut random).await?;
         if members.is_empty() {
             context.topology.update(cluster);
@@ -352,9 +354,10 @@ async fn inject_faults(
     Ok(last)
 }
 
-/// Prolongs a fault until the cluster has reacted to it or all bounds have passed, so that healing hides nothing.
+/// Extends a fault until the cluster has reacted to it, or for at most twice the longest time limit. Healing
+/// earlier could hide that the cluster never reacts.
 ///
-/// A reaction is complete once the checkers accept half of the fault's duration as their bound.
+/// The cluster has reacted once the checkers pass with a time limit of half the fault's duration so far.
 async fn wait_for_reaction(
     recorder: &Recorder,
     mut lasted: Duration,

@@ -5,9 +5,9 @@
 //! seed, in our code and in every library: hash map keys, tokio's scheduling choices, and every self-seeding
 //! generator. Only jepsen-tests may link this crate, because a real member needs unpredictable randomness.
 //!
-//! Bytes drawn before seeding are not affected. A simulation starts a new thread after [`seed`], because hash
-//! maps and generators cache their keys per thread. [`is_active`] checks that the override works.
-//! maps and generators keep their keys for each thread. [`is_active`] checks that it works.
+//! Random bytes drawn before seeding are not affected. Hash maps and generators cache their random keys per
+//! thread, so a simulation must run on a thread that starts after [`seed`]. [`is_active`] checks that the
+//! override works.
 
 use std::collections::hash_map::RandomState;
 use std::hash::BuildHasher;

@@ -167,7 +167,7 @@ impl Analysis<'_> {
                 step.append.map(|element| lists.get(&step.list).is_some_and(|list| list.contains(&element)))
             };
             let is_present = transaction.steps.iter().any(|step| is_visible(step) == Some(true));
-            // An acknowledged transaction must be visible. One of unknown outcome may be absent entirely.
+            // An acknowledged transaction must be visible. An unacknowledged one may be absent entirely.
             if !is_present && transaction.kind != Kind::Ok {
                 continue;
             }

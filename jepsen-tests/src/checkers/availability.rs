@@ -1,10 +1,11 @@
 //! Checks that after each fault an operation succeeds again in time.
 //!
-//! Reports the time without a successful operation after each fault began and after it was healed. Only the
-//! time between healing and the next fault can make a run invalid: without a majority no operation can
-//! succeed, and a dead client's session holds its locks until it expires. Measurement ends when the workers
-//! are stopped. If a run of a minute or more ends less than the limit after its last fault, the verdict is
-//! unknown.
+//! Reports how long no operation succeeded after each fault began, and after it was healed. Only the time
+//! between healing and the next fault can make a run invalid. During a fault, operations may legitimately
+//! fail: there may be no majority, or a dead client's session may still hold a lock.
+//!
+//! Measurement ends when the workers are stopped. The verdict is unknown if a run of a minute or more ends
+//! less than [`Availability::recovery_max`] after its last fault.
 
 use std::time::Duration;
 
@@ -36,8 +37,8 @@ fn successes(history: &History) -> Vec<(u64, u64)> {
     successes
 }
 
-/// Returns the earliest completion time among the operations invoked at or after `from`. Earlier operations
-/// prove nothing, because their responses may already have been in flight.
+/// Returns the earliest completion time among the operations invoked at or after `from`. Operations invoked
+/// earlier are ignored, because the cluster may have sent their responses before `from`.
 fn first_from(successes: &[(u64, u64)], from: u64) -> Option<u64> {
     let start = successes.partition_point(|(begin, _)| *begin < from);
     successes[start..].iter().map(|(_, end)| *end).min()
@@ -122,7 +123,7 @@ impl Checker for Availability {
             show("from a fault to the next success", outages),
             show("from healing to the next success", recoveries)
         );
-        // The time at which the last fault was healed, if it was.
+        // When the last fault was healed: `None` if there was no fault, `Some(None)` if it was never healed.
         let healed = history.entries.iter().rev().find_map(|entry| match entry.operation {
             Operation::Fault { healed, .. } => Some(healed.then_some(entry.time_us)),
             _ => None,
@@ -153,13 +154,13 @@ mod tests {
         entry(second, NEMESIS, Kind::Info, operation)
     }
 
-    /// Returns an operation that is invoked and completes at this second.
+    /// Returns the two history entries of a successful operation that starts and ends at time `second`.
     fn success(second: u64) -> [Entry; 2] {
         [Kind::Invoke, Kind::Ok].map(|kind| entry(second, 1, kind, Operation::Add { element: second }))
     }
 
-    /// Builds a history with a fault from second 20 to `healed`, and successes at second 1 and at the given
-    /// seconds.
+    /// Builds a history with one fault, from second 20 to second `healed`. Operations succeed at second 1 and
+    /// at each second in `successes`.
     fn run(healed: u64, successes: &[u64], stop: Option<u64>) -> History {
         let mut entries: Vec<Entry> = success(1).into();
         entries.extend([fault(20, false), fault(healed, true)]);
@@ -182,7 +183,7 @@ mod tests {
     fn blocked_workers_do_not_shorten_the_checked_period() {
         let dead = run(45, &[], Some(60));
         assert!(matches!(CHECKER.check(&dead), Verdict::Invalid { .. }));
-        // The only success after healing comes later than the limit.
+        // The only success comes 13 s after healing, which exceeds the 10 s recovery limit.
         let late = run(45, &[58], Some(60));
         assert!(matches!(CHECKER.check(&late), Verdict::Invalid { .. }));
         assert!(CHECKER.check(&run(45, &[46, 59], Some(60))).is_valid());

@@ -1,4 +1,4 @@
-//! Checks a bank: every read of all accounts has the same total, and no account is overdrawn.
+//! Checks the bank workload: every read of all accounts has the same total, and no account is overdrawn.
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};

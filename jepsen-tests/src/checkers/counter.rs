@@ -72,8 +72,8 @@ impl Checker for Counter {
                 Operation::ReadCounter { value: Some(value) } => (value, 0),
                 _ => continue,
             };
-            // If no value has been observed yet, the floor is zero. An increment must return more than the
-            // floor.
+            // `floor` is the highest counter value observed before this operation began, or zero. A read must
+            // return at least `floor`, and an increment must return more.
             let (floor, returned) = known.before(pair.begin).unwrap_or((0, pair.begin));
             if value < floor.saturating_add(least) {
                 let what = format!("counter returned {value} after {floor} had been observed");

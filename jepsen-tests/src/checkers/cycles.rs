@@ -37,8 +37,9 @@ impl Graph {
         }
     }
 
-    /// Returns the anomaly name and the transactions of each strongly connected component, using the smallest
-    /// set of edge kinds that yields a cycle. `times` has each transaction's invocation and completion index.
+    /// Finds dependency cycles, and returns the anomaly name and the transactions of each strongly connected
+    /// component. Adds edge kinds one at a time (ww, wr, rw, real time) and stops as soon as there is a
+    /// cycle. `times` holds each transaction's invocation and completion index in the history.
     pub(super) fn cycles(mut self, times: &[(usize, Option<usize>)]) -> Vec<(&'static str, Vec<usize>)> {
         let kinds: [(&'static str, &[Edge]); 3] = [
             ("G0", &[Edge::WriteWrite]),
@@ -86,8 +87,8 @@ impl Graph {
         ends.len()
     }
 
-    /// Classifies a component with rw edges: G-single if it has a cycle with exactly one rw edge, otherwise
-    /// G2.
+    /// Names the anomaly of a component with read-write (anti-dependency) edges: G-single if some cycle has
+    /// exactly one such edge, otherwise G2.
     fn classify_anti_dependency(&self, component: &[usize]) -> &'static str {
         let others = [Edge::WriteWrite, Edge::WriteRead];
         for from in component {
@@ -143,7 +144,7 @@ impl Graph {
                     Some((to, edge)) => {
                         *next += 1;
                         if !allowed.contains(edge) {
-                            // Skip the edge. `next` has advanced, so the node is not initialized again.
+                            // Ignore edges of other kinds.
                         } else if order[*to] == UNSEEN {
                             path.push((*to, 0));
                         } else if is_open[*to] {

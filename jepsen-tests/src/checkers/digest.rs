@@ -1,4 +1,4 @@
-//! Checks that all members have equal contents at the end, by digests computed from their records.
+//! Checks that all members hold the same data at the end of a run, by comparing digests of their records.
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};

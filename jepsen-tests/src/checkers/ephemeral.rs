@@ -4,7 +4,7 @@
 //!   session's last successful request;
 //! - a node appears in no read that starts after its session's close was acknowledged;
 //! - a node whose session ended more than [`EXPIRY_TIMEOUT`] before the final read does not appear in that
-//!   read. If a session ended later, the verdict is unknown;
+//!   read. If a remaining node's session ended more recently, the verdict is unknown;
 //! - no read contains a node that no client created.
 
 use std::collections::BTreeMap;
@@ -26,20 +26,20 @@ pub struct Ephemeral;
 struct Node {
     session: u64,
     begin: usize,
-    /// The history index at which its creation was first acknowledged or seen in a read.
+    /// The history index at which the node's creation was first acknowledged or seen in a read.
     created: Option<usize>,
-    /// Whether its creation was rejected, in which case no read may contain it.
+    /// Whether the node's creation was rejected, in which case no read may contain the node.
     is_rejected: bool,
 }
 
 /// What the history shows about one session.
 #[derive(Default)]
 struct Session {
-    /// The history index at which its last successful request was invoked.
+    /// The history index at which the session's last successful request was invoked.
     alive: usize,
-    /// The history index at which its close was acknowledged.
+    /// The history index at which closing the session was acknowledged.
     closed: Option<usize>,
-    /// The history index at which the client began to close or abandon it.
+    /// The history index at which the client began to close or abandon the session.
     ended: Option<usize>,
 }
 

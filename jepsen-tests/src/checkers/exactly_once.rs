@@ -38,8 +38,8 @@ impl Checker for ExactlyOnce {
         let mut anomalies = Vec::new();
         let mut nodes: BTreeMap<u64, Node> = BTreeMap::new();
         let mut checked = 0;
-        // The history index of the last write, and the final read as (invocation index, completion index,
-        // nodes).
+        // `acted` is the history index of the last write. `last` is the final read, as (invocation index,
+        // completion index, nodes).
         let mut acted = 0;
         let mut last: Option<(usize, usize, BTreeSet<u64>)> = None;
         for pair in history.pairs() {
@@ -80,8 +80,8 @@ impl Checker for ExactlyOnce {
                 (Kind::Info | Kind::Invoke, _) => node.is_unknown = true,
                 (Kind::Fail, _) => {
                     let why = entry.error.as_deref().unwrap_or_default();
-                    // Only these two errors indicate a duplicate. A request that was never sent also counts
-                    // as failed.
+                    // Only `NodeExists` and `NoNode` show that a request was applied twice. Other failures,
+                    // such as a request that was never sent, are harmless.
                     let already_existed = act == Act::Create && why.contains("NodeExists");
                     let was_missing = act != Act::Create && node.created && why.contains("NoNode");
                     if (already_existed || was_missing) && !node.is_unknown {

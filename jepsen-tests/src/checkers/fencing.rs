@@ -1,4 +1,4 @@
-//! Checks fencing: a holder that has lost the lock without noticing never writes.
+//! Checks fencing tokens: a client that has lost a lock without noticing can no longer write under it.
 //!
 //! - every grant has a unique token, and a grant invoked after another token was observed has a greater one;
 //! - in zxid order, the tokens of accepted writes never decrease;

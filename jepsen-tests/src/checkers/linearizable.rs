@@ -19,9 +19,9 @@ use std::collections::{BTreeMap, HashSet};
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation, Pair};
 
-/// The maximum number of search steps per key, about ten seconds of work. Beyond it the verdict is unknown.
+/// The maximum number of search steps per key (about ten seconds). A longer search gives an unknown verdict.
 const STEPS_MAX: u64 = 20_000_000;
-/// The maximum size of the cache of visited states per key, in bytes. Beyond it the verdict is unknown.
+/// The maximum size in bytes of one key's cache of visited states. A larger cache gives an unknown verdict.
 const SEEN_BYTES_MAX: usize = 2 << 30;
 
 /// Checks reads, writes and compare-and-sets of registers for linearizability.
@@ -35,7 +35,7 @@ pub struct Linearizable {
 #[derive(Clone, Debug)]
 struct Call {
     action: Action,
-    /// The history index of the invocation. `end` is that of the completion.
+    /// The history index of the operation's invocation.
     begin: usize,
     end: Option<usize>,
     /// Whether the operation was acknowledged. If so, every linearization must include it.
@@ -130,8 +130,8 @@ fn call(pair: &Pair<'_>) -> Option<(u32, Call)> {
         Operation::Read { key, value } => {
             let (value, version) = match value {
                 Some(seen) => seen,
-                // An acknowledged read without a value is an anomaly, so use a state that no register can
-                // have.
+                // An acknowledged read must have a value. Substitute an impossible register state, so that
+                // the search reports an anomaly.
                 None if is_known => (u64::MAX, i32::MIN),
                 // A read without a response constrains nothing.
                 None => return None,

@@ -1,7 +1,7 @@
 //! Tracks which values clients had observed by each index of a history.
 
-/// A running maximum over a history. Each item is (index, (greatest value so far, index at which it was
-/// observed)).
+/// The greatest value that clients had observed at each point of a history. Each item is (history index,
+/// (greatest value so far, history index at which that value was observed)).
 pub(super) struct RunningMax(Vec<(usize, (u64, usize))>);
 
 impl RunningMax {
@@ -28,7 +28,7 @@ impl RunningMax {
     }
 }
 
-/// Records an observation at this history index, keeping the earliest one in `known`.
+/// Sets `known` to the history index `index`, unless it already holds an earlier index.
 pub(super) fn note_earliest(known: &mut Option<usize>, index: usize) {
     *known = Some(known.map_or(index, |before| before.min(index)));
 }

@@ -1,16 +1,16 @@
-//! Checks that the clients following a service converge. Once changes stop, all of them have the same
-//! instances as the members, and map each key to the same owner. Persistent instances are present, and
-//! deregistered ones are absent.
+//! Checks that clients that subscribe to a service's instances ("followers") converge. Once changes stop,
+//! every follower has the same instance list as the cluster, and its hash ring maps each key to the same
+//! instance. Persistent instances are present, and deregistered ones are absent.
 //!
-//! A `Follow` entry without a ring hash holds the members' instance list. With fewer than two followers the
-//! verdict is unknown.
+//! A `Follow` history entry without a ring hash records the list that was read directly from the cluster.
+//! With fewer than two followers the verdict is unknown.
 
 use std::collections::BTreeMap;
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// Checks that service followers converge on the members' instance list.
+/// Checks that all clients subscribed to a service end up with the cluster's instance list.
 #[derive(Clone, Copy, Debug)]
 pub struct Registry;
 

@@ -21,7 +21,7 @@ struct Attempt {
     begin: usize,
     /// The history index at which the create was acknowledged.
     acknowledged: Option<usize>,
-    /// The history index at which the node was first acknowledged or listed.
+    /// The history index at which the node was first known to exist, from an acknowledgement or a listing.
     known: Option<usize>,
     /// The sequence number from the response or, if the outcome is unknown, from a listing.
     number: Option<u64>,
@@ -155,7 +155,8 @@ fn duplicate_numbers(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
     anomalies
 }
 
-/// Returns an anomaly for each create whose number is lower than one observed before its invocation.
+/// Returns an anomaly for each create whose sequence number is lower than a number that had already been
+/// observed when the create was invoked.
 fn out_of_order(attempts: &BTreeMap<u64, Attempt>) -> Vec<Anomaly> {
     let known = |attempt: &Attempt| Some((attempt.known?, attempt.number?));
     let greatest = RunningMax::of(attempts.values().filter_map(known));

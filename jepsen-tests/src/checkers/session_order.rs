@@ -1,12 +1,12 @@
 //! Checks session guarantees: requests are applied in the order sent, a read sees the session's own writes,
 //! and no response is older than an earlier one.
 //!
-//! The guarantees carry over to a process's next session, because opening a session is a transaction that the
-//! member has applied. An acknowledged write is never lost: only a write of unknown outcome can explain
-//! reading another value.
+//! The guarantees carry over to a process's next session: opening a session is a transaction, so the member
+//! that opened it has also applied all earlier writes. A read must return the process's last acknowledged
+//! write, unless a write of unknown outcome was applied after it.
 //!
-//! A read may lack a response if its connection was lost and later writes have been applied. In an
-//! acknowledged pipeline, every write must have a response.
+//! A read may lack a response if its connection was lost and later writes of the pipeline have been applied.
+//! In an acknowledged pipeline, every write must have a response.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,10 +26,10 @@ impl Checker for SessionOrder {
         let mut anomalies = Vec::new();
         // Per session: the highest zxid in a response, and the history index of that response.
         let mut reached: BTreeMap<u64, (u64, usize)> = BTreeMap::new();
-        // Per process: the value that its node must have, given its responses so far.
+        // For each process, the value that its next read must return, based on the responses so far.
         let mut written: BTreeMap<Process, u64> = BTreeMap::new();
-        // Writes of unknown outcome, by process and session. Each may still be applied once, because a
-        // partitioned client gives up its session and opens a new one before the cluster expires the old one.
+        // Writes of unknown outcome, by process and session. Such a write may be applied after later writes
+        // of the same process: a partitioned client opens a new session while its old one is still valid.
         let mut late: BTreeMap<(Process, u64), BTreeSet<u64>> = BTreeMap::new();
         let (mut checked, mut overtaken) = (0, 0);
         for pair in history.pairs() {
@@ -75,7 +75,8 @@ impl Checker for SessionOrder {
                 if let Some(seen) = read
                     && let Some(late) = own.find(|late| late.contains(seen))
                 {
-                    // The late write was applied, so all earlier writes of its session were too.
+                    // The read returned a write of unknown outcome, so that write was applied. Earlier writes
+                    // of its session can no longer take effect.
                     late.retain(|number| number > seen);
                     last = *seen;
                 }

@@ -6,7 +6,7 @@
 //! - all watchers see a change at the same zxid;
 //! - if one watcher saw a change, every watcher with later events saw it too. So a change of unknown outcome
 //!   is delivered to all watchers or to none;
-//! - after a gap, the watcher is checked from the gap's position on.
+//! - a watcher that is notified of a gap (missed events) is checked only from the gap's zxid on.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -169,8 +169,8 @@ impl Checker for Watch {
 }
 
 impl WatcherState {
-    /// Records an event's position. Returns an anomaly unless it is after the start of the watch and the
-    /// previous event.
+    /// Records an event's position (zxid, ordinal). Returns an anomaly unless the event comes after both the
+    /// start of the watch and the previous event.
     fn event(&mut self, zxid: u64, ordinal: u32, index: usize) -> Option<Anomaly> {
         let before = self.last.replace((zxid, ordinal, index));
         if let Some((since, started)) = self.since

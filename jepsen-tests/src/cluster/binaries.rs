@@ -22,7 +22,7 @@ impl Binaries {
     /// Locates the binaries, and builds them if they are missing. The result is cached.
     ///
     /// # Errors
-    /// [`ClusterError::Binaries`] if they can be neither found nor built.
+    /// [`ClusterError::Binaries`] if the binaries can be neither found nor built.
     pub fn find() -> Result<Binaries, ClusterError> {
         static FOUND: OnceLock<Result<Binaries, String>> = OnceLock::new();
         FOUND.get_or_init(find_or_build).clone().map_err(ClusterError::Binaries)

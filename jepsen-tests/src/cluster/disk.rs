@@ -30,8 +30,8 @@ pub(super) fn mount(block: u16, id: u64, dir: &Path, megabytes: u64) -> Result<(
     }
 }
 
-/// Unmounts file systems left by killed harnesses: those of every unlocked port block, and those of block
-/// `own`, which the caller has locked.
+/// Unmounts the file systems that killed test runs left behind. A mount is stale if its port block is not
+/// locked, or if it is block `own`, which the caller has just locked.
 pub(super) fn sweep(own: u16) {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     for line in mounts.lines() {

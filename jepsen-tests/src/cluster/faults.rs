@@ -1,5 +1,6 @@
-//! Injects clock and fsync faults through a shared control page. The shim (shim/faults.c), preloaded into the
-//! member's process, reads the page on every intercepted call.
+//! Injects clock and fsync faults into a member through a control page: a small file that the harness writes.
+//! A shim library (shim/faults.c), preloaded into the member's process, reads the page on every intercepted
+//! call.
 //!
 //! Drift changes both the wall clock and the monotonic clock. Jumps change only the wall clock, because the
 //! kernel's monotonic clock never jumps.
@@ -108,7 +109,7 @@ impl Faults {
         self.write()
     }
 
-    /// Blocks every fsync, or releases those that are blocked.
+    /// Blocks every fsync of the member if `hangs` is true. Otherwise lets blocked fsyncs continue.
     ///
     /// # Errors
     /// [`ClusterError::Files`] if the control page cannot be written.

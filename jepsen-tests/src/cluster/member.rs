@@ -26,7 +26,7 @@ pub struct Member {
     pub data_dir: PathBuf,
     /// The file with the member's log output, across all restarts.
     pub log: PathBuf,
-    /// Whether it joined a running cluster instead of being an initial member.
+    /// Whether the member joined a running cluster instead of being an initial member.
     pub join: bool,
     /// The build that the member runs, or will run on its next start.
     pub build: Build,
@@ -38,7 +38,7 @@ pub struct Member {
     pub(super) faults: Option<Faults>,
     pub(super) child: Option<Child>,
     pub(super) paused: bool,
-    /// Removed from the cluster, although its process may still run.
+    /// Whether the member was removed from the cluster. Its process may still be running.
     pub(super) is_removed: bool,
 }
 

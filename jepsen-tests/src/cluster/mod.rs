@@ -50,8 +50,8 @@ pub(crate) use guard::Guard;
 const KEEP_VARIABLE: &str = "QUORATE_JEPSEN_KEEP";
 /// How long members may take to become ready. Debug builds on a busy machine are slow.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The id of the guest: a separate single-member cluster for testing links. Faults are never injected into
-/// it.
+/// The member id of the guest, a separate single-member cluster that tests link to the main cluster. Faults
+/// are never injected into the guest.
 pub const GUEST: u64 = 100;
 /// The interval between two polls while waiting for a condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -61,17 +61,17 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Cluster {
     members: Vec<Member>,
     flags: Vec<String>,
-    /// The `--initial-cluster` value of each site.
+    /// The `--initial-cluster` value of each site. A site is a separate cluster on the same network.
     initial_clusters: BTreeMap<u64, String>,
     /// The number of initial members per site.
     site: u64,
     binaries: Binaries,
     dir: PathBuf,
-    /// How many slots of the port block have been assigned to members.
+    /// How many slots of the port block are in use. A slot is the four ports of one member.
     slots: u16,
     /// The highest member id assigned so far.
     highest: u64,
-    /// Declared before `guard`, so that it is dropped first and the guard cleans up what remains.
+    /// Declared before `guard`, so that the network is dropped first and the guard cleans up what remains.
     network: Option<Network>,
     library: Option<PathBuf>,
     disk_mb: Option<u64>,
@@ -82,8 +82,8 @@ pub struct Cluster {
     retired: Vec<(u64, PathBuf)>,
     guard: Guard,
     _temporary: Option<TempDir>,
-    /// Dropped last: the next owner of this block uses the same namespace names, which our guard would
-    /// delete.
+    /// Declared last, so that the ports stay reserved until the guard has finished. Namespaces are named
+    /// after the port block, so the guard could otherwise delete those of the block's next owner.
     ports: PortBlock,
 }
 
@@ -194,7 +194,7 @@ impl Cluster {
         (id - 1) / self.site
     }
 
-    /// Returns all members except the guest and removed members.
+    /// Returns all members except removed ones and the [`GUEST`], which belongs to a separate cluster.
     fn own(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| member.id != GUEST && !member.is_removed)
     }
@@ -224,8 +224,8 @@ impl Cluster {
         self.flags[index + 1] = value.to_string();
     }
 
-    /// Assigns new loopback ports to stopped members. Members learn the new addresses on their next start;
-    /// running members are not notified.
+    /// Assigns new loopback ports to the stopped members in `ids`. Each member learns the new addresses when
+    /// it next starts; running members are not notified.
     ///
     /// # Panics
     /// If one of these members is running.

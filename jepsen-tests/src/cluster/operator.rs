@@ -55,8 +55,9 @@ impl Cluster {
         self.retire(id)
     }
 
-    /// Removes a member with `cluster remove` and leaves its process running. It is no longer among
-    /// [`Cluster::ids`] or the endpoints, but [`Cluster::member`] finds it until [`Cluster::retire`].
+    /// Removes a member with `cluster remove` and leaves its process running. [`Cluster::ids`] and
+    /// [`Cluster::endpoints`] no longer list the member, but [`Cluster::member`] finds it until
+    /// [`Cluster::retire`] is called.
     ///
     /// # Errors
     /// [`ClusterError`], with the command's last error message.

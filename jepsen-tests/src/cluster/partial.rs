@@ -1,6 +1,7 @@
 //! Partial failures: faults after which a member still runs, or still appears to.
 //!
-//! They need a cluster started with [`Options::with_fault_injection`](super::Options::with_fault_injection), and work both in network
+//! These faults need a cluster started with
+//! [`Options::with_fault_injection`](super::Options::with_fault_injection). They work both in network
 //! namespaces and behind the unprivileged proxies. [`Cluster::heal`] ends them. A network fault replaces an
 //! earlier one on the same route.
 
@@ -15,7 +16,7 @@ impl Cluster {
     /// Cuts a member off from its peers. Clients still reach it.
     ///
     /// # Errors
-    /// [`ClusterError::Network`] if the cluster has no network of its own.
+    /// [`ClusterError::Network`] if the cluster was started without a virtual network.
     pub fn cut_off(&self, id: u64) -> Result<(), ClusterError> {
         self.set_peer_routes(id, NetworkConditions::cut())
     }
@@ -24,7 +25,7 @@ impl Cluster {
     /// at its first large message, and connections with only small messages keep working.
     ///
     /// # Errors
-    /// [`ClusterError::Network`] if the cluster has no network of its own.
+    /// [`ClusterError::Network`] if the cluster was started without a virtual network.
     pub fn drop_large_packets(&self, id: u64) -> Result<(), ClusterError> {
         self.set_peer_routes(
             id,
@@ -32,19 +33,19 @@ impl Cluster {
         )
     }
 
-    /// Limits the bandwidth between these members and their peers, in each direction. What a member sends to
-    /// all its peers shares one limit. Client traffic is not limited.
+    /// Limits the bandwidth between these members and their peers, in each direction. The limit applies to a
+    /// member's total outgoing peer traffic. Client traffic is not limited.
     ///
     /// # Errors
-    /// [`ClusterError::Network`] if the cluster has no network of its own.
+    /// [`ClusterError::Network`] if the cluster was started without a virtual network.
     pub fn limit_bandwidth(&self, ids: &[u64], bits_per_second: u64) -> Result<(), ClusterError> {
         let limited =
             NetworkConditions { bits_per_second: Some(bits_per_second), ..NetworkConditions::default() };
         ids.iter().try_for_each(|id| self.set_peer_routes(*id, limited))
     }
 
-    /// Silently drops the open connections of one kind that `from` has opened to `to`, and returns their
-    /// number. Waits until there is one. New connections work.
+    /// Silently drops the open connections of one kind from member `from` to member `to`, and returns how
+    /// many it dropped. Waits until at least one is open. Connections opened later are not affected.
     ///
     /// # Errors
     /// [`ClusterError::Timeout`] if no such connection is opened.
@@ -72,7 +73,7 @@ impl Cluster {
     /// on it. [`Network::dropped_connections`](super::Network::dropped_connections) shows whether it happened.
     ///
     /// # Errors
-    /// [`ClusterError::Network`] if the cluster has no network of its own.
+    /// [`ClusterError::Network`] if the cluster was started without a virtual network.
     pub fn drop_connection_after(
         &self,
         from: u64,
@@ -96,7 +97,7 @@ impl Cluster {
     /// cluster and [`Cluster::restart`] it.
     ///
     /// # Errors
-    /// [`ClusterError`] if the cluster has no network of its own, or the process does not end.
+    /// [`ClusterError`] if the cluster has no virtual network, or the process does not exit.
     pub fn power_off(&mut self, id: u64) -> Result<(), ClusterError> {
         self.cut_off(id)?;
         self.network()?.set_clients(id, NetworkConditions::cut());

@@ -67,16 +67,16 @@ impl PortBlock {
     }
 }
 
-/// Fails if the port is in use. Binds without listening, because a concurrently forked child would keep a
-/// listening port busy until it calls exec.
+/// Fails if the port is in use. Binds without listening: a child process forked by another thread would
+/// inherit a listening socket, and keep the port busy until it calls exec.
 fn probe(port: u16) -> std::io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv4Addr::LOCALHOST, port).into())
 }
 
-/// Locks the block that starts at port `first`, or returns `None` if it is locked. Mounts and namespaces are
-/// named after their block, so a free lock shows that they were left by a killed harness.
+/// Locks the port block that starts at port `first`, or returns `None` if it is already locked. A running
+/// cluster holds this lock, so mounts and namespaces named after an unlocked block are stale.
 pub(super) fn try_lock(first: u16) -> Option<File> {
     let path = dir().join(format!("{first}.lock"));
     let lock = File::options().create(true).truncate(false).write(true).open(&path).ok()?;

@@ -27,7 +27,7 @@ impl Cluster {
             ("--peer-listen", member.listens[1].clone()),
             ("--peer-advertise", member.peer.clone()),
             ("--http-listen", member.http.clone()),
-            // Test machines may have little free space. A separate test covers full disks.
+            // Keep the disk reserve small, because test machines may have little free space.
             ("--disk-reserve-mb", "16".into()),
         ]
         .into_iter()
@@ -77,8 +77,8 @@ impl Cluster {
         self.wait_ready(id).await
     }
 
-    /// Sends SIGKILL to a member and waits until it exits. Does nothing if it is not running, except to
-    /// record an unexpected exit.
+    /// Sends SIGKILL to a member and waits until it exits. If the member has already exited on its own,
+    /// records that exit as unexpected.
     ///
     /// # Errors
     /// Fails if the signal cannot be sent or the process does not exit in time.
@@ -89,7 +89,8 @@ impl Cluster {
         }
         self.member(id).signal(Signal::KILL)?;
         let started = Instant::now();
-        // Wait synchronously: `Drop` also calls this, and it takes only milliseconds.
+        // Block the thread instead of awaiting, because `Drop` also calls this. The exit takes only
+        // milliseconds.
         loop {
             if let Some(status) = self.has_exited(id)? {
                 if status.signal() != Some(Signal::KILL.as_raw()) {
@@ -173,7 +174,7 @@ impl Cluster {
     }
 
     fn record_exit(&mut self, id: u64, status: ExitStatus) {
-        // A removed member may exit.
+        // It is not an error for a member to exit after it was removed from the cluster.
         if !self.member(id).is_removed {
             self.ended.push(format!("member {id} exited unexpectedly: {status}"));
         }

@@ -40,9 +40,9 @@ pub enum Build {
 pub struct Release {
     /// The version number, such as 0.1.0.
     pub version: &'static str,
-    /// The commit that it was built from, which is also the name of its directory.
+    /// The commit that the release was built from. The directory with its binaries has this name.
     pub commit: &'static str,
-    /// The newest cluster version that it supports.
+    /// The newest cluster version that the release supports.
     pub cluster_version: u32,
 }
 
@@ -53,7 +53,7 @@ impl Release {
         Release { version: "0.2.0", commit: "1ebe57d", cluster_version: 2 },
     ];
 
-    /// Returns the release that QUORATE_UPGRADE_FROM names, or the last one.
+    /// Returns the release that QUORATE_UPGRADE_FROM names, or the latest release if it is unset.
     ///
     /// # Panics
     /// If the variable names no release.
@@ -71,7 +71,7 @@ impl Release {
 pub struct Released {
     /// The paths of the release's binaries.
     pub binaries: Binaries,
-    /// The flags that its `quorated serve` accepts.
+    /// The flags that this release's `quorated serve` accepts.
     flags: BTreeSet<String>,
 }
 
@@ -92,7 +92,7 @@ impl Released {
     /// Locates the binaries of a release. The result is cached.
     ///
     /// # Errors
-    /// [`ClusterError::NoReleased`] if they are missing or cannot be run.
+    /// [`ClusterError::NoReleased`] if the binaries are missing or cannot be run.
     pub fn find(release: Release) -> Result<&'static Released, ClusterError> {
         const COUNT: usize = Release::ALL.len();
         static FOUND: [OnceLock<Result<Released, String>>; COUNT] = [const { OnceLock::new() }; COUNT];
@@ -102,8 +102,8 @@ impl Released {
         found.as_ref().map_err(|reason| ClusterError::NoReleased(reason.clone()))
     }
 
-    /// Locates the binaries of a release. If no directory was specified and the default one lacks them,
-    /// prints that `what` is skipped and returns `None`.
+    /// Locates the binaries of a release. If no directory was specified and the default directory lacks them,
+    /// prints that the test named `what` is skipped and returns `None`.
     ///
     /// # Errors
     /// [`ClusterError::NoReleased`] if a directory was specified and does not contain them.
@@ -147,7 +147,7 @@ impl Released {
         Ok(Released { binaries, flags: words.map(str::to_owned).collect() })
     }
 
-    /// Returns these flag and value pairs without those that this release does not support.
+    /// Filters a list of alternating flags and values, keeping only the flags that this release supports.
     pub(super) fn supported_flags(&self, flags: &[String]) -> Vec<String> {
         let pairs = flags.chunks(2).filter(|pair| self.flags.contains(&pair[0]));
         pairs.flatten().cloned().collect()

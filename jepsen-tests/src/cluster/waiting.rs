@@ -84,7 +84,7 @@ impl Cluster {
     }
 
     /// Waits until the digests of all running members, recomputed from their records, agree. Returns the zxid
-    /// compared.
+    /// at which they were compared.
     ///
     /// # Errors
     /// [`ClusterError::Timeout`] with the digests that differ.

@@ -18,12 +18,12 @@ const SUPERUSER: &[u8] = b"super:test";
 /// The nodes that exist in an empty tree.
 const SYSTEM_NODES: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
-/// The result of running a chapter.
+/// The result of running one test case ([`Chapter`]) against both servers.
 #[derive(Debug, Default)]
 pub struct ChapterResult {
-    /// The number of requests with matching responses.
+    /// The number of requests to which ZooKeeper and Quorate responded identically.
     pub requests: u64,
-    /// The number of matching watch events.
+    /// The number of watch events that ZooKeeper and Quorate both sent.
     pub events: u64,
     /// The number of steps executed.
     pub steps: u64,
@@ -54,7 +54,7 @@ impl From<Failure> for End {
 }
 
 impl<'a> Chapter<'a> {
-    /// Prepares chapter `number` of `seed` without running it.
+    /// Prepares test case `number` of the series that `seed` generates, without running it.
     pub fn new(seed: u64, number: u64, servers: &Servers, mapping: &'a mut Mapping) -> Chapter<'a> {
         Chapter {
             generator: Generator::new(seed, number, servers.is_3_9()),
@@ -101,8 +101,8 @@ impl<'a> Chapter<'a> {
         self.clean_up()
     }
 
-    /// Runs one step on both servers and compares the output. Returns ZooKeeper's output for the step's own
-    /// slot.
+    /// Runs one step on ZooKeeper and Quorate and compares their output. Returns what ZooKeeper sent to the
+    /// session that performed the step.
     fn step(&mut self, step: &Step) -> Result<Vec<Item>, End> {
         self.transcript.push(format!("{step}"));
         let theirs = self.zookeeper.execute(step)?;

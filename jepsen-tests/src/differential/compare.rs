@@ -21,15 +21,15 @@ impl Mapping {
         self.transactions.len()
     }
 
-    /// Returns the documented differences that occurred, each with its count.
+    /// Returns the known, documented differences from ZooKeeper that occurred, each with its count.
     pub fn explained(&self) -> impl Iterator<Item = (&'static str, u64)> {
         self.explained.iter().map(|(what, count)| (*what, *count))
     }
 
-    /// Compares the output that one slot received from ZooKeeper (`theirs`) and from Quorate (`ours`).
+    /// Compares the output that one session received from ZooKeeper (`theirs`) and from Quorate (`ours`).
     ///
-    /// With `any_order`, consecutive events may differ in order. Closing a session deletes its ephemeral
-    /// nodes in an unspecified order.
+    /// With `any_order`, consecutive events may differ in order. This is needed when a session closes,
+    /// because its ephemeral nodes are deleted in an unspecified order.
     pub fn compare(&mut self, theirs: &[Item], ours: &[Item], any_order: bool) -> Result<(), String> {
         let (theirs, ours) = match any_order {
             true => (by_path(theirs), by_path(ours)),

@@ -6,7 +6,7 @@ use super::jute::{Reader, Truncated};
 use super::request::{Body, Field, Request, Since, join, read_reply};
 use super::wire::{ConnectRequest, Connection, Incoming};
 
-/// The number of concurrent sessions.
+/// The number of concurrent sessions. Each occupies a numbered slot.
 pub const SLOTS: usize = 3;
 
 /// A message or connection event received from a server.
@@ -93,7 +93,7 @@ impl ServerDriver {
         ServerDriver { name, address: address.into(), slots: (0..SLOTS).map(|_| Slot::default()).collect() }
     }
 
-    /// Runs a step and returns what each slot received, starting with the step's own slot.
+    /// Runs a step and returns the messages that each session slot received. The slot that acted comes first.
     pub fn execute(&mut self, step: &Step) -> Result<Vec<(usize, Vec<Item>)>, Failure> {
         let name = self.name;
         let side = |reason| Failure::Server { side: name, reason };
@@ -137,7 +137,8 @@ impl ServerDriver {
                 (*slot, vec![(*slot, self.slots[*slot].send_batch(requests).map_err(side)?)])
             }
         };
-        // Collect the events of the other sessions: they arrive before the response to a later request.
+        // Collect the other sessions' watch events by sending each a request: the server delivers pending
+        // events before the response.
         for slot in (0..SLOTS).filter(|slot| *slot != acting) {
             let state = &mut self.slots[slot];
             if state.connection.is_some() {

@@ -1,4 +1,4 @@
-//! Generates steps from a seed and from the responses so far.
+//! Generates random client actions (steps) from a seed and from ZooKeeper's responses so far.
 //!
 //! Some requests are never generated, because no client can rely on their responses or because Quorate
 //! deliberately differs:
@@ -25,7 +25,7 @@ use super::request::{Field, Request, code};
 pub enum Step {
     /// Opens a new session.
     Open {
-        /// The index of the session slot that acts.
+        /// The slot of the session that performs this step.
         slot: usize,
         /// The requested session timeout.
         timeout_ms: i32,
@@ -34,7 +34,7 @@ pub enum Step {
     },
     /// Resumes a session on a new connection, even if an older connection is still open.
     Resume {
-        /// The index of the session slot that acts.
+        /// The slot of the session that performs this step.
         slot: usize,
         /// Whether to send a wrong session password.
         wrong_password: bool,
@@ -43,12 +43,12 @@ pub enum Step {
     },
     /// Drops the connection without closing the session.
     Drop {
-        /// The index of the session slot that acts.
+        /// The slot of the session that performs this step.
         slot: usize,
     },
     /// Sends pipelined requests.
     Batch {
-        /// The index of the session slot that acts.
+        /// The slot of the session that performs this step.
         slot: usize,
         /// The requests, in the order in which they are sent.
         requests: Vec<Request>,
@@ -56,7 +56,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Returns the index of the session slot that acts.
+    /// Returns the slot of the session that performs this step.
     pub fn slot(&self) -> usize {
         match self {
             Step::Open { slot, .. }
@@ -98,23 +98,23 @@ impl Request {
     }
 }
 
-/// Generates the random steps of one chapter.
+/// Generates the random steps of one test case.
 pub struct Generator {
     pub(super) random: fastrand::Rng,
     /// Recently created paths that end in a sequence number.
     pub(super) sequential_paths: VecDeque<String>,
     pub(super) is_3_9: bool,
-    /// Whether to create nodes that some clients may not read. This is set for every other chapter on
-    /// ZooKeeper 3.9 (3.8 shows their Stat to all clients). Such chapters omit setWatches, because ZooKeeper
-    /// reports unreadable nodes there and Quorate does not.
+    /// Whether to create nodes that some clients may not read. Set in every second test case, and only
+    /// against ZooKeeper 3.9, because 3.8 shows such a node's Stat to all clients. These test cases omit
+    /// setWatches, for which ZooKeeper reports unreadable nodes and Quorate does not.
     pub(super) has_unreadable_nodes: bool,
-    /// Set while generating a multi. Nulls are then omitted, because ZooKeeper's decoder fails on them in
-    /// implementation-specific ways.
+    /// Set while generating a multi request. Null fields are then avoided, because ZooKeeper's decoder fails
+    /// on them in implementation-specific ways.
     pub(super) is_in_multi: bool,
 }
 
 impl Generator {
-    /// Creates the generator for one chapter. `is_3_9` is true for ZooKeeper 3.9 or later.
+    /// Creates the generator for test case number `chapter`. `is_3_9` is true for ZooKeeper 3.9 or later.
     ///
     /// Otherwise the generator avoids these behaviours of ZooKeeper 3.8:
     /// - it does not support watcher types 4 and 5 in removeWatches;

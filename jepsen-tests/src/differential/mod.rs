@@ -65,7 +65,7 @@ pub enum Failure {
     /// A server is unreachable or violated the protocol.
     #[error("{side}: {reason}")]
     Server {
-        /// The name of the server.
+        /// Which server failed: "ZooKeeper" or "Quorate".
         side: &'static str,
         /// A description of the failure.
         reason: String,

@@ -1,6 +1,6 @@
 //! Generates random requests: valid, invalid and malformed ones.
 //!
-//! This file sets the frequency of each kind. [`super::generator`] combines them into steps.
+//! This file sets the frequency of each kind of request. [`super::generator`] combines requests into steps.
 
 use super::generator::Generator;
 use super::jute::Writer;
@@ -213,8 +213,8 @@ impl Generator {
             _ => code::CREATE_TTL,
         };
         let flags = match (operation, self.random.u8(..20)) {
-            // Skip the flags of other node kinds: no client relies on how a TTL or container create treats
-            // them.
+            // Container and TTL creates get either their own flags or invalid ones, never those of another
+            // node kind. No client relies on how such a mismatch is handled.
             (code::CREATE_CONTAINER | code::CREATE_TTL, 0) if self.is_3_9 || !self.is_in_multi => {
                 [-1, 7, 100][self.random.usize(..3)]
             }

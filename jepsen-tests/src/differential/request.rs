@@ -50,13 +50,13 @@ pub struct Request {
 /// A request's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
-    /// A record that is identical for both servers.
+    /// A record that is sent unchanged to both ZooKeeper and Quorate.
     Same(Vec<u8>),
-    /// A record that is prefixed with a zxid, which differs between the servers.
+    /// A record that is sent after a zxid. Each server has its own zxids, so [`Since`] selects the value.
     After(Since, Vec<u8>),
 }
 
-/// Selects a zxid relative to what a session has seen.
+/// Selects the "last seen" zxid that a setWatches request sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
     /// Zxid 0, before all transactions.
@@ -65,7 +65,7 @@ pub enum Since {
     Opened,
     /// The zxid of the session's latest reply.
     Last,
-    /// A zxid after all transactions.
+    /// The largest possible zxid, which is later than every transaction.
     Future,
 }
 
@@ -152,7 +152,8 @@ fn read_record(code: i32, reader: &mut Reader<'_>) -> Result<Vec<Field>, Truncat
                 let permissions = Field::Int(reader.int()?.into());
                 Ok(vec![permissions, Field::Text(reader.text()?), Field::Text(reader.text()?)])
             };
-            // ZooKeeper lists the entries that the "auth" scheme expands to in hash order.
+            // Compare ACL entries as a set: ZooKeeper expands the "auth" scheme into entries in arbitrary
+            // order.
             let mut fields = vec![Field::Set(sorted(read_vector(reader, entry)?))];
             fields.extend(read_stat(reader)?);
             fields

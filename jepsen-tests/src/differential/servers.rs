@@ -15,7 +15,7 @@ use crate::cluster::{Binaries, Guard, PortBlock};
 
 const JAVA: &str = "/usr/bin/java";
 const CLASSES: &str = "/etc/zookeeper/conf:/usr/share/java/zookeeper.jar";
-/// The digest of super:test.
+/// The ZooKeeper digest of the superuser's credential, `super:test`.
 const SUPER_DIGEST: &str = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
 /// How long a server may take to become ready.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -36,8 +36,8 @@ pub struct Servers {
 #[derive(Debug)]
 struct Started {
     children: Vec<std::process::Child>,
-    // Drop order matters: first the processes, then the guard that would otherwise kill them, then their
-    // files.
+    // Field order matters for drop: the processes, then the cleanup guard, and last the ports and files that
+    // the processes used.
     _guard: Guard,
     _ports: PortBlock,
     _directory: TempDir,
@@ -103,8 +103,8 @@ impl Servers {
 
         let (zookeeper, quorate) = (address(zookeeper), address(quorate));
         wait_for(&zookeeper, |response| response.contains("Mode: "))?;
-        // Quorate's first transaction publishes the membership. Wait for it, so that all later ones come from
-        // the test.
+        // Quorate writes its membership in a first transaction of its own. Wait until the zxid is non-zero,
+        // so that all later transactions come from the test.
         wait_for(&quorate, |response| response.contains("Mode: ") && !response.contains("Zxid: 0x0\n"))?;
         let versions = describe(&zookeeper, &quorate);
         Ok(Servers { zookeeper, quorate, versions, _started: Some(started) })

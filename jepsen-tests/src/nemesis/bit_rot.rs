@@ -37,7 +37,8 @@ impl Nemesis for BitRot {
             let flipped = log_files::flip(&dir, random);
             match flipped.map_err(|source| ClusterError::Files { path: dir, source })? {
                 true => Ok(vec![victim]),
-                // The log is so short that any corruption would be treated as a torn tail.
+                // No bit was flipped: the log has fewer than two batches, and corruption in the last batch
+                // would be treated as a torn write.
                 false => super::abandon_fault(cluster, victim).await,
             }
         }

@@ -1,4 +1,4 @@
-//! Delays every frame by a varying time, between members and to clients.
+//! Delays every network frame by a random time, both between members and between members and clients.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

@@ -1,5 +1,5 @@
-//! Fills one member's disk, the leader's in at least half of the cases. The member rejects writes and
-//! transfers leadership, or exits. Healing frees the space, and restarts the member if it has exited.
+//! Fills one member's disk. At least half of the time, that member is the leader. The member rejects writes
+//! and transfers leadership, or exits. Healing frees the space, and restarts the member if it has exited.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,8 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, disk};
 
-/// The disk size in MiB. It fits a few log segments, the checkpoint, and an incoming snapshot.
+/// The size of each member's disk in MiB: enough for a few log segments, a checkpoint and an incoming
+/// snapshot.
 const DISK_MB: u64 = 320;
 /// How long a member may take to exit after a write has failed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,5 +1,5 @@
-//! Partitions the leader from all other members. It must detect that it is no longer the leader. In one of
-//! three cases it is also partitioned from the clients.
+//! Partitions the leader from all other members. The leader must detect that it has lost its leadership. One
+//! time in three, it is also partitioned from the clients.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

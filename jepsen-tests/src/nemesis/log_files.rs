@@ -11,12 +11,12 @@ const END_MARK: u8 = 0xa5;
 
 /// The unit in bytes that a disk writes atomically.
 const SECTOR: usize = 512;
-/// The unit in bytes by which a segment file is extended before it is written.
+/// Segment files are extended in multiples of this many bytes before they are written.
 const PAGE: usize = 4096;
 
-/// Appends a torn batch, as a power failure during its write would: a random subset of its sectors, with at
-/// least one written and at least one missing. Returns `false` if the newest segment has no batch to append
-/// after.
+/// Appends a partially written batch to the newest log segment, as a power failure would. A random subset of
+/// the batch's sectors is written: at least one, but never all. Returns `false` if the segment has no
+/// batches.
 pub(super) fn tear(dir: &Path, random: &mut fastrand::Rng) -> io::Result<bool> {
     let Some(path) = segments(dir)?.pop() else { return Ok(false) };
     let mut bytes = std::fs::read(&path)?;
@@ -36,7 +36,7 @@ pub(super) fn tear(dir: &Path, random: &mut fastrand::Rng) -> io::Result<bool> {
         bytes.resize((end + batch.len()).next_multiple_of(PAGE), 0);
     }
     let sectors: Vec<usize> = (end / SECTOR..=(end + batch.len() - 1) / SECTOR).collect();
-    // The batch is longer than a sector, so it spans at least two.
+    // The batch spans at least two sectors, so one can be left out and a different one written.
     let missing = random.usize(..sectors.len());
     let written_sector = (missing + random.usize(1..sectors.len())) % sectors.len();
     for (index, sector) in sectors.into_iter().enumerate() {
@@ -138,7 +138,7 @@ mod tests {
             let after = std::fs::read(&path).expect("read the segment");
             assert_eq!(before[..end], after[..end], "seed {seed}: existing batches must not change");
             let written = after[end..].iter().filter(|byte| **byte != 0).count();
-            // A complete batch has zero bytes only in its header.
+            // The body and end mark of a batch have no zero bytes, so a zero there shows a missing sector.
             let is_whole = after[end..].starts_with(BATCH_MAGIC)
                 && after[end + BATCH_HEADER..]
                     .iter()

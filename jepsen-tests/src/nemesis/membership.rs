@@ -1,5 +1,5 @@
-//! Adds a member under load, promotes it to voter, and removes it again. It may have become the leader in the
-//! meantime.
+//! Adds a member under load, promotes it to voter, and removes it again. The member may be the leader by the
+//! time it is removed.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

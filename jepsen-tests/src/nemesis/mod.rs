@@ -1,7 +1,8 @@
-//! Nemeses. Each injects and heals one kind of fault, and has its own file.
+//! Fault injectors, called nemeses as in Jepsen. Each injects and heals one kind of fault, and has its own
+//! file.
 //!
-//! [`Schedule`] decides when faults happen and how often. It is drawn from the seed before the run begins, so
-//! the same seed gives the same faults at the same times.
+//! [`Schedule`] decides when faults happen and how often. It is generated from the seed before the run
+//! begins, so the same seed gives the same faults at the same times.
 
 pub mod bit_rot;
 pub mod clock_drift;
@@ -46,15 +47,15 @@ use crate::observation::Impairment;
 /// The cluster options that a nemesis requires.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Needs {
-    /// Whether it needs a virtual network.
+    /// Whether the nemesis needs a virtual network.
     pub network: bool,
-    /// Whether it needs clock and fsync fault injection.
+    /// Whether the nemesis needs clock and fsync fault injection.
     pub faults: bool,
     /// The size in MiB of the tmpfs that each member needs, if any.
     pub disk_mb: Option<u64>,
     /// The build that the initial members must start with.
     pub build: Build,
-    /// Whether it needs a second cluster to link to.
+    /// Whether the nemesis needs a second cluster to link to.
     pub guest: bool,
 }
 
@@ -82,11 +83,12 @@ pub trait Nemesis {
     fn needs(&self) -> Needs {
         Needs::default()
     }
-    /// Returns whether its faults last longer than a session timeout, whatever the [`Schedule`] says.
+    /// Returns whether this nemesis injects long faults, which outlast a session timeout. Long faults ignore
+    /// the durations in the [`Schedule`].
     fn is_long(&self) -> bool {
         false
     }
-    /// Returns the effect of its latest fault, if that is known.
+    /// Returns how this nemesis's latest fault affects a member, if that is known.
     fn impairment(&self) -> Option<Impairment> {
         None
     }
@@ -97,8 +99,8 @@ pub trait Nemesis {
         cluster: &'a mut Cluster,
         random: &'a mut fastrand::Rng,
     ) -> LocalBoxFuture<'a, Result<Vec<u64>, ClusterError>>;
-    /// Heals the fault without waiting for the cluster, whose recovery time is measured from here. The
-    /// default clears network, clock and fsync faults.
+    /// Heals the fault. Must not wait for the cluster to recover, because recovery time is measured from when
+    /// this returns. The default implementation clears network, clock and fsync faults.
     fn heal<'a>(
         &'a self,
         cluster: &'a mut Cluster,
@@ -174,12 +176,13 @@ pub struct Schedule {
     pub faults: Vec<(Duration, Duration, usize)>,
 }
 
-/// The fault-free period at the end of a long run. It exceeds the time that the cluster is allowed for
-/// recovery.
+/// The fault-free period at the end of a long run. It is longer than the recovery time limit, so that
+/// recovery from the last fault can be checked.
 const QUIET_END: Duration = Duration::from_secs(12);
 
 impl Schedule {
-    /// Generates a random schedule for a run of this length, choosing among `nemeses` nemeses.
+    /// Generates a random fault schedule for a run of this length. `nemeses` is the number of nemeses to
+    /// choose from.
     pub fn draw(seed: u64, length: Duration, nemeses: usize) -> Schedule {
         let mut random = fastrand::Rng::with_seed(seed ^ 0x6e65_6d65_7369_7300);
         let quiet_end = Schedule::quiet_end(length);
@@ -202,8 +205,8 @@ impl Schedule {
         if length >= 4 * QUIET_END { QUIET_END } else { Duration::from_secs(3) }
     }
 
-    /// Returns a separate random generator for the fault at `index`. How many numbers a fault draws can
-    /// depend on disk contents, and must not affect later faults.
+    /// Returns a separate random generator for the fault at `index`. A fault may draw more or fewer numbers
+    /// depending on disk contents, so with a shared generator later faults would not be reproducible.
     pub fn choices(seed: u64, index: usize) -> fastrand::Rng {
         let index = index as u64 + 1;
         fastrand::Rng::with_seed((seed ^ 0x6661_756c_7473).wrapping_mul(1_000_003) ^ index)
@@ -215,7 +218,8 @@ async fn launch(cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterErr
     members.iter().try_for_each(|id| cluster.launch(*id))
 }
 
-/// Abandons a fault: restarts the killed member, waits until it is ready, and returns no affected members.
+/// Cancels a fault that could not be injected: restarts the killed member, waits until it is ready, and
+/// returns an empty list of affected members.
 async fn abandon_fault(cluster: &mut Cluster, member: u64) -> Result<Vec<u64>, ClusterError> {
     cluster.restart(member).await?;
     Ok(Vec::new())

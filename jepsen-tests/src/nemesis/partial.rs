@@ -14,7 +14,7 @@ use crate::observation::{Impact, Impairment};
 
 /// The bandwidth of a member under [`Fault::LowBandwidth`].
 const BITS_PER_SECOND: u64 = 10_000_000;
-/// The large transaction writes this many values of [`VALUE_BYTES`].
+/// The number of values, each of [`VALUE_BYTES`], that the low-bandwidth fault writes in one transaction.
 const VALUES: u64 = 4;
 const VALUE_BYTES: u64 = 1_000_000;
 
@@ -32,10 +32,10 @@ enum Fault {
 /// A nemesis for one kind of partial failure.
 struct Partial {
     fault: Fault,
-    /// How many faults it has injected.
+    /// How many faults this nemesis has injected.
     count: Cell<usize>,
     last: Cell<Option<Impairment>>,
-    /// Keeps the large transaction and its session alive until the next one.
+    /// The low-bandwidth fault's client and pending transaction, kept alive until the next such fault.
     large_write: RefCell<Option<(Client, Pending<Committed>)>>,
 }
 
@@ -67,7 +67,8 @@ impl Partial {
             return Err(ClusterError::Unsupported(format!("{} needs three members", self.name())));
         }
         let follower = followers[random.usize(..followers.len())];
-        // A dropped connection affects the follower, whichever side opened it.
+        // Alternate between the leader and a follower. A dropped connection always counts as a fault of the
+        // follower, whichever side opened it.
         let was_leader = count.is_multiple_of(2) && self.fault != Fault::DropConnection;
         let member = if was_leader { leader } else { follower };
         let mut in_flight_ms = 0;
@@ -106,7 +107,8 @@ impl Partial {
     }
 }
 
-/// Sends a transaction that is large in the log and leaves nothing in the tree.
+/// Sends a transaction that creates, overwrites and deletes one large node. It produces a large log entry but
+/// leaves no data behind.
 fn send_large_transaction(client: &Client) -> Pending<Committed> {
     const PATH: &str = "/large-transaction";
     let value = bytes::Bytes::from(vec![b'x'; VALUE_BYTES as usize]);

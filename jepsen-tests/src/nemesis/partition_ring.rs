@@ -1,4 +1,4 @@
-//! Arranges the members in a ring in which each reaches only enough neighbours to form a majority. No two
+//! Arranges the members in a ring in which each can reach only enough neighbours to form a majority. No two
 //! members see the same majority. With three members, one link is cut.
 
 use futures_util::FutureExt;
@@ -7,7 +7,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, NetworkConditions};
 
-/// The nemesis that gives each member a different majority.
+/// The nemesis that partitions the network so that each member can reach a different majority.
 #[derive(Clone, Copy, Debug)]
 pub struct PartitionRing;
 

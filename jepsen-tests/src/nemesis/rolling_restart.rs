@@ -48,8 +48,8 @@ impl Nemesis for RollingRestart {
     }
 }
 
-/// Starts the first member, which must be stopped, and then restarts each of the others once its predecessor
-/// is ready. Calls `change` for each of the others while it is stopped.
+/// Performs a rolling restart. The first of `members` must already be stopped. Each later member is stopped
+/// once the previous one is ready, and `change` is called for it before it starts again.
 pub(super) async fn restart_sequentially(
     cluster: &mut Cluster,
     members: &[u64],

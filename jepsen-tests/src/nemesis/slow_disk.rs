@@ -1,4 +1,4 @@
-//! Delays every fsync of one member, the leader in at least half of the cases.
+//! Delays every fsync of one member. At least half of the time, that member is the leader.
 
 use std::time::Duration;
 

@@ -10,8 +10,7 @@ use quorate::Client;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError, admin};
 
-/// The filler written to one node in each round while the member is down: (number of values, bytes per
-/// value).
+/// The filler data that grows the log while the member is down: (writes per round, bytes per write).
 const BALLAST: (usize, usize) = (20, 100_000);
 /// The delay after a retryable write error.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -59,10 +58,11 @@ impl Nemesis for Snapshot {
     }
 }
 
-/// Kills a member and writes until the others have purged the log entries that it needs. Returns whether they
-/// did. If the member's status cannot be read, returns `false` without killing it.
+/// Kills a member and writes until the other members have purged the log entries that it needs. Returns
+/// whether the entries were purged. If the member's status cannot be read, returns `false` without killing
+/// it.
 pub(crate) async fn kill_and_purge_log(cluster: &mut Cluster, victim: u64) -> Result<bool, ClusterError> {
-    // The others must purge beyond the member's last log index.
+    // The victim needs a snapshot once the other members have purged their logs beyond its last index.
     let had = admin::status(&cluster.member(victim).client).await;
     let Ok(had) = had.map(|status| status.last_log_index) else { return Ok(false) };
     cluster.kill(victim)?;
@@ -74,8 +74,8 @@ pub(crate) async fn kill_and_purge_log(cluster: &mut Cluster, victim: u64) -> Re
     })
 }
 
-/// Writes until every member has purged its log beyond index `had`. Returns `false` on timeout, because a
-/// leader may have other reasons to retain the entries.
+/// Writes until every member has purged its log beyond index `had`. A timeout returns `false` instead of an
+/// error, because a leader may legitimately retain the entries.
 async fn write_until_purged(endpoints: Vec<String>, had: u64) -> Result<bool, String> {
     let builder = Client::builder().endpoints(endpoints.clone()).connect_timeout(WRITE_TIMEOUT);
     let client = builder.connect().await.map_err(|error| error.to_string())?;

@@ -2,7 +2,7 @@
 //! rollback. Between faults the cluster often runs a mix of both.
 //!
 //! All members start on the released build, so the cluster version is one that both builds support. This
-//! nemesis never raises it; [`crate::scenarios::rolling_upgrade`] does.
+//! nemesis never raises the cluster version; [`crate::scenarios::rolling_upgrade`] tests that.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

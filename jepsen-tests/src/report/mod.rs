@@ -240,7 +240,7 @@ fn frame(history: &History, chart: &str, marks: &[(f64, String)]) -> String {
     svg + chart + "</svg>"
 }
 
-/// Returns the indexes of an anomaly's entries and their context entries, sorted.
+/// Returns the sorted history indexes of an anomaly's entries, plus [`AROUND`] entries before and after each.
 fn around(history: &History, entries: &[usize]) -> Vec<usize> {
     let mut shown: Vec<usize> = entries
         .iter()

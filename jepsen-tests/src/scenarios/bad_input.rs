@@ -17,7 +17,8 @@ use tonic::{Code, Status};
 use super::{Failure, Measured, ensure, with_timeout};
 use crate::cluster::{Cluster, Options, admin};
 
-/// The allowed growth of resident memory in KiB. It covers memory retained by the allocator, but not a leak.
+/// How much the member's resident memory may grow during the scenario, in KiB. The margin allows for memory
+/// that the allocator retains after it is freed.
 const MEMORY_GROWTH_MAX_KIB: u64 = 64 << 10;
 /// The member that receives the bad input.
 const VICTIM: u64 = 1;
@@ -319,7 +320,7 @@ async fn undecodable(channel: &Channel) -> Result<(), Failure> {
     for path in ["/quorate.v1.Znodes/Create", "/quorate.v1.Znodes/Get", "/quorate.v1.Locks/Acquire"] {
         client.ready().await.map_err(|error| Failure::Broken(error.to_string()))?;
         let codec = tonic_prost::ProstCodec::<proto::PromoteRequest, proto::CreateResponse>::default();
-        // Field 1 is an integer in this message, but a string in the expected one.
+        // Field 1 is an integer in `PromoteRequest`, but a string in the request that the method expects.
         let request = tonic::Request::new(proto::PromoteRequest { id: 7 });
         let response = client.unary(request, path.parse().expect("the method path is valid"), codec).await;
         ensure(response.is_err(), || format!("{path} accepted a message of the wrong type"))?;
@@ -377,7 +378,7 @@ async fn random_bytes(port: &str) -> Result<(), Failure> {
 }
 
 /// Opens connections that send nothing, or only the HTTP/2 preface, and checks that a write still succeeds.
-/// Returns how long they took to open.
+/// Returns how long it took to open the connections.
 async fn idle_connections(port: &str, client: &Client, count: usize) -> Result<Duration, Failure> {
     let started = tokio::time::Instant::now();
     let mut connections = Vec::with_capacity(count);

@@ -11,7 +11,7 @@ use crate::history::Recorder;
 /// The maximum delay before each kill.
 const KILL_DELAY_MAX: Duration = Duration::from_millis(1_500);
 
-/// Runs the scenario with `times` kills. `seed` determines their victims and timing.
+/// Runs the scenario with `times` kills. `seed` determines which member is killed and when.
 ///
 /// # Errors
 /// Returns a [`Failure`] that describes the first failed check.

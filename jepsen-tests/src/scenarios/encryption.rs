@@ -20,7 +20,7 @@ use crate::cluster::{Cluster, Options};
 use crate::history::Recorder;
 
 const MEMBERS: u64 = 3;
-/// The number of successful writes to wait for between two steps.
+/// The number of successful writes to wait for before each member restart.
 const WRITES_PER_STEP: u64 = 20;
 /// The time to wait for new certificates to take effect. Members reload the files every ten seconds.
 const RELOAD_DELAY: Duration = Duration::from_secs(12);
@@ -110,8 +110,8 @@ impl Files {
         Ok(std::fs::rename(&new, self.path(name))?)
     }
 
-    /// Issues new certificates for the members and the client. Each shares a file with its key, so that both
-    /// change atomically.
+    /// Issues new certificates for the members and the client. Each certificate is stored in one file with
+    /// its private key, so that the two are replaced atomically.
     fn certify(&self, ca: &CertificateAuthority) -> Result<(), Failure> {
         let hosts = vec!["127.0.0.1".to_owned()];
         let member = Owner::Member { cluster: "quorate".into(), id: 1, hosts };

@@ -16,8 +16,8 @@ const LAGGING_MEMBER: u64 = 3;
 const VALUE: usize = 20_000;
 /// The number of values written during the pause. Their total size far exceeds the retained log.
 const VALUES: usize = 600;
-/// The size in bytes and the count of additional writes to one node. Their total exceeds the HTTP/2 windows
-/// and kernel buffers between the leader and the paused member.
+/// Filler writes during the pause, as (bytes per write, number of writes). Their total size exceeds what the
+/// HTTP/2 windows and kernel buffers between the leader and the paused member can hold.
 const BULK: (usize, usize) = (500_000, 80);
 /// The number of writes that stay pending in the paused member's client.
 const PENDING: u64 = 50;
@@ -127,7 +127,8 @@ pub async fn run() -> Result<Measured, Failure> {
         }
     });
     let ended = ended.await?;
-    // The member may detect that it is stale before the snapshot arrives.
+    // Accept any `Unavailable` error: the member may end the stream because it detects that it is stale,
+    // before the snapshot arrives.
     ensure(ended.starts_with("Unavailable"), || {
         format!("the stream did not end with a retryable error: {ended}")
     })?;
@@ -148,8 +149,8 @@ pub async fn run() -> Result<Measured, Failure> {
     Ok(measured)
 }
 
-/// Waits until the running members have purged the log entry after `index`. Keeps writing, so that there is
-/// something to checkpoint.
+/// Waits until the running members have purged the log entry after `index`. Keeps writing meanwhile, because
+/// the log is purged only after a checkpoint of new writes.
 ///
 /// A leader retains the entries that it is sending to a peer, so this also waits until replication to the
 /// paused member has timed out.

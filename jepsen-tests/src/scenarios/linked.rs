@@ -31,11 +31,13 @@ const ONE_WAY_DELAY_MS: u64 = 40;
 const SERVICE: &str = "status";
 /// The interval between calls.
 const CALL_INTERVAL: Duration = Duration::from_millis(20);
-/// The expected time from a cut until imported instances are marked stale. The timeout is 10 s, but it counts
-/// from the last message before the cut, and marking takes a write.
+/// The (minimum, maximum) time from cutting a link until imported instances must be marked stale. The nominal
+/// timeout is 10 s. Marking can happen earlier, because the timeout starts at the last message before the
+/// cut, or later, because marking requires a write.
 const STALE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(13));
 
-/// Runs the scenario with `cuts` partitions. Every tenth one lasts until the imported instances are stale.
+/// Runs the scenario with `cuts` partitions. Every tenth partition lasts until the imported instances are
+/// marked stale.
 ///
 /// # Errors
 /// Returns a [`Failure`] that describes the first failed check.
@@ -53,8 +55,8 @@ pub async fn run(cuts: u32) -> Result<Measured, Failure> {
     for cut in 0..cuts {
         let is_long = cut % 10 == 0;
         if is_long {
-            // The timeout counts from the last message, which an earlier cut may have delayed. Force a fresh
-            // message first.
+            // The staleness timeout starts at the last message on the link, which may be old after an earlier
+            // cut. Import a new instance first, so that the timeout starts just before this cut.
             joined.push(join(&cluster, &mut follower).await?);
         }
         let partition = if cut % 2 == 0 { Cut::Both(0, 1) } else { Cut::OneWay(1, 0) };
@@ -142,7 +144,8 @@ impl Cut {
     }
 }
 
-/// Applies the inter-site latency and the given cuts to the network. The caller is in the first site.
+/// Applies the inter-site latency and the given cuts to the network. Clients are treated as located in the
+/// first site.
 fn set_links(cluster: &Cluster, cuts: &[Cut]) -> Result<(), Failure> {
     let network = cluster.network()?;
     let conditions = |from: usize, to: usize| match cuts.iter().any(|cut| cut.holds(from, to)) {
@@ -184,7 +187,8 @@ async fn connect(cluster: &Cluster, site: usize) -> Result<Client, Error> {
     Client::builder().endpoints(endpoints.collect::<Vec<_>>()).connect().await
 }
 
-/// Registers each site's members in its cluster, and links all sites.
+/// Registers each site's members as service instances in that site's cluster, and links all clusters to each
+/// other. Returns one client per site.
 async fn link(cluster: &Cluster) -> Result<Vec<Client>, Failure> {
     let mut clients = Vec::new();
     for (own, own_name) in SITES.into_iter().enumerate() {
@@ -221,11 +225,12 @@ async fn link(cluster: &Cluster) -> Result<Vec<Client>, Failure> {
 }
 
 /// Registers and deregisters an instance in the second cluster. Returns how long the first cluster took to
-/// import it.
+/// import the new instance.
 async fn join(cluster: &Cluster, follower: &mut ServiceFollower) -> Result<Duration, Failure> {
     let (address, port) = cluster.member(MEMBERS + 1).client.rsplit_once(':').unwrap_or_default();
     let guest = Instance::new("guest", address, port.parse().unwrap_or_default());
-    // Use a new session, because no session survives a long cut.
+    // Open a new session with the second cluster, because an earlier one would have expired during a long
+    // cut.
     let there = connect(cluster, 1).await?;
     there.registry().register_persistent(SERVICE, guest).await?;
     let began = Instant::now();
@@ -287,7 +292,7 @@ async fn served_by(caller: &Caller, expected_site: usize) -> Result<(), Failure>
     with_timeout(&format!("calls to be served by cluster {}", SITES[expected_site]), until).await
 }
 
-/// The outcomes of the caller's requests.
+/// The outcomes of the requests that [`Caller`] has sent.
 #[derive(Clone, Debug, Default)]
 struct Calls {
     /// The number of calls served by each member.

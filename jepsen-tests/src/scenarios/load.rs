@@ -20,7 +20,7 @@ use crate::history::{Kind, NEMESIS, Operation, Process, Recorder};
 
 /// The parent of the created nodes.
 const PARENT: &str = "/load";
-/// The pause between a writer's creates. It keeps enough writes in flight while leaving CPU time for the
+/// The pause between a writer's creates. It is short enough for a steady load, and leaves CPU time for the
 /// members.
 const PAUSE: Duration = Duration::from_millis(20);
 
@@ -119,7 +119,8 @@ async fn write(
                     return Err(error.into());
                 }
             }
-            // The session has ended, so this writer stops and the load is no longer constant.
+            // The session has ended and the create's outcome is unknown. Fail the scenario, because the load
+            // would no longer be constant without this writer.
             Err(error) => {
                 recorder.info(process, invocation, Some(error.to_string()));
                 return Err(error.into());

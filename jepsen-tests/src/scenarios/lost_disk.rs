@@ -21,8 +21,8 @@ pub async fn run() -> Result<Measured, Failure> {
         client.create(&format!("/kept/{number}"), vec![7; 1000]).await?;
     }
 
-    // Member 2 loses its disk while member 3 is down. If member 2 voted, it would form a quorum with member
-    // 1.
+    // Member 2 loses its disk while member 3 is down. Member 2 must not vote with its empty log, although
+    // members 1 and 2 would form a quorum.
     cluster.kill(2)?;
     cluster.wipe(2)?;
     cluster.kill(3)?;
@@ -68,7 +68,7 @@ pub async fn run() -> Result<Measured, Failure> {
     let zxid = cluster.wait_digests_agree(Duration::from_secs(30)).await?;
     measured.note(format!("member 4 replaced member 2; the digests of 1, 3 and 4 agree at zxid {zxid}"));
 
-    // The new member's vote counts: it forms a quorum with one of the original members.
+    // Check that new member 4 is a voter: with member 3 down, members 1 and 4 must form a quorum.
     cluster.kill(3)?;
     with_timeout("a write with members 1 and 4", client.set("/kept", "with 1 and 4").send()).await??;
     // The old id is retired permanently and cannot be added again.

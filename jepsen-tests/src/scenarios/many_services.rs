@@ -22,12 +22,12 @@ use crate::cluster::{Cluster, Options, admin};
 const SESSIONS: usize = 20;
 /// The maximum number of concurrent registrations.
 const MAX_CONCURRENT_REGISTRATIONS: usize = 1280;
-/// The maximum number of other concurrent requests.
+/// The maximum number of concurrent subscribe or read requests.
 const MAX_CONCURRENT_REQUESTS: usize = 256;
 /// The number of health changes whose propagation latency is measured.
 const HEALTH_CHANGES: usize = 4;
-/// The pause between health changes. It exceeds the limit of one health write per second, which would
-/// otherwise add to the latency.
+/// The pause between health changes. Health writes are rate-limited to one per second, so a shorter pause
+/// would inflate the measured latency.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(1100);
 /// The namespace of all services in this scenario.
 const NAMESPACE: &str = "many";
@@ -43,8 +43,8 @@ pub struct Size {
     pub followers: usize,
     /// The number of subscribers to a single service in the fan-out measurements.
     pub subscribers: usize,
-    /// The number of weight changes whose propagation latency is measured. The fan-out measurement uses a
-    /// fifth as many.
+    /// The number of weight changes whose propagation latency is measured. The measurement with many
+    /// subscribers to a single service makes a fifth of this number of changes.
     pub changes: usize,
 }
 
@@ -146,7 +146,8 @@ pub async fn run(size: Size) -> Result<Measured, Failure> {
             format!("a subscriber of {name} sees {known:?} rather than {:?}", before.get(&name))
         })?;
     }
-    // Also check sessionless discovery on each member, which has just reloaded its state.
+    // Also query each member's `Registry` service directly, to check the state that the member reloaded when
+    // it restarted.
     for id in cluster.ids() {
         let response = discover_on(&cluster, id, size).await?;
         ensure(response == before, || difference(&format!("discovery on member {id}"), &before, &response))?;
@@ -209,8 +210,8 @@ async fn weight_change(
     Ok(times?)
 }
 
-/// Reports the health of the first service's first instance, as a sidecar agent would. Returns each
-/// subscriber's latency.
+/// Reports the health of the first service's first instance, as a sidecar agent would. Returns how long each
+/// subscriber took to see the change.
 async fn health_change(
     channel: Channel,
     size: Size,

@@ -1,5 +1,5 @@
-//! In a mixed-version cluster, a lagging member installs a snapshot from a leader of the other version: first
-//! the current build from the last release, then the reverse.
+//! In a mixed-version cluster, a lagging member installs a snapshot from a leader of the other version. First
+//! a member on the current build receives a snapshot from the released build, then the reverse.
 
 use super::{Failure, Measured, STEP_TIMEOUT, ensure};
 use crate::cluster::{Build, Cluster, Options, Release};
@@ -17,7 +17,8 @@ pub async fn run(release: Release) -> Result<Measured, Failure> {
     let options = options.flag("--checkpoint-seconds", 1).flag("--checkpoint-log-mb", 1);
     let mut cluster = Cluster::start(options).await?;
     let mut measured = Measured::default();
-    // While the lagging member is down, the other two run the other build, so the leader does too.
+    // In each round, the two members that stay up run a different build than the lagging member. The snapshot
+    // therefore comes from the other build, whichever of the two is the leader.
     change(&mut cluster, 1, Build::Current).await?;
     take_snapshot(&mut cluster, 1, &mut measured).await?;
     change(&mut cluster, 2, Build::Current).await?;

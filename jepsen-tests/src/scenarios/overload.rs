@@ -102,7 +102,7 @@ fn path(client: u64, znode: u64) -> String {
     format!("/overload/{client}/{znode}")
 }
 
-/// Writes znodes until `stop` is set. Returns the last acknowledged version of each.
+/// Writes znodes until `stop` is set. Returns the last acknowledged version of each znode.
 async fn write(
     endpoints: Vec<String>,
     id: u64,

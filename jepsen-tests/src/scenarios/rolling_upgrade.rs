@@ -21,7 +21,7 @@ use crate::history::{NEMESIS, Operation, Recorder};
 
 const MEMBERS: u64 = 3;
 const LOCK: &str = "/lock";
-/// The number of successful writes to wait for between two steps.
+/// The number of successful writes to wait for before and after each member restart.
 const WRITES_PER_STEP: u64 = 20;
 
 /// Runs the scenario. `seed` determines the order of the restarts.
@@ -122,8 +122,8 @@ async fn change(
     Ok(Step { member, build, is_killed, from, to: recorder.elapsed() })
 }
 
-/// Checks that, with one old member left, `cluster upgrade --dry-run` fails and names that member, its
-/// release and the remedy.
+/// Checks that `cluster upgrade --dry-run` fails while one member still runs the old release. The output must
+/// name that member, its release and the remedy.
 async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<(), Failure> {
     let Release { version, cluster_version, .. } = release;
     let output = cluster.quorate(&["cluster", "upgrade", "--dry-run"]).await?;

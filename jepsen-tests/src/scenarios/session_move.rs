@@ -10,7 +10,7 @@ use super::load::parse;
 use super::{Failure, Measured, ensure, with_timeout};
 use crate::cluster::{Cluster, Options};
 
-/// The number of changes before the kill, and again after it.
+/// The number of changes written before the session's member is killed, and again afterwards.
 const CHANGES: u64 = 100;
 
 /// Runs the scenario.

@@ -1,7 +1,7 @@
 //! Checks for false positives: a healthy cluster holds no election and disconnects no client.
 //!
-//! [`Monitor`] detects both. [`run`] uses it on a cluster with high latency, and
-//! [`overload`](super::overload) uses it under load.
+//! [`Monitor`] detects elections and disconnects. [`run`] uses the monitor on a cluster with high latency,
+//! and [`overload`](super::overload) uses it under load.
 
 use std::time::Duration;
 
@@ -16,7 +16,8 @@ const LATENCY_MS: u64 = 100;
 /// The session timeout of the monitor's ZooKeeper clients. It is the SDK's default.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs a cluster with high latency and the timeouts documented for it.
+/// Runs a cluster with high latency between members, using the heartbeat and election timeouts that the
+/// documentation recommends for such networks.
 ///
 /// # Errors
 /// Returns a [`Failure`] that describes the election or the disconnect.

@@ -17,7 +17,7 @@ use crate::workloads::{Protocol, Workload};
 use crate::{nemesis, workloads};
 
 const RESULTS_FILE: &str = "results.jsonl";
-/// The workload that checks the history of long faults for lost or repeated writes.
+/// The workload that runs under long faults to check for lost or duplicated writes.
 const SAFETY_WORKLOAD: &str = "exactly-once";
 
 /// The command-line arguments of `matrix`.
@@ -71,11 +71,13 @@ struct Row {
     at: u64,
     operations: u64,
     faults: u64,
-    /// "valid", the checkers that found an anomaly, or why there is no verdict.
+    /// The run's verdict: "valid", the names of the checkers that did not pass, or the reason why the run
+    /// reached no verdict.
     verdict: String,
 }
 
-/// Runs the pairs that have no valid result yet. Returns whether all of these runs were valid.
+/// Runs each (workload, nemesis) pair that has no valid result yet. Returns whether all of these runs were
+/// valid.
 ///
 /// # Errors
 /// Fails if a name is unknown, or the results cannot be read or written.
@@ -112,7 +114,7 @@ struct Matrix {
     available: Vec<&'static str>,
     results: PathBuf,
     dir: PathBuf,
-    /// This lock also serializes access to the results file.
+    /// The workers' shared progress. Its lock also serializes access to the results file.
     progress: Mutex<Progress>,
 }
 
@@ -129,7 +131,7 @@ impl Matrix {
         self.progress.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs pairs without a valid result, one at a time, until none is left.
+    /// Runs (workload, nemesis) pairs that have no valid result, one at a time, until none is left.
     fn work(&self) -> Result<(), String> {
         while let Some((workload, nemesis)) = self.take()? {
             self.put(&self.one(workload, nemesis))?;
@@ -205,8 +207,9 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// Returns whether the matrix includes this pair. Long faults run only with the probes and
-/// [`SAFETY_WORKLOAD`]. Link workloads do not run with released builds, because 0.1.0 has no links.
+/// Returns whether the matrix runs this workload under this nemesis. Long faults run only with the `probes`
+/// workload and [`SAFETY_WORKLOAD`]. Workloads that link clusters do not run with released builds, because
+/// release 0.1.0 does not support links.
 fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
     if workload.checks_during_faults() {
         return nemesis.is_long() || nemesis.name() == "none";
@@ -217,7 +220,8 @@ fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
     !workload.needs_guest() || nemesis.needs().build == Build::Current
 }
 
-/// Returns the pairs without a valid result, those without any result first.
+/// Returns the (workload, nemesis) pairs that have no valid result. Pairs with the fewest earlier attempts
+/// come first.
 fn missing(rows: &[Row], arguments: &Arguments) -> Vec<(String, String)> {
     let is_selected =
         |selected: &[String], name: &str| selected.is_empty() || selected.iter().any(|one| one == name);

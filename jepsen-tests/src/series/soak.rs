@@ -70,11 +70,13 @@ pub fn run(arguments: &Arguments) -> Result<bool, ClusterError> {
 fn draw(seed: u64, time: Duration, rate: u32, mut nemeses: Vec<&'static str>) -> Plan {
     let mut random = fastrand::Rng::with_seed(seed ^ 0x736f_616b);
     let mut workloads = workloads::all();
-    // The probes' bounds hold only with one faulty member, which most nemeses do not guarantee.
+    // Exclude the `probes` workload. Its time limits assume a single faulty member, and most nemeses can
+    // affect several.
     workloads.retain(|workload| !workload.checks_during_faults());
     random.shuffle(&mut nemeses);
     nemeses.truncate(random.usize(1..5));
-    // Drop `none` from a mix. If it were picked for every fault, the other nemeses would go untested.
+    // Remove the `none` nemesis if others were chosen. Otherwise the schedule could pick it for every fault,
+    // and the run would inject nothing.
     if nemeses.len() > 1 {
         nemeses.retain(|name| *name != "none");
     }

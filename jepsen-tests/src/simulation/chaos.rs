@@ -46,7 +46,7 @@ enum Action {
 
 /// The number of writes that a leader starts while its inbound links are cut.
 const DELAYED_WRITES: u32 = 8;
-/// The first history process id for one-off readers.
+/// The first history process id for the readers that [`Chaos::read_registers`] starts.
 const FIRST_READER: Process = 10_000;
 /// The interval between attempts to replace a member that lost its disk.
 const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -55,7 +55,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// The inputs for creating a replacement host.
 pub struct Spare {
-    /// The same setup as the other hosts use.
+    /// The cluster configuration, shared by all hosts.
     pub setup: Setup,
     /// The state shared with the other hosts.
     pub shared: Shared,
@@ -81,7 +81,7 @@ pub struct Chaos {
     pub network: Network,
     /// The clients' addresses.
     pub clients: Vec<Node>,
-    /// Notified when a disk tripwire has crashed a member.
+    /// Notified when a member has crashed at a chosen disk operation.
     pub tripped: Arc<Notify>,
     /// The source of all fault choices.
     pub random: fastrand::Rng,
@@ -133,8 +133,8 @@ impl Chaos {
         }
     }
 
-    /// Runs scheduled actions and completes tripwire crashes for `duration`. Also injects new faults if
-    /// `inject_faults` is set.
+    /// Runs the scheduled actions for `duration`, and restarts members that crash at a disk operation. Also
+    /// injects new faults if `inject_faults` is set.
     pub async fn run(&mut self, duration: Duration, inject_faults: bool) {
         let end = Instant::now() + duration;
         let mut next = Instant::now() + self.pause(200, 2000);
@@ -164,7 +164,7 @@ impl Chaos {
         }
     }
 
-    /// Heals all faults and restarts all members. The cluster must recover after this.
+    /// Heals all faults and starts every stopped member. The cluster must then recover.
     pub fn heal_all(&mut self) {
         self.collect_tripped();
         self.schedule.retain(|_, action| matches!(action, Action::Replace));
@@ -287,8 +287,8 @@ impl Chaos {
     /// Destroys the disk of one member.
     ///
     /// Only one disk is lost at a time, because some committed entries may have a single copy until the
-    /// member is replaced. One initial member always keeps its disk: only it can distinguish a member that
-    /// lost its disk from one that has never started.
+    /// member is replaced. One initial member always keeps its disk, because only an initial member can tell
+    /// whether a peer with an empty disk lost its data or has never started.
     fn lose_disk(&mut self) {
         let lost = self.random_host();
         let all_started = self.hosts.iter().all(|host| host.is_open() || host.is_lost());
@@ -315,7 +315,8 @@ impl Chaos {
             return;
         }
         let leader = self.hosts.iter().position(|host| host.leads() && is_in_joint_consensus(host));
-        // If only the leader has the joint configuration, its crash would discard that entry.
+        // Wait until a second member has the joint configuration. If only the leader had that log entry,
+        // crashing the leader would simply discard it.
         let is_known = self.hosts.iter().filter(|host| is_in_joint_consensus(host)).count() > 1;
         match leader {
             Some(leader) if is_known && self.random.bool() => {
@@ -437,8 +438,8 @@ impl Chaos {
         self.schedule_after(pause, Action::Heal);
     }
 
-    /// Cuts the leader's inbound links and starts writes on it, so that the followers' responses are delayed.
-    /// Its outbound links are cut shortly afterwards.
+    /// Cuts the leader's inbound links and starts writes on the leader, so that the followers'
+    /// acknowledgements are held back. The leader's outbound links are cut shortly afterwards.
     fn delay_responses(&mut self) {
         let leader = self.leader();
         let one = self.hosts[leader].node;
@@ -470,11 +471,10 @@ impl Chaos {
         host.with_components(|components| components.backend.coordinator.clone())
     }
 
-    /// Cuts the outbound links of a member whose inbound links are already cut, then heals its links one by
-    /// one.
+    /// Fully isolates a former leader whose inbound links are already cut, then heals those links one by one.
     ///
-    /// The delayed responses arrive after the other members have committed entries without it, and while it
-    /// is serving linearizable reads.
+    /// The held-back acknowledgements then reach the old leader after the other members have committed
+    /// entries without it, and while it is handling linearizable reads.
     fn cut_outbound(&mut self, one: Node) {
         self.record_fault("delayed responses");
         for other in self.others(one) {
@@ -494,7 +494,7 @@ impl Chaos {
         self.schedule_after(heals, Action::Heal);
     }
 
-    /// Reads all registers through one member, as a new history process.
+    /// Reads all registers through one member, and records the reads in the history under a new process id.
     fn read_registers(&mut self, one: Node) {
         let Some(coordinator) = self.coordinator(one) else { return };
         self.count += 1;
@@ -506,7 +506,7 @@ impl Chaos {
     }
 
     /// Isolates the leader from its peers, but not from its clients, for longer than a session timeout. The
-    /// majority then decides on session expiry, regardless of what the old leader reports to its clients.
+    /// majority may then expire those clients' sessions, so the old leader must not keep confirming them.
     fn isolate_leader_for_long(&mut self) {
         self.record_fault("long leader isolation");
         let leader = self.leader();
@@ -521,7 +521,8 @@ impl Chaos {
         self.schedule_after(self.quiet_period, Action::Heal);
     }
 
-    /// Silently drops one connection between two members. This is never healed: the members must notice it.
+    /// Silently drops one connection between two members. The connection is never restored: the members must
+    /// detect the failure and reconnect.
     pub fn drop_connection(&mut self) {
         if let Some(connection) = self.network.connections.drop_one(&mut self.random) {
             self.record_fault("dropped connection");

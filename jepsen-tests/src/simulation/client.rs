@@ -1,9 +1,9 @@
 //! A simulated client: a session that outlives its connections, like the SDK's.
 //!
 //! The client numbers its writes and keeps them until it has a response. After losing a connection, it
-//! resumes the session on any member and resends the writes that were not applied. Sometimes it relies on
-//! epoch fencing instead: it treats pending writes after the session's last applied number as *never
-//! applied*, and reuses their numbers for other writes.
+//! resumes the session on any member and resends the writes that were not applied. Sometimes it abandons
+//! those writes instead and reuses their numbers. That is safe because resuming starts a new session epoch,
+//! in which writes from older connections are rejected.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -105,7 +105,8 @@ pub struct Client {
     writes: VecDeque<PendingWrite>,
     reads: BTreeMap<u64, PendingRead>,
     xid: u64,
-    /// Writes up to this number were applied before this connection. Their replies come from the reply table.
+    /// The number of the last write that was applied before this connection was opened. The server replays
+    /// its stored replies to writes up to this number.
     repeats_up_to: WriteNumber,
     heartbeats: BTreeMap<u64, Instant>,
     sequence: u64,
@@ -117,7 +118,7 @@ pub struct Client {
 enum End {
     /// The client must reconnect.
     Reconnect,
-    /// All handles are dropped and all requests have completed.
+    /// All client handles were dropped and all requests have completed.
     Done,
 }
 
@@ -251,7 +252,8 @@ impl Client {
         self.register_watch(&mut link);
         let acknowledged = self.view.acknowledged();
         for write in &self.writes {
-            // The server replies to an already applied write on its own, and ignores the resent copy.
+            // Resend every pending write. If one was already applied, the server replays its stored reply and
+            // ignores the copy.
             let (number, operation) = (write.number, write.operation.clone());
             link.send(Incoming::Write { number, acknowledged, operation });
         }

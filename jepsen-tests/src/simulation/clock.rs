@@ -13,7 +13,7 @@ use tokio::time::Instant;
 /// The wall-clock time at the start of a simulation, in Unix milliseconds.
 const EPOCH_MS: i64 = 1_700_000_000_000;
 
-/// The wall clock and random number generator of one member. Both survive restarts.
+/// The wall clock and random number generator of one member. Both persist across the member's restarts.
 #[derive(Clone)]
 pub struct Clock {
     started: Instant,

@@ -35,7 +35,7 @@ pub struct Tripwire {
     incarnation: Incarnation,
     /// Notified when the tripwire fires.
     tripped: Arc<Notify>,
-    /// The number of disk operations until the crash. 0 disables the tripwire.
+    /// The number of disk operations left until the simulated crash, or 0 if no crash is scheduled.
     countdown: AtomicU64,
     /// Whether the operation that triggers the crash still takes effect.
     takes_effect: Mutex<bool>,
@@ -54,7 +54,7 @@ impl Tripwire {
         }
     }
 
-    /// Arms the tripwire to crash the process at its `operations`th disk operation from now.
+    /// Schedules a crash at disk operation number `operations`, counted from now. 0 cancels the crash.
     pub fn set(&self, operations: u64, takes_effect: bool) {
         *self.takes_effect.lock().unwrap_or_else(PoisonError::into_inner) = takes_effect;
         self.countdown.store(operations, Ordering::Relaxed);
@@ -96,7 +96,7 @@ impl Tripwire {
         self.pass(|| CheckpointError::Stopped, act)
     }
 
-    /// Fails if the process has crashed. Reads use this check and do not count towards the tripwire.
+    /// Fails if the process has crashed. Reads use this check, so they never trigger a scheduled crash.
     fn check(&self) -> io::Result<()> {
         if self.incarnation.is_alive() {
             return Ok(());
@@ -108,7 +108,7 @@ impl Tripwire {
 impl DiskContents {
     /// Returns the disk for one incarnation of a process.
     ///
-    /// Each group of log writes takes a random time of at most `slowest`. One group in thirty takes ten times
+    /// Each batch of log writes takes a random time of at most `slowest`. One batch in thirty takes ten times
     /// as long.
     pub fn mount(
         &self,
@@ -145,7 +145,7 @@ impl DiskContents {
         self.checkpoints.crash();
     }
 
-    /// Makes the next operation of the fault's kind fail once.
+    /// Makes the next file operation of the kind that `fault` names fail once.
     pub fn inject(&self, fault: Fault) {
         self.files.inject(fault);
     }

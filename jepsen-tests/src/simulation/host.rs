@@ -52,10 +52,10 @@ pub struct Setup {
     pub checkpoint_interval: Duration,
     /// The sizes of log segments.
     pub segments: SegmentSizes,
-    /// The usual upper bound on the latency of a group of log writes.
+    /// The maximum latency of a batch of log writes, apart from occasional spikes.
     pub disk_slowest: Duration,
-    /// Whether some initial members use the peer protocol of release 0.1.0 until they have crashed a few
-    /// times.
+    /// Whether to simulate a rolling upgrade: some initial members start with the peer protocol of release
+    /// 0.1.0, and switch to the current one after one or two crashes.
     pub is_mixed: bool,
 }
 
@@ -207,7 +207,8 @@ impl Host {
         self.operations += wire.operations();
         self.shared.network.trace.note(format_args!("crash {}", self.node));
         let random = &mut self.random;
-        // One crash in three loses all unsynced data, as a power loss does on most disks.
+        // Choose the percentage of unsynced sectors that survive. One crash in three keeps none, like a power
+        // loss on most disks.
         let spared = [0, 50, 90][random.usize(..3)];
         self.media.crash(|| random.u32(..100) < spared);
         let Some(Member { replica, tasks, .. }) = lock(&components).take() else { return };
@@ -223,7 +224,7 @@ impl Host {
         self.lost.is_lost.store(true, Ordering::Relaxed);
     }
 
-    /// Whether the disk was lost.
+    /// Returns whether this host's disk was wiped by [`Host::lose_disk`].
     pub fn is_lost(&self) -> bool {
         self.lost.is_lost.load(Ordering::Relaxed)
     }
@@ -233,14 +234,16 @@ impl Host {
         self.lost.is_noticed.load(Ordering::Relaxed)
     }
 
-    /// Crashes the member at its `operations`th disk operation from now.
+    /// Schedules a crash at the member's disk operation number `operations`, counted from now. 0 cancels the
+    /// crash.
     pub fn crash_at(&self, operations: u64, takes_effect: bool) {
         if let Some(running) = &self.running {
             running.wire.set(operations, takes_effect);
         }
     }
 
-    /// Returns true if the tripwire has crashed the member. The caller must then call [`Host::crash`].
+    /// Returns true if the member has crashed at a disk operation. The caller must then call [`Host::crash`]
+    /// to complete the crash.
     pub fn has_tripped(&self) -> bool {
         self.running.as_ref().is_some_and(|running| !running.incarnation.is_alive())
     }
@@ -319,7 +322,7 @@ impl Boot {
                 return;
             }
             Err(error) => {
-                // The disk is intact, so the member must be able to start.
+                // Crashes never damage synced data, so any other startup failure is a bug.
                 shared.violations.violated("member failed to start", format_args!("{node}: {error}"));
                 return;
             }

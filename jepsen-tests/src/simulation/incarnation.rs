@@ -1,8 +1,8 @@
 //! One incarnation of a simulated process, from its start to its crash.
 //!
-//! A crash aborts the process's tasks. The disk, the network and connections check [`Incarnation::is_alive`] before
-//! every action. openraft's own tasks cannot be aborted, so they are fenced off immediately and shut down
-//! later.
+//! A crash aborts the process's tasks. openraft's own tasks cannot be aborted and are shut down later. Until
+//! then they have no effect, because the disk, the network and connections check [`Incarnation::is_alive`]
+//! before every action.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -37,7 +37,7 @@ impl Incarnation {
         self.inner.node
     }
 
-    /// Whether the process has not crashed.
+    /// Returns true until the process crashes.
     pub fn is_alive(&self) -> bool {
         self.inner.is_alive.load(Ordering::Relaxed)
     }

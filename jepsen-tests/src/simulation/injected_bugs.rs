@@ -10,7 +10,7 @@ use super::runner::{self, Batch, Failure};
 /// Parses the name of an injected bug.
 ///
 /// # Errors
-/// The name is unknown, or this build contains no injected bugs.
+/// Fails if the name is unknown, or if this build contains no injected bugs.
 pub fn parse(name: &str) -> Result<(InjectedBug, &'static str), String> {
     if !HAS_INJECTED_BUGS {
         return Err("a release build contains no injected bugs; build with --profile harness".into());
@@ -24,7 +24,8 @@ pub fn all() -> Vec<&'static str> {
     INJECTED_BUGS.iter().map(|(_, name)| *name).collect()
 }
 
-/// Prints a table with the seed and the violation that catch each of `bugs`.
+/// Searches `seeds` for one that detects each of `bugs`, and prints a table of the seeds and violations
+/// found.
 pub fn show(bugs: &[&'static str], seeds: &[u64], jobs: usize, time: Duration) -> ExitCode {
     let program = match std::env::current_exe() {
         Ok(program) => program,

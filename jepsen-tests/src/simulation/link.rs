@@ -224,7 +224,7 @@ impl Serving {
                     }
                     Up::Request(request) => {
                         if inbox.send(*request).await.is_err() {
-                            return std::future::pending().await; // the outbox reports the error
+                            return std::future::pending().await; // `writing` sends the error to the client
                         }
                     }
                 }

@@ -1,7 +1,7 @@
 //! A model of a linked cluster, from which the leader imports with the server's own link code.
 //!
-//! It exports one service and one configuration value. Both carry the number of the second in which they changed,
-//! so [`super::invariants::imports`] can see an old import replace a newer one.
+//! The model exports one service and one configuration value. Their version is the simulated second in which
+//! they last changed, so [`super::invariants::imports`] can detect when an old import replaces a newer one.
 
 use std::time::Duration;
 
@@ -36,7 +36,7 @@ pub struct LinkedCluster {
     pub member: Node,
 }
 
-/// Returns the version that the linked cluster has now.
+/// Returns the current version of the linked cluster's exports, which increases once per [`PERIOD`].
 pub fn current_version(network: &Network) -> u64 {
     1 + network.trace.now_us() / PERIOD.as_micros() as u64
 }
@@ -96,7 +96,8 @@ fn response(version: u64, is_first: bool) -> v1::FollowResponse {
     v1::FollowResponse {
         cluster_id: format!("{NODE:032x}"),
         services: vec![service],
-        // Values are written first, so with one in every response no import of the service would ever be queued.
+        // Send the value only occasionally. The importer writes values before services, so a value in every
+        // response would keep service imports from ever being queued.
         values: (is_first || version.is_multiple_of(4)).then_some(value).into_iter().collect(),
         complete: is_first,
         ..v1::FollowResponse::default()

@@ -31,11 +31,11 @@ pub struct ConnectionLost;
 pub struct Conditions {
     /// The maximum delay of a normal message.
     pub delay_max: Duration,
-    /// The maximum delay of a slow message.
+    /// The maximum delay of the occasional slow message.
     pub slow_max: Duration,
-    /// One message in this many is slow.
+    /// On average, one in this many messages is slow.
     pub slow_one_in: u32,
-    /// One message in this many resets its connection. 0 disables resets.
+    /// On average, one in this many messages causes a connection reset. 0 disables resets.
     pub reset_one_in: u32,
 }
 
@@ -54,7 +54,7 @@ impl Conditions {
 /// A member process that listens on the network.
 #[derive(Clone)]
 pub struct Endpoint {
-    /// The incarnation that listens. The endpoint is unreachable once it has crashed.
+    /// The process that listens at this endpoint. The endpoint is unreachable once that process has crashed.
     pub incarnation: Incarnation,
     /// Handles requests from peers.
     pub peers: PeerSwitch,
@@ -169,7 +169,8 @@ impl Network {
         Instant::now() + Duration::from_micros(micros)
     }
 
-    /// Waits until a message is delivered: until `at`, and then until the link is not cut.
+    /// Waits until a message is delivered: first until its arrival time `at`, then for as long as the link
+    /// from `from` to `to` is cut.
     ///
     /// # Errors
     /// Fails if the connection is reset or times out first.

@@ -66,7 +66,8 @@ pub struct Outcome {
     pub last: Vec<String>,
 }
 
-/// Runs one seed in this process, which must not have run another: see [`simulated_entropy`].
+/// Simulates one seed in this process. Call it only once per process, because libraries keep state between
+/// runs. [`simulated_entropy`] supplies all randomness.
 ///
 /// # Panics
 /// Panics if the process's random source cannot be seeded, because the run would not be reproducible.
@@ -163,7 +164,7 @@ fn draw_setup(random: &mut fastrand::Rng) -> Setup {
             segment_bytes: 1 << random.u32(12..17),
             growth_bytes: 1 << random.u32(11..14),
         },
-        // The range covers negligible disk latency up to a disk that is slower than the network.
+        // From 64 µs, which is negligible, to 33 ms, which is slower than the network.
         disk_slowest: Duration::from_micros(1 << random.u32(6..16)),
         is_mixed: random.u32(..4) == 0,
     }
@@ -257,7 +258,7 @@ async fn run_scenario(
     if !each_member_serves(chaos, violations).await {
         return;
     }
-    // Members of release 0.1.0 do not support links.
+    // Link to another cluster only if no member runs release 0.1.0, which does not support links.
     let importer = chaos.hosts[0]
         .with_components(|components| components.backend.coordinator.clone())
         .filter(|_| !setup.is_mixed);
@@ -323,7 +324,8 @@ async fn run_scenario(
         violations.violated("healing", "imports from the linked cluster do not resume");
         return;
     }
-    // During the faults the next leader change replaces a dropped connection. Now only a timeout can.
+    // Drop a connection while the cluster is otherwise healthy. During the faults, a leader change would
+    // replace it; now the members must detect the loss through a timeout.
     chaos.drop_connection();
     if !each_member_serves(chaos, violations).await {
         return;
@@ -350,8 +352,8 @@ async fn run_scenario(
     }
 }
 
-/// Returns true if a write succeeds through every member. The workload alone would miss a stuck member,
-/// because clients fail over.
+/// Returns true if a write succeeds through every member. The workload alone would not reveal a stuck member,
+/// because its clients fail over to other members.
 async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool {
     let deadline = Instant::now() + RECOVERY_TIMEOUT;
     for index in 0..chaos.hosts.len() {

@@ -29,7 +29,7 @@ pub struct Batch {
     pub seeds: Vec<u64>,
     /// The number of concurrent processes.
     pub jobs: usize,
-    /// Simulated time with faults, per seed.
+    /// The simulated duration of each seed's fault phase.
     pub time: Duration,
     /// Run each seed in two processes and compare their traces.
     pub twice: bool,
@@ -55,9 +55,9 @@ pub struct Failure {
 /// The results of a batch.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// Outcomes, in seed order.
+    /// The outcomes of the seeds that passed, in seed order.
     pub outcomes: Vec<Outcome>,
-    /// Failures, in seed order.
+    /// The seeds that failed, in seed order.
     pub failures: Vec<Failure>,
     /// The wall-clock duration of the batch.
     pub wall: Duration,

@@ -24,7 +24,7 @@ use super::transport::node_at;
 
 /// The maximum segment size. Larger frames arrive in several segments.
 const SEGMENT_BYTES: usize = 8 << 10;
-/// The maximum number of segments in flight in one direction. Beyond this the sender blocks.
+/// The maximum number of segments in flight in one direction. The sender blocks when this window is full.
 const WINDOW_SEGMENTS: usize = 64;
 /// An empty SETTINGS frame, which an HTTP/2 server sends first.
 const HTTP2_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
@@ -45,8 +45,8 @@ struct Connection {
 }
 
 impl Connections {
-    /// Silently drops one connection permanently and returns its description. Prefers stream connections,
-    /// which are few and long-lived.
+    /// Silently drops one random connection for good, and returns its description. Usually picks a stream
+    /// connection rather than one for unary calls, because streams are few and long-lived.
     pub fn drop_one(&self, random: &mut fastrand::Rng) -> Option<String> {
         let streams_only = random.u32(..4) > 0;
         let is_candidate = |connection: &Arc<Connection>| {
@@ -108,7 +108,8 @@ impl Connector for Sockets {
 
 async fn accept(target: Endpoint, mut socket: impl ByteStream) {
     if target.is_released {
-        // Release 0.1.0 serves only gRPC, so the dialing side falls back to `super::transport`.
+        // Respond like the gRPC-only server of release 0.1.0. The connecting member then falls back to gRPC,
+        // which `super::transport` models.
         let _ = socket.write_all(&HTTP2_SETTINGS).await;
     } else {
         serve_connection(socket, &target.peers).await;
@@ -165,7 +166,7 @@ async fn deliver(
         let arrived = network.arrive(from, to, at).await;
         if connection.is_dropped.load(Ordering::Relaxed) {
             while in_flight.recv().await.is_some() {}
-            // This returns when the receiver closes its end.
+            // Keep the connection open, without delivering EOF, until the receiver closes its end.
             let _ = incoming.read_u8().await;
             return;
         }

@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use super::trace::Trace;
 use crate::history::{Entry, History, Kind, Operation, Process};
 
-/// The maximum number of violations kept. The first one is usually the cause.
+/// The maximum number of violations kept. Later violations are usually consequences of the first.
 const MAX_VIOLATIONS: usize = 20;
 
 /// Collects violations. Cheap to clone.

@@ -1,4 +1,5 @@
-//! A client's recursive watch over all its connections: it resumes after the last position that it has seen.
+//! A simulated client's recursive watch. After each reconnect, the watch resumes from the last position that
+//! the client has seen.
 
 use quorate_core::change::{EventKind, Value, WatchEvent};
 use quorate_core::id::{Position, Zxid};

@@ -127,7 +127,7 @@ pub async fn prepare(handle: &ClientHandle) {
     }
 }
 
-/// Writes through one member, as a call without a session, until that succeeds.
+/// Writes the probe node through one member without a session, retrying until the write succeeds.
 pub async fn probe(coordinator: Coordinator) {
     while coordinator.write(Vec::new(), set(PROBE, "", -1), None).await.is_err() {
         sleep(Duration::from_millis(100)).await;
@@ -191,7 +191,7 @@ impl Worker {
         }
     }
 
-    /// Performs one write of each checked kind, to verify that writes succeed after recovery.
+    /// Performs one write of each kind that a checker verifies, to show that writes succeed after recovery.
     pub async fn touch(&mut self) {
         self.write_register().await;
         self.sequence().await;
@@ -225,8 +225,8 @@ impl Worker {
         }
     }
 
-    /// Returns a write's result and zxid, or how it failed. An error that is not in `expected` is a
-    /// violation.
+    /// Returns a write's result and zxid, or the way in which it failed. Reports a violation if the error
+    /// kind is not in `expected`.
     fn written(
         &self,
         response: Result<WriteReply, NoReply>,
@@ -450,8 +450,9 @@ impl Worker {
         self.end(invocation, ended);
     }
 
-    /// Tries to acquire the lock. If it is granted immediately, performs guarded writes and releases it, and
-    /// sometimes reuses the stale token afterwards. Returns true if the lock was acquired.
+    /// Tries to acquire the lock without waiting. On success, performs writes guarded by the fencing token,
+    /// releases the lock, and sometimes writes again with the stale token. Returns true if the lock was
+    /// acquired.
     async fn lock(&mut self) -> bool {
         let invocation = Operation::Acquire { token: None };
         self.begin(invocation.clone());

@@ -86,7 +86,7 @@ impl Workload for Append {
     }
 }
 
-/// Runs and records one transaction. Returns whether the session must be replaced.
+/// Runs and records one transaction. Returns true if the worker must open a new session.
 async fn transact(
     context: &WorkloadContext,
     session: &Session,

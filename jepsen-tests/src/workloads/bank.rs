@@ -79,7 +79,7 @@ impl Workload for Bank {
 }
 
 /// Attempts one transfer, which is abandoned if an account changed concurrently or has insufficient funds.
-/// Returns whether the session must be replaced.
+/// Returns true if the worker must open a new session.
 async fn transfer(
     context: &WorkloadContext,
     session: &Session,
@@ -92,7 +92,7 @@ async fn transfer(
     let call = async {
         let (source, target) = (session.get(&path(from)).await?, session.get(&path(to)).await?);
         let (Some(has), Some(had)) = (parse(Some(&source.data)), parse(Some(&target.data))) else {
-            // Skip the transfer if a balance is unparsable. `read_all` exposes that to the checker.
+            // Skip the transfer if a balance is unparsable. `read_all` reports such a balance to the checker.
             return Ok(None);
         };
         let Some(left) = has.checked_sub(amount) else { return Ok(None) };
@@ -112,8 +112,8 @@ async fn transfer(
     matches!(recorded, Recorded::Ended)
 }
 
-/// Reads all accounts, retrying until none changes during the read. Returns whether the session must be
-/// replaced.
+/// Reads all accounts, retrying until no account changes during the read. Returns true if the worker must
+/// open a new session.
 async fn read_all(context: &WorkloadContext, session: &Session, process: Process) -> bool {
     let call = async {
         loop {

@@ -66,12 +66,12 @@ impl Workload for Counter {
     }
 }
 
-/// Attempts one increment, which is rejected if the version has changed. Returns whether the session must be
-/// replaced.
+/// Attempts one increment, which is rejected if the counter changed since it was read. Returns true if the
+/// worker must open a new session.
 async fn increment(context: &WorkloadContext, session: &Session, process: Process) -> bool {
     let call = async {
         let seen = session.get(COUNTER).await?;
-        // Map unparsable data to an unreachable value, so that the checker reports it.
+        // Map unparsable data to a value that the counter can never reach, so that the checker reports it.
         let next = parse(Some(&seen.data)).unwrap_or(u64::MAX / 2) + 1;
         let made = session.set(COUNTER, next.to_string(), seen.version).await?;
         Ok((next, made.zxid))

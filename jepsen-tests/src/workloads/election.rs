@@ -10,7 +10,7 @@ use crate::checkers::{Checker, fencing, leadership};
 use crate::history::{Operation, Process};
 
 const ELECTION: &str = "/election";
-/// Every third worker only reads the current leader instead of campaigning.
+/// One in this many workers only reads the current leader instead of campaigning.
 const OBSERVERS: u32 = 3;
 
 /// The workload that exercises the leader election recipe.
@@ -78,8 +78,8 @@ async fn observe(context: &WorkloadContext, election: &recipes::Election, proces
     matches!(recorded, Recorded::Ended)
 }
 
-/// Campaigns until elected, performs guarded writes, and resigns. Returns whether the client must be
-/// replaced.
+/// Campaigns until elected, performs writes guarded by the fencing token, and resigns. Returns true if the
+/// worker must connect a new client.
 async fn lead(
     context: &WorkloadContext,
     client: &quorate::Client,

@@ -2,8 +2,8 @@
 //! closed or abandoned.
 //!
 //! To abandon a session, the worker shuts down the client's whole runtime, as if its machine had lost power.
-//! The cluster must then expire the session. The same applies if a fault ends the session or the client times
-//! out.
+//! The cluster must then expire the session. A session is also abandoned if a fault ends it or a request
+//! times out.
 
 use std::time::Duration;
 
@@ -92,8 +92,8 @@ async fn run_session(context: &WorkloadContext, process: Process, session: u64, 
     context.record(process, end.clone(), client.close(), |()| (end, None)).await;
 }
 
-/// Creates a few ephemeral nodes, then lists all nodes a few times. Returns whether the client must be
-/// replaced.
+/// Creates a few ephemeral nodes, then lists all nodes a few times. Returns true if the session ended or a
+/// request timed out.
 async fn create_and_read(
     context: &WorkloadContext,
     client: &Client,
@@ -144,7 +144,8 @@ async fn run_abandoned_session(
                 Ok(client) => create(client, name).await,
                 Err(error) => Err(error.clone()),
             };
-            // If the worker has timed out, abandon the session immediately.
+            // Keep the session alive until the worker signals the end. If the worker has already timed out,
+            // abandon the session immediately.
             if created_tx.send(created).is_ok() {
                 let _ = death.await;
             }

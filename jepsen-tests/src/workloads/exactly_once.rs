@@ -47,8 +47,8 @@ impl Workload for ExactlyOnce {
                         context.pace(&mut random).await;
                         match one(&context, &client, process, node, act).await {
                             Recorded::Ok(_) => {}
-                            // The checker decides whether the rejection is an anomaly. Continue with a new
-                            // node.
+                            // The write was rejected, and the checker decides whether that is an anomaly.
+                            // Continue with a new node.
                             Recorded::Rejected(_) => continue 'session,
                             Recorded::Ended => break 'session,
                         }

@@ -78,7 +78,8 @@ impl Workload for Fifo {
     }
 }
 
-/// Sends and records one pipeline. Returns whether the client must be replaced.
+/// Sends one batch of pipelined requests and records it. Returns true if the worker must connect a new
+/// client.
 async fn send(context: &WorkloadContext, client: &Client, process: Process, sent: Vec<Option<u64>>) -> bool {
     let session = client.session_id().0;
     let invocation = Operation::Pipeline { session, sent: sent.clone(), responses: None };
@@ -99,7 +100,8 @@ async fn send(context: &WorkloadContext, client: &Client, process: Process, sent
                     async move {
                         match get.await {
                             Ok(node) => Ok(Some((node.zxid.0, value(node.data.as_deref())))),
-                            // An overtaken read has no result, but the rest of the pipeline remains valid.
+                            // A read that later writes overtook has no result, but the other responses remain
+                            // valid.
                             Err(quorate::Error::Overtaken) => Ok(None),
                             Err(error) => Err(error),
                         }

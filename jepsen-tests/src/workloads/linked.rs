@@ -18,7 +18,7 @@ use crate::cluster::admin;
 use crate::history::{Operation, Process};
 
 const SERVICE: &str = "orders";
-/// The names by which the remote and the local cluster refer to each other.
+/// The name under which the local cluster links to the remote cluster.
 const REMOTE_NAME: &str = "guest";
 const LOCAL_NAME: &str = "host";
 /// The maximum number of instances registered in the remote cluster at a time.

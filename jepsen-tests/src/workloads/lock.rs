@@ -88,8 +88,8 @@ impl Workload for Lock {
     }
 }
 
-/// Performs a write guarded by a fencing token. A failed guard is recorded as a normal result. Returns
-/// whether the client must be replaced.
+/// Performs a write guarded by a fencing token. A rejected token is recorded as a result, not as an error.
+/// Returns true if the worker must connect a new client.
 pub(super) async fn act(
     context: &WorkloadContext,
     client: &Client,

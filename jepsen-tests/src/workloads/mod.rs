@@ -44,13 +44,13 @@ const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
 /// flag.
 #[derive(Clone, Debug)]
 pub struct WorkloadContext {
-    /// The protocol of the clients.
+    /// The protocol that the workers use.
     pub protocol: Protocol,
-    /// All members' addresses for that protocol.
+    /// The client addresses of all members, for the protocol in use.
     pub endpoints: Vec<String>,
     /// The client address of the linked cluster, if there is one.
     pub guest: Option<String>,
-    /// The current members.
+    /// The current members' addresses, and whether a fault is active.
     pub topology: probes::Topology,
     /// Records the history of the run.
     pub recorder: Recorder,
@@ -58,7 +58,7 @@ pub struct WorkloadContext {
     pub workers: u32,
     /// The maximum number of operations per second for each worker. Keeps the history small enough to check.
     pub rate: f64,
-    /// Set when the time is up.
+    /// Set when the run's time is up and the workers must stop.
     pub stop: Rc<Cell<bool>>,
 }
 
@@ -76,11 +76,12 @@ pub trait Workload {
     fn needs_guest(&self) -> bool {
         false
     }
-    /// Returns whether [`crate::checkers::during_fault`] applies to its history.
+    /// Returns whether the [`crate::checkers::during_fault`] checkers apply to this workload's history.
     fn checks_during_faults(&self) -> bool {
         false
     }
-    /// Waits until its clients are in their steady state. Called before and after each long fault.
+    /// Waits until the workload's clients are connected and working normally. Called before and after each
+    /// long fault.
     fn settle(&self) -> LocalBoxFuture<'_, quorate::Result<()>> {
         Box::pin(async { Ok(()) })
     }
@@ -160,8 +161,8 @@ impl WorkloadContext {
         }
     }
 
-    /// Awaits `call` and records its invocation and outcome in the history: ok, failed or unknown. The last
-    /// argument converts a response into the completed operation and its zxid.
+    /// Awaits `call` and records its invocation and outcome in the history: ok, failed or unknown.
+    /// `completion` converts a successful response into the completed operation and its zxid.
     pub async fn record<T>(
         &self,
         process: Process,

@@ -1,8 +1,8 @@
 //! Abstracts over the client protocol of a workload: gRPC through the SDK, or the ZooKeeper protocol against
 //! Quorate or a real ZooKeeper.
 //!
-//! [`Session`] has the operations that both support. Both return the SDK's errors: a rejection, an unknown
-//! outcome, or an ended session.
+//! [`Session`] has the operations that both protocols support. With either protocol, failures are returned as
+//! SDK errors: a rejection, an unknown outcome, or an ended session.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 /// How long connecting may take before the worker tries again.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The protocol of the clients.
+/// The protocol that a workload's clients use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Protocol {

@@ -10,8 +10,8 @@ use crate::checkers::Checker;
 use crate::checkers::linearizable::Linearizable;
 use crate::history::{Operation, Process};
 
-/// The number of keys per worker. Few keys cause contention; enough keys keep the linearizability search
-/// tractable.
+/// The number of registers per worker. Fewer registers cause more contention, but make the linearizability
+/// search slower.
 const KEYS_PER_WORKER: u32 = 1;
 
 /// The workload of reads, writes and compare-and-sets on registers.
@@ -101,7 +101,7 @@ fn path(key: u32) -> String {
     format!("/register/{key}")
 }
 
-/// Reads a register and records the result. Returns whether the client must be replaced.
+/// Reads a register and records the result. Returns true if the worker must open a new session.
 async fn read(
     context: &WorkloadContext,
     client: &Session,
@@ -148,8 +148,8 @@ async fn write(
     matches!(recorded, Recorded::Ended)
 }
 
-/// Performs a compare-and-set. A version mismatch is recorded as a normal result. Returns whether the client
-/// must be replaced.
+/// Performs a compare-and-set. A version mismatch is recorded as a result, not as an error. Returns true if
+/// the worker must open a new session.
 async fn compare_and_set(
     context: &WorkloadContext,
     client: &Session,

@@ -1,5 +1,6 @@
-//! The registry workload: workers register and deregister instances of a service while following it. Once
-//! changes stop, all followers must have the same instances and map each key to the same owner.
+//! The registry workload: workers register and deregister instances of a service while subscribed to it. Once
+//! changes stop, all subscribers must see the same instances, and their hash rings must map each key to the
+//! same instance.
 
 use std::cell::Cell;
 use std::hash::Hasher;
@@ -15,18 +16,18 @@ use crate::checkers::{Checker, registry};
 use crate::history::{Operation, Process};
 
 const SERVICE: &str = "orders";
-/// The number of keys whose owners are compared.
+/// The number of sample keys used to compare the subscribers' hash rings.
 const KEYS: u32 = 200;
 /// The maximum number of instances that a worker has registered at a time.
 const INSTANCES: usize = 4;
-/// How long followers may take to converge after the members' instance list stops changing.
+/// How long subscribers may take to converge after the cluster's instance list stops changing.
 const CONVERGENCE: Duration = Duration::from_secs(20);
 
-/// The workload that changes and follows the instances of one service.
+/// The workload that changes the instances of one service and subscribes to them.
 #[derive(Debug, Default)]
 pub struct Registry {
-    /// A two-phase barrier. Each worker increments it when it stops making changes, and again after its final
-    /// read.
+    /// A counter that acts as a two-phase barrier. Each worker increments it when it stops making changes,
+    /// and again after its final read.
     quiet: Cell<u32>,
 }
 
@@ -103,8 +104,8 @@ impl Workload for Registry {
 }
 
 impl Registry {
-    /// Waits until all workers have stopped making changes and the follower matches the members, or until a
-    /// timeout. Then records both instance lists.
+    /// Waits until all workers have stopped making changes and this subscriber's instance list matches the
+    /// cluster's, or until a timeout. Then records both lists.
     async fn converge(
         &self,
         context: &WorkloadContext,
@@ -188,7 +189,8 @@ fn numbers(service: &quorate::registry::Service) -> Vec<u64> {
     ids.map(|number| number.unwrap_or(u64::MAX)).collect()
 }
 
-/// Returns a hash of the owners of [`KEYS`] sample keys, for comparing the followers' hash rings.
+/// Hashes the instances to which the follower's hash ring maps [`KEYS`] sample keys, so that rings can be
+/// compared.
 fn ring(follower: &ServiceFollower) -> u64 {
     let mut hasher = xxhash_rust::xxh64::Xxh64::new(0);
     for key in 0..KEYS {

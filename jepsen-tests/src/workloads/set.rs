@@ -1,4 +1,5 @@
-//! A set: every worker adds elements as nodes, and sometimes reads them all.
+//! The set workload: every worker adds elements to a set by creating nodes, and sometimes reads the whole
+//! set.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

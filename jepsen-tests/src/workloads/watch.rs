@@ -1,8 +1,9 @@
-//! Watches: the first worker changes nodes, and the others watch them all. No event may be lost, repeated or
-//! out of order, whatever happens to the members.
+//! The watch workload: the first worker changes nodes, and the other workers watch those nodes. No event may
+//! be lost, repeated or out of order, whatever happens to the members.
 //!
-//! A watcher whose session ends opens a new one and continues after the last event that it got. The first
-//! worker ends with one last change, and watchers end when they have seen it.
+//! A watcher whose session ends opens a new one and resumes after the last event that it received. When the
+//! run stops, the first worker makes one final change, and each watcher finishes once it has seen that
+//! change.
 
 use std::cell::Cell;
 use std::time::Duration;

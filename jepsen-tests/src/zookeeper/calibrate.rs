@@ -1,6 +1,6 @@
-//! Calibration: checks that the harness can detect anomalies. A real ZooKeeper serves reads from the
-//! connected server, so they can be stale, and its lock recipe has no fencing token. The checkers must report
-//! both.
+//! Calibration: checks that the harness can detect anomalies, using two known ones in a real ZooKeeper. Its
+//! reads can be stale, because the connected server serves them locally. Its lock recipe has no fencing
+//! token, so a former holder can still write. The checkers must report both anomalies.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -38,7 +38,8 @@ impl Calibration {
     }
 }
 
-/// Runs both workloads on a new ensemble, each for `length`, and writes the histories to `directory`.
+/// Runs the register and lock workloads on a new ZooKeeper ensemble, each for `length`, and writes the
+/// histories to `directory`.
 ///
 /// # Errors
 /// Fails if ZooKeeper is not installed or does not become ready.
@@ -147,8 +148,8 @@ impl Workload for UnfencedLock {
     }
 }
 
-/// Acquires the lock, writes and releases it. Sometimes writes again afterwards, like a holder that was
-/// paused. Returns true if the session is no longer usable.
+/// Acquires the lock, writes to the resource and releases the lock. Sometimes writes again afterwards, like a
+/// holder that was paused. Returns true if the session is no longer usable.
 async fn hold(
     context: &WorkloadContext,
     session: &Session,

@@ -38,8 +38,8 @@ pub struct Client {
 
 #[derive(Debug)]
 struct Connection {
-    /// `None` after the first failure. The failed request has an unknown outcome, and later requests are
-    /// never sent.
+    /// The TCP stream, or `None` after a request has failed. That request has an unknown outcome, and later
+    /// requests fail without being sent.
     stream: Option<TcpStream>,
     xid: i32,
     /// The number of watch events received.
@@ -181,7 +181,8 @@ impl Client {
                 _ => {
                     let inner = integer(&mut reply)?;
                     let code = if inner != 0 { inner } else { code };
-                    // Code 0 marks operations before the failed one, and −2 those after it.
+                    // Skip the codes of the other operations: 0 for those before the failed one, −2 for those
+                    // after it.
                     if code != 0 && code != -2 {
                         return Err(error_from_code(code, zxid));
                     }
@@ -198,8 +199,8 @@ impl Client {
 
     async fn call(&self, kind: i32, body: BytesMut) -> Result<(u64, Bytes)> {
         let mut connection = self.connection.lock().await;
-        // Take the stream until the response is complete, so that a cancelled call cannot leave a half-read
-        // stream behind.
+        // Take the stream out of the connection until the response is complete. If the call is cancelled, the
+        // stream is dropped, so that no later call reads half a response.
         let Some(mut stream) = connection.stream.take() else { return Err(Error::SessionExpired) };
         connection.xid += 1;
         let xid = connection.xid;
@@ -288,7 +289,8 @@ fn error_from_code(code: i32, zxid: u64) -> Error {
         -103 => ErrorKind::BadVersion,
         -110 => ErrorKind::NodeExists,
         -112 => return Error::SessionExpired,
-        // ConnectionLoss, MarshallingError or OperationTimeout: the member may have forwarded the request.
+        // ConnectionLoss, MarshallingError or OperationTimeout. The member may already have forwarded the
+        // request to the leader, so the outcome is unknown.
         -4 | -5 | -7 => return Error::OutcomeUnknown,
         other => return Error::Protocol(format!("error {other}")),
     };

@@ -22,8 +22,8 @@ const SERVERS: u16 = 3;
 #[derive(Debug)]
 pub struct Ensemble {
     servers: Vec<(String, Child)>,
-    // Drop order matters: first the processes, then the guard that would otherwise kill them, then their
-    // files.
+    // Field order matters for drop: the processes, then the cleanup guard, and last the ports and files that
+    // the processes used.
     _guard: Guard,
     _ports: PortBlock,
     _directory: TempDir,

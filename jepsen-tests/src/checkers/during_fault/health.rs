@@ -1,6 +1,7 @@
 //! Checks health reports against the fault that the harness injected.
 //!
-//! Each expectation must become true within its bound and stay true until the fault is healed.
+//! Each expectation about the reports, such as "the faulty member is unready", must become true within a time
+//! limit and stay true until the fault is healed.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use crate::checkers::{Anomaly, Checker, Verdict};
 use crate::history::History;
 use crate::observation::{Impact, Impairment, Observation};
 
-/// The cause that `cluster check` must report under each nemesis that disables a member.
+/// Pairs of (nemesis name, cause that `cluster check` must report), for the faults that disable a member.
 const CAUSES: [(&str, &str); 4] = [
     ("cut-off", "partitioned"),
     ("drop-large-packets", "large_packets_dropped"),
@@ -20,11 +21,11 @@ const CAUSES: [(&str, &str); 4] = [
 /// Checks `cluster check`, /readyz, `quorate_is_leader` and `srvr`.
 #[derive(Clone, Copy, Debug)]
 pub struct Health {
-    /// How long reports may be wrong after a fault begins.
+    /// How long health reports may be wrong after a fault begins.
     pub bounds: Bounds,
 }
 
-/// What a report must say during a fault.
+/// A condition that health reports must satisfy during a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Expectation {
     VictimNamed,
@@ -64,7 +65,8 @@ impl Expectation {
         }
     }
 
-    /// Returns when a report was requested and whether it meets the expectation, if it is relevant.
+    /// Returns the time at which a health report was requested, and whether the report meets this
+    /// expectation. Returns `None` if the expectation does not apply to the report.
     fn test(self, window: &Window, observation: &Observation) -> Option<(u64, bool)> {
         let victim = window.impairment.member;
         match observation {
@@ -99,7 +101,8 @@ impl Expectation {
 
     /// Returns the time from the start of the fault to the first correct report after the last wrong one.
     fn met_after_us(self, history: &History, window: &Window) -> Option<u64> {
-        // An expectation that held before the fault is met at time 0, unless a report contradicts it.
+        // Some expectations are already true when the fault begins. They count as met at time 0, unless a
+        // report contradicts them.
         let held_before = matches!(
             self,
             Expectation::HealthyNotNamed | Expectation::VictimReady | Expectation::HealthyReady

@@ -1,7 +1,7 @@
 //! Checks that writes succeed while a fault lasts, as long as a connected, working majority exists.
 //!
-//! Every client that knows all members must be served, and so must every client that is pinned to a member
-//! that can work.
+//! Writes must succeed for every client that can fail over between members, and for every client that is
+//! pinned to a member that the fault does not disable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::observation::{Impact, Observation};
 /// Rejects a pause between a client's acknowledged writes that is longer than `bound`.
 #[derive(Clone, Copy, Debug)]
 pub struct MajorityAvailability {
-    /// The longest permitted pause during a fault.
+    /// The longest time that a client may go without an acknowledged write during a fault.
     pub bound: Duration,
 }
 

@@ -38,7 +38,7 @@ pub struct Bounds {
 }
 
 impl Bounds {
-    /// The product's targets with default timing.
+    /// The reaction times that Quorate is designed to meet with its default timeouts.
     pub const TARGETS: Bounds =
         Bounds { failover: Duration::from_secs(5), report: Duration::from_secs(10), unready: Duration::ZERO };
 
@@ -48,7 +48,7 @@ impl Bounds {
     }
 }
 
-/// Returns the checkers that depend on bounds.
+/// Returns the checkers that enforce the time limits in `bounds`.
 pub fn bounded(bounds: Bounds) -> Vec<Box<dyn Checker>> {
     vec![
         Box::new(Staleness { bound: bounds.failover }),
@@ -57,9 +57,9 @@ pub fn bounded(bounds: Bounds) -> Vec<Box<dyn Checker>> {
     ]
 }
 
-/// A fault with a known [`Impairment`]. One that is not healed lasts to the end of the history.
+/// The time span of one fault that has an [`Impairment`]. An unhealed fault lasts to the end of the history.
 struct Window {
-    /// The history index of its `Impair` entry.
+    /// The history index of the fault's `Impair` entry.
     index: usize,
     /// A description such as "cut-off of leader 1".
     name: String,
@@ -93,7 +93,7 @@ impl Window {
         (self.begin_us..=self.end_us).contains(&time_us)
     }
 
-    /// Returns a bound plus the time that data in flight needs, in microseconds.
+    /// Returns the time limit for this fault in microseconds: `bound` plus an allowance for data in flight.
     fn limit_us(&self, bound: Duration) -> u64 {
         bound.as_micros() as u64 + self.impairment.in_flight_ms * 1000
     }

@@ -29,7 +29,8 @@ impl Checker for MutualExclusion {
         let (mut anomalies, mut gaps) = (Vec::new(), Vec::new());
         for (lock, intervals) in &mut locks {
             intervals.sort_unstable();
-            // The interval that ends last among those before the current one.
+            // `end` is the latest end of any interval seen so far, and `holder` is that interval's history
+            // index.
             let (_, mut end, mut holder) = intervals[0];
             for &(from, until, index) in &intervals[1..] {
                 match from.checked_sub(end) {

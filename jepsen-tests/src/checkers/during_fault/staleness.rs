@@ -11,10 +11,10 @@ use crate::checkers::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 use crate::observation::Observation;
 
-/// Rejects a stream that stays open without an acknowledged change for longer than `bound`.
+/// Reports a stream that is still open but has not delivered a change `bound` after it was acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub struct Staleness {
-    /// The maximum time from the acknowledgement to the delivery or the end of the stream.
+    /// The maximum time after a write is acknowledged until a stream must deliver the change or end.
     pub bound: Duration,
 }
 
@@ -45,7 +45,8 @@ impl Checker for Staleness {
             .collect();
         let streams = streams(history);
         let mut anomalies = Vec::new();
-        // The longest lag by fault; `None` is the time outside of faults.
+        // For each fault, the longest delivery lag and the stream that had it. The key `None` covers the time
+        // outside of faults.
         let mut longest: BTreeMap<Option<usize>, (u64, &str)> = BTreeMap::new();
         for stream in &streams {
             let mut violation: Option<(u64, Option<usize>)> = None;

@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// The burst allowance of an idle uplink. It keeps late timers from lowering the rate.
+/// How much unused sending time an uplink may save up. This lets it catch up after a timer fires late, so
+/// that it still reaches the configured rate.
 const BURST: Duration = Duration::from_millis(20);
 
 /// For each host, the time at which its uplink will have sent all queued data.
@@ -16,7 +17,7 @@ impl Uplinks {
         self.0.get(&host).map_or(Duration::ZERO, |idle| idle.saturating_duration_since(now))
     }
 
-    /// Queues data, and returns the time at which it has been sent.
+    /// Queues `bytes` on the host's uplink, and returns the time at which the last byte will have been sent.
     pub(super) fn send(&mut self, host: u8, bytes: usize, bits_per_second: u64, now: Instant) -> Instant {
         let earliest = now.checked_sub(BURST).unwrap_or(now);
         let idle = self.0.entry(host).or_insert(earliest);

@@ -1,7 +1,8 @@
 //! Tracks the TCP connections between members, so that a test can drop one of them while all others work.
 //!
-//! The switch and the proxies both report to a [`Connections`] table. The first eight bytes of a peer connection
-//! name its [`ConnectionKind`]. Connections with TLS, or with a member of release 0.1.0, have no kind.
+//! The switch and the proxies both report to a [`Connections`] table. The first eight bytes of a peer
+//! connection identify its [`ConnectionKind`]. The kind is unknown for connections that use TLS or involve a
+//! member of release 0.1.0.
 
 use std::collections::HashMap;
 
@@ -19,7 +20,8 @@ pub enum ConnectionKind {
 }
 
 impl ConnectionKind {
-    /// Parses the first bytes of a connection. The case of the last letter is the version of the frame format.
+    /// Parses the eight-byte preamble of a peer connection: `quorate` and a letter for the kind. The letter's
+    /// case only encodes the frame format version, so it is ignored.
     fn parse(payload: &[u8]) -> Option<ConnectionKind> {
         match payload.strip_prefix(b"quorate")?.first()?.to_ascii_lowercase() {
             b'c' => Some(ConnectionKind::Calls),
@@ -41,12 +43,12 @@ pub(super) struct ConnectionId {
 #[derive(Debug, Default)]
 struct Connection {
     kind: Option<ConnectionKind>,
-    /// Payload bytes from the side that opened it.
+    /// The number of payload bytes sent by the host that opened the connection.
     sent: usize,
     is_dropped: bool,
 }
 
-/// Drops the first connection of this kind and route that sends more than `after_bytes`.
+/// A pending fault: drops the first connection of this kind on this route that sends more than `after_bytes`.
 #[derive(Debug)]
 struct Trigger {
     route: (u8, u8),
@@ -71,7 +73,8 @@ impl Connections {
         self.open.remove(&id);
     }
 
-    /// Records payload from the side that opened the connection.
+    /// Records payload sent by the host that opened the connection, and drops the connection if a [`Trigger`]
+    /// matches.
     pub(super) fn record(&mut self, id: ConnectionId, payload: &[u8]) {
         let Some(connection) = self.open.get_mut(&id).filter(|open| !open.is_dropped) else { return };
         if connection.sent == 0 {
@@ -121,7 +124,8 @@ impl Connections {
         self.open.values_mut().for_each(|connection| connection.is_dropped = false);
     }
 
-    /// Tracks an Ethernet frame with an IPv4 packet. Returns `false` if it belongs to a dropped connection.
+    /// Updates the connection table from an Ethernet frame with an IPv4 packet. Returns `false` if the frame
+    /// belongs to a dropped connection and must be discarded.
     pub(super) fn admit(&mut self, route: (u8, u8), frame: &[u8]) -> bool {
         let Some(segment) = Segment::parse(frame) else { return true };
         let outbound = ConnectionId { route, port: segment.source };

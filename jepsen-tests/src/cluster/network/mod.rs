@@ -34,12 +34,12 @@ use namespaces::Namespace;
 use proxies::Proxies;
 use switch::Switch;
 
-/// The environment variable that selects the backend. Set it to `proxies`; the default is namespaces if
-/// available.
+/// The environment variable that selects the network backend. The value `proxies` selects TCP proxies. If it
+/// is unset, network namespaces are used where available.
 pub const BACKEND_VARIABLE: &str = "QUORATE_JEPSEN_NETWORK";
-/// The host number of the harness. A member's host number is normally its id.
+/// The harness's host number on the virtual network. A member's host number is normally its member id.
 pub const HARNESS: u8 = 126;
-/// The number of IP addresses in the subnet of each port block, including the harness's.
+/// The number of IP addresses in each test cluster's subnet, including the harness's address.
 const ADDRESSES: u32 = 128;
 /// The start of the address range reserved for network benchmarks (RFC 2544), which is not routed.
 const RANGE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
@@ -153,14 +153,14 @@ impl Network {
         }
     }
 
-    /// Assigns the host of member `old` to its replacement, `new`.
+    /// Gives member `new` the host number, and thus the address, of member `old`, which it replaces.
     pub(super) fn replaced(&mut self, old: u64, new: u64) {
         let host = self.host(old);
         self.moved.insert(new, host);
     }
 
-    /// Sets the network conditions from one member to another, in that direction only. The default has no
-    /// faults.
+    /// Sets the network conditions from one member to another, in that direction only. Pass
+    /// `NetworkConditions::default()` to clear the faults.
     pub fn set(&self, from: u64, to: u64, conditions: NetworkConditions) {
         self.set_route(self.host(from), self.host(to), conditions);
     }

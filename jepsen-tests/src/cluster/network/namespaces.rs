@@ -48,7 +48,8 @@ impl Drop for Namespace {
 
 /// Checks that this process can create namespaces and TAP devices. The error gives the reason if it cannot.
 pub fn are_possible() -> Result<(), String> {
-    // Once per process: the probe's names would collide between threads.
+    // Probe only once per process. The probe names its namespace and device after the process id, so
+    // concurrent probes would collide.
     static RESULT: std::sync::OnceLock<Result<(), String>> = std::sync::OnceLock::new();
     RESULT.get_or_init(probe).clone()
 }
@@ -62,8 +63,8 @@ fn probe() -> Result<(), String> {
         .map_err(|error| format!("/dev/net/tun: {error}"))
 }
 
-/// Deletes namespaces left by killed harnesses: those of every unlocked port block, and those of block `own`,
-/// which the caller has locked.
+/// Deletes the namespaces that killed test runs left behind. A namespace is stale if its port block is not
+/// locked, or if it is block `own`, which the caller has just locked.
 pub(super) fn sweep(own: u16) {
     let Ok(listed) = Command::new("ip").args(["netns", "list"]).output() else { return };
     let mut blocks: Vec<(u16, String)> = String::from_utf8_lossy(&listed.stdout)
@@ -85,7 +86,7 @@ pub(super) fn sweep(own: u16) {
 }
 
 /// Assigns a device its MAC and IP addresses, brings it up, and adds static ARP entries for all other hosts.
-/// Otherwise an ARP request lost during a fault would distort the fault's effect.
+/// With dynamic ARP, a request lost during a fault could keep hosts unreachable after the fault is healed.
 pub(super) fn configure(
     namespace: Option<&str>,
     device: &str,

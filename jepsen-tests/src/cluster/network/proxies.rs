@@ -40,9 +40,10 @@ pub(super) const PROXY_IP: &str = "127.0.0.2";
 const LISTENERS_MAX: usize = 256;
 /// The maximum number of bytes per read.
 const CHUNK: usize = 16 << 10;
-/// The maximum number of bytes per read on a rate-limited route. Smaller, so that its connections interleave.
+/// The maximum number of bytes per read on a rate-limited route. Small reads let the route's connections
+/// share the bandwidth evenly.
 const CHUNK_LIMITED: usize = 4 << 10;
-/// The maximum number of buffered chunks per direction. Beyond it the proxy stops reading from the sender.
+/// The maximum number of buffered chunks per direction. When the buffer is full, the proxy stops reading.
 const CHUNKS: usize = 64;
 /// How often a blocked connection checks whether its route has been healed.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -170,7 +171,7 @@ impl Shared {
     }
 }
 
-/// Returns the inode of the connecting side's socket for this pair of addresses.
+/// Returns the inode of the TCP socket with local address `from` and remote address `to`.
 fn inode(from: SocketAddr, to: SocketAddr) -> Option<u64> {
     let (from, to) = (kernel_form(from)?, kernel_form(to)?);
     let table = std::fs::read_to_string("/proc/net/tcp").ok()?;
@@ -260,7 +261,8 @@ async fn pump(
                 Ok(0) => return Ok(()),
                 Ok(count) => count,
                 Err(error) => {
-                    // A partition also holds back a TCP reset.
+                    // Wait until the route is healed before failing, because a real partition would also
+                    // block the TCP reset.
                     shared.wait_until_passable(id, route, 0).await;
                     return Err(error);
                 }
@@ -285,7 +287,7 @@ async fn pump(
             }
             to.write_all(&bytes).await?;
         }
-        // A partition also holds back the FIN.
+        // Wait until the route is healed before closing, because a real partition would also block the FIN.
         shared.wait_until_passable(id, route, 0).await;
         to.shutdown().await
     };

@@ -48,7 +48,7 @@ pub struct NetworkConditions {
     pub reorder_permille: u32,
     /// The maximum size of an IP packet in bytes. Larger packets are dropped.
     pub packet_bytes_max: Option<usize>,
-    /// The sender's bandwidth, shared with its other limited routes.
+    /// The sender's bandwidth limit. All rate-limited routes of one sender share this bandwidth.
     pub bits_per_second: Option<u64>,
 }
 
@@ -128,7 +128,7 @@ type DelayedFrame = (Instant, u64, u8, Vec<u8>);
 struct DelayQueue {
     heap: BinaryHeap<Reverse<DelayedFrame>>,
     count: u64,
-    /// The due time of the last in-order frame on each route.
+    /// For each route, the due time of the last frame that was not chosen for reordering.
     last: HashMap<(u8, u8), Instant>,
     uplinks: Uplinks,
 }
@@ -213,7 +213,7 @@ fn forward(
     if random.u32(..1000) < conditions.reorder_permille {
         due += REORDER_DELAY;
     } else {
-        // Keep the route's frames in order, even if its delay has just been removed.
+        // Never deliver a frame before the route's previous one, even if the route's delay was just reduced.
         due = due.max(waiting.last.get(&route).copied().unwrap_or(due));
         waiting.last.insert(route, due);
     }

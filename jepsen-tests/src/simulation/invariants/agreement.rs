@@ -1,8 +1,8 @@
 //! Agreement: all members have the same state at the same log index, before and after crashes.
 //!
-//! The digest covers the tree, sessions, reply tables, change log and settings, so it reveals any difference
-//! between two logs up to an index. A member that has lost applied entries may apply them again, with the
-//! same result.
+//! The state digest covers the tree, sessions, reply tables, change log and settings, so it reveals any
+//! difference between two logs up to an index. A member that applies entries again after a crash must get the
+//! same digests.
 
 use std::collections::BTreeMap;
 

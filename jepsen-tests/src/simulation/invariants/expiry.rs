@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use quorate_core::id::SessionId;
 
-/// The guaranteed deadline and the actual expiry time of each session, in simulated microseconds.
+/// For each session, the time until which heartbeats guarantee that it lives, and the time at which it
+/// expired. Both are in simulated microseconds.
 #[derive(Debug, Default)]
 pub struct Expiry {
     promised: BTreeMap<SessionId, u64>,
@@ -13,16 +14,16 @@ pub struct Expiry {
 }
 
 impl Expiry {
-    /// Records that a client received a heartbeat response. Fails if the session expired before the new
-    /// deadline.
+    /// Records that a heartbeat sent at `sent_us` was acknowledged. Fails if the session expired less than
+    /// `timeout_us` after that time.
     pub fn acknowledged(&mut self, session: SessionId, sent_us: u64, timeout_us: u64) -> Result<(), String> {
         let until = self.promised.entry(session).or_default();
         *until = (*until).max(sent_us + timeout_us);
         self.check(session)
     }
 
-    /// Records when the first member applied a session's expiry. Fails if that is before the guaranteed
-    /// deadline.
+    /// Records when the first member applied a session's expiry. Fails if an acknowledged heartbeat had
+    /// guaranteed that the session would live longer.
     pub fn expired(&mut self, session: SessionId, now_us: u64) -> Result<(), String> {
         self.expired.entry(session).or_insert(now_us);
         self.check(session)

@@ -8,17 +8,17 @@ use quorate_core::state::{Caller, State};
 
 use crate::simulation::linked_cluster::{EXPORTED, LINK};
 
-/// The versions imported so far. 0 means that nothing was imported.
+/// The versions of the data imported from the linked cluster. 0 means that nothing was imported.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Imports {
-    /// The version of the service.
+    /// The version of the imported service.
     pub service: u64,
-    /// The version of the configuration value.
+    /// The version of the imported configuration value.
     pub value: u64,
 }
 
 impl Imports {
-    /// Reads the versions from a state.
+    /// Reads the imported versions from a member's state.
     pub fn of(state: &State) -> Imports {
         let service = || {
             let path = EXPORTED.parse::<ServiceName>().ok()?.import_path(LINK);
@@ -28,7 +28,7 @@ impl Imports {
         Imports { service: service().unwrap_or(0), value: value().unwrap_or(0) }
     }
 
-    /// Records the versions after the next log entry.
+    /// Records the imported versions after a log entry was applied.
     ///
     /// # Errors
     /// Fails if either version is lower than before.

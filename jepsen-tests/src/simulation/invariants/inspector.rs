@@ -114,8 +114,8 @@ impl ApplyObserver for Observer {
         }
         let inspector = &self.inspector;
         let mut invariants = inspector.invariants();
-        // Check the ordering invariants once per entry, on the first member that applies it. The agreement
-        // invariant covers the other members.
+        // Check exactly-once and session expiry only on the first member that applies an entry. The agreement
+        // invariant ensures that the other members reach the same state.
         if index > invariants.agreement.highest() {
             inspector.violations.check("exactly once", invariants.exactly_once.applied(command, applied));
             if let (Operation::CloseSession { reason: CloseReason::Expired { .. }, .. }, Some(session)) =

@@ -12,8 +12,8 @@ use quorate_core::id::{Position, WriteNumber, Zxid};
 pub struct SessionView {
     seen: Zxid,
     acknowledged: WriteNumber,
-    /// The highest zxid that any message has exposed. `None` until the watch is registered on this
-    /// connection.
+    /// The highest zxid that the client has seen in a reply. Later watch events must have a higher zxid.
+    /// `None` until the watch is registered on this connection.
     exposed: Option<Zxid>,
     event: Option<Position>,
 }
@@ -54,8 +54,8 @@ impl SessionView {
         Ok(())
     }
 
-    /// Records the reply to a write. A repeated reply from the reply table may have an older zxid than the
-    /// client has seen.
+    /// Records the reply to a write. `is_repeat` marks a stored reply that the server replayed after a
+    /// reconnect, which may have an older zxid than the client has seen.
     pub fn reply(&mut self, number: WriteNumber, zxid: Zxid, is_repeat: bool) -> Result<(), String> {
         if number != self.acknowledged.next() {
             return Err(format!(

@@ -48,7 +48,7 @@ async fn srvr(address: &str) -> std::io::Result<String> {
     Ok(text)
 }
 
-/// Returns a finding's cause, or its text if the release reports no cause.
+/// Returns the `cause` field of a `cluster check` finding, or its description if that field is missing.
 fn describe(finding: &Value) -> Option<String> {
     finding["cause"].as_str().or(finding["what"].as_str()).map(str::to_owned)
 }

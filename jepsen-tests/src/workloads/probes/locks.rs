@@ -2,8 +2,8 @@
 //!
 //! Each member has one lock for each protocol. The holder is pinned to the member and never releases the
 //! lock. The contender uses the other members, and holds the lock briefly whenever it gets it. An interval
-//! extends only to the last time at which the client confirmed that it held the lock, so a slow harness
-//! shortens it.
+//! ends at the last time that the client confirmed that it held the lock. A slow harness can therefore only
+//! shorten an interval, and cannot cause a false overlap.
 
 use std::process::Stdio;
 use std::rc::Rc;
@@ -23,11 +23,12 @@ use crate::zookeeper::Client as ZooKeeper;
 
 /// How long a contender holds the lock.
 const CONTENDER_HOLD_US: u64 = 200_000;
-/// How often an SDK client confirms that it still holds the lock.
+/// How often an SDK client checks that it still holds the lock.
 const CONFIRM: Duration = Duration::from_millis(20);
-/// The resolution of /proc/uptime, which the CLI's command reads.
+/// The resolution of /proc/uptime, from which [`COMMAND`] takes its timestamps.
 const UPTIME_RESOLUTION_US: u64 = 10_000;
-/// Prints the uptime until its output is closed. It ignores SIGTERM, like a command with a slow shutdown.
+/// The shell command that runs under `quorate lock`. It prints the uptime until its output is closed, and
+/// ignores SIGTERM like a command with a slow shutdown.
 const COMMAND: &str = "trap '' TERM; while read -r now _ </proc/uptime && echo $now; do sleep 0.1; done";
 
 pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Target) {
@@ -66,7 +67,7 @@ struct HoldInterval<'a> {
 }
 
 impl HoldInterval<'_> {
-    /// Extends the interval. Returns whether the client wants to keep the lock.
+    /// Extends the hold interval to `until_us`. Returns whether the client should keep the lock.
     fn extend(&mut self, until_us: u64) -> bool {
         self.until_us = self.until_us.max(until_us);
         self.client.is_holder || self.until_us - self.from_us < CONTENDER_HOLD_US
@@ -113,8 +114,8 @@ impl LockClient {
         client.close().await.ok()
     }
 
-    /// Holds the lock through `quorate lock`. The interval lasts while the child command runs, by that
-    /// command's own timestamps.
+    /// Holds the lock through `quorate lock`. The recorded interval is the time for which the child command
+    /// ran, according to the timestamps that it prints.
     async fn cli(&self) -> Option<()> {
         let session_timeout = format!("{}ms", self.probe.context.session_timeout.as_millis());
         let mut command = cli(&self.targets());
@@ -138,9 +139,9 @@ impl LockClient {
         child.wait().await.ok().map(drop)
     }
 
-    /// Holds the lock over the ZooKeeper protocol, sending reads instead of pings. The interval lasts until
-    /// the connection closes, or until two thirds of the session timeout pass without a response, as in
-    /// ZooKeeper's clients.
+    /// Holds the lock over the ZooKeeper protocol, and keeps the session alive with reads instead of pings.
+    /// Like ZooKeeper's own clients, it considers the lock lost when the connection closes, or after two
+    /// thirds of the session timeout without a response.
     async fn zookeeper(&self) -> Option<()> {
         let session_timeout = self.probe.context.session_timeout;
         let read_timeout = session_timeout * 2 / 3;

@@ -5,7 +5,7 @@
 //! - streams.rs: gRPC, xDS and ZooKeeper streams that are pinned to one member;
 //! - health.rs: `cluster check`, /readyz, metrics and `srvr`.
 //!
-//! Every member has the same probes, so a fault finds clients on whichever member it hits.
+//! Every member has the same probes, so there are clients on whichever member a fault affects.
 //! [`crate::checkers::during_fault`] checks the observations.
 
 mod health;
@@ -31,7 +31,7 @@ use crate::cluster::Cluster;
 use crate::history::{Operation, Process, Recorder};
 use crate::observation::Observation;
 
-/// The znode and the service that each change updates.
+/// The znode to which the probes write their numbered changes.
 const CHANGES: &str = "/probes/changes";
 const SERVICE: &str = "probes";
 /// The parent of all locks.
@@ -84,7 +84,7 @@ impl Topology {
 pub enum Scope {
     /// Runs every probe.
     All,
-    /// Runs only the sessions, and the streams whose volume does not depend on other clients.
+    /// Runs only the sessions and streams. Omits the log stream, whose volume depends on other clients.
     Connections,
 }
 
@@ -100,7 +100,7 @@ struct Context {
     unsettled: RefCell<BTreeMap<Process, String>>,
 }
 
-/// One process of the history, attached to a member.
+/// One probe client, with its process id in the history and the member that it targets.
 struct Probe {
     context: Rc<Context>,
     process: Process,
@@ -109,7 +109,7 @@ struct Probe {
 }
 
 impl Probe {
-    /// Creates a probe that is not settled yet.
+    /// Creates a probe, initially marked as not in its steady state.
     fn new(context: &Rc<Context>, target: &Target, kind: &str) -> Probe {
         let process = context.last_process.get() + 1;
         context.last_process.set(process);
@@ -158,10 +158,10 @@ pub struct ProbeSet {
 }
 
 impl ProbeSet {
-    /// Creates the probes' znodes, starts the probes and waits until they are settled.
+    /// Creates the probes' znodes, starts the probes and waits until they reach their steady state.
     ///
     /// # Errors
-    /// Fails if a request fails or the probes do not settle in time.
+    /// Fails if a request fails or the probes do not reach their steady state in time.
     pub async fn start(
         recorder: Recorder,
         topology: Topology,
@@ -190,7 +190,8 @@ impl ProbeSet {
         Ok(probes)
     }
 
-    /// Starts probes on new members, stops those of removed ones, and waits until all are settled.
+    /// Starts probes on new members, stops the probes of removed members, and waits until all probes reach
+    /// their steady state.
     async fn settle(&mut self) -> quorate::Result<()> {
         let targets = self.context.topology.targets();
         self.members.retain(|id, _| targets.iter().any(|target| target.id == *id));
@@ -222,7 +223,7 @@ impl ProbeSet {
         }
     }
 
-    /// Stops all probes, which record their open intervals.
+    /// Stops all probes. Probes that hold a lock record their hold interval as they stop.
     ///
     /// # Panics
     /// If a probe panicked.
@@ -297,7 +298,7 @@ impl Workload for Probes {
     }
 }
 
-/// Returns a command for the CLI that is killed when it is dropped.
+/// Returns a `quorate` CLI command for these members. Its process is killed when the handle is dropped.
 fn cli(targets: &[Target]) -> tokio::process::Command {
     let binaries = crate::cluster::Binaries::find().expect("the cluster was started with these binaries");
     let endpoints: Vec<&str> = targets.iter().map(|target| target.client.as_str()).collect();

@@ -1,7 +1,8 @@
-//! SDK clients that write the numbered changes.
+//! SDK clients that write numbered changes, which every probe stream must deliver.
 //!
-//! One client is pinned to each member. Another starts there, knows all members, and also has a watch and a
-//! service follower, which the SDK must move along with the session. It returns to its member between faults.
+//! Each member has two clients. One is pinned to the member. The other starts on that member but can fail
+//! over, and has a watch and a service subscription that the SDK must move with its session. Between faults,
+//! that client reconnects to its original member.
 
 use std::net::Ipv4Addr;
 use std::rc::Rc;
@@ -18,13 +19,14 @@ use crate::history::Operation;
 use crate::observation::Observation;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
-/// Each change also writes more than one packet to this znode, so that a wrong MTU affects it. Events do not carry
-/// values of that size.
+/// A znode that each change also fills with more than one network packet of data, so that dropping large
+/// packets affects every write. No probe watches this znode, so watch events stay small.
 const PADDED: &str = "/probes";
 const PADDING: &[u8] = &[b' '; 2000];
 /// The prefix of the change number in a znode's data.
 const MARKER: &str = "probe-change-";
-/// The base IPv4 address. An instance's address is this value plus the change's number.
+/// The base IPv4 address, 10.0.0.0. Each change sets an instance's address to this base plus the change's
+/// number.
 const ADDRESS_BASE: u32 = 10 << 24;
 
 pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Target) {
@@ -96,13 +98,14 @@ async fn roaming([probe, watcher, follower]: [Probe; 3]) {
 async fn record_disconnects(probe: &Probe, client: &Client) {
     let mut state = client.state();
     state.mark_unchanged();
-    // Every change from the connected state, or back to it, is part of a disconnect.
+    // The session starts out connected, so any state change means that it was disconnected.
     while state.changed().await.is_ok() {
         probe.record(Observation::Disconnected { member: probe.target.id });
     }
 }
 
-/// A write in flight. Its outcome is unknown if it is dropped before it is acknowledged.
+/// A write in flight, recorded in the history on drop. If it was not acknowledged by then, its outcome is
+/// unknown.
 struct InFlight<'a> {
     probe: &'a Probe,
     write: Operation,

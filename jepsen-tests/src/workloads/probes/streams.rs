@@ -1,4 +1,5 @@
-//! Streams without the SDK. Each is pinned to one member, and is reopened there whenever it ends.
+//! Probe streams that use the wire protocols directly, without the SDK. Each is pinned to one member, and is
+//! reopened there whenever it ends.
 
 use std::fmt::Display;
 use std::rc::Rc;
@@ -44,8 +45,8 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Tar
         let probe = Probe::new(context, target, name);
         tasks.spawn_local(async move {
             loop {
-                // Ignore the result: a stream that failed to open is not checked, and an open one has
-                // recorded its end.
+                // Ignore the result. A stream that failed to open is not checked, and a stream that did open
+                // has already recorded why it ended.
                 let _: Option<()> = match api {
                     Api::Watch => watch(&probe).await,
                     Api::WatchService => watch_service(&probe).await,
@@ -72,7 +73,8 @@ impl<'a> OpenStream<'a> {
         OpenStream { probe, delivered: 0, error: None }
     }
 
-    /// Records the highest of these change numbers, if it is new.
+    /// Records the delivery of the highest of these change numbers, unless the stream has already delivered
+    /// it.
     pub(super) fn deliver(&mut self, numbers: impl IntoIterator<Item = u64>) {
         if let Some(number) = numbers.into_iter().max().filter(|number| *number > self.delivered) {
             self.delivered = number;
@@ -81,7 +83,7 @@ impl<'a> OpenStream<'a> {
         }
     }
 
-    /// Returns the next message, or saves the reason why the stream ended.
+    /// Returns the stream's next message. If the stream has ended, stores the reason and returns `None`.
     pub(super) fn check<T>(&mut self, next: Result<Option<T>, impl Display>) -> Option<T> {
         let reason = match next {
             Ok(Some(message)) => return Some(message),
@@ -100,7 +102,8 @@ impl Drop for OpenStream<'_> {
     }
 }
 
-/// Connects with HTTP/2 keepalives, without which no client can notice a power loss.
+/// Opens a gRPC channel with HTTP/2 keepalives. Without them, a client cannot detect that its member has lost
+/// power.
 async fn channel(probe: &Probe) -> Option<Channel> {
     let session_timeout = probe.context.session_timeout;
     let endpoint = Endpoint::from_shared(format!("http://{}", probe.target.client)).ok()?;
@@ -112,7 +115,7 @@ async fn channel(probe: &Probe) -> Option<Channel> {
 async fn watch(probe: &Probe) -> Option<()> {
     let kind = v1::WatchKind::Persistent.into();
     let request = v1::WatchRequest { path: CHANGES.into(), kind, with_value: true, ..Default::default() };
-    // A channel sends keepalives only while a client holds it.
+    // Keep `client` alive, because a channel sends keepalives only while a client holds it.
     let mut client = ZnodesClient::new(channel(probe).await?);
     let mut responses = client.watch(request).await.ok()?.into_inner();
     // The first response confirms that the watch is registered.
@@ -175,8 +178,8 @@ async fn log(probe: &Probe) -> Option<()> {
     }
 }
 
-/// Watches over the ZooKeeper protocol, re-registering the one-shot watch after each event. Between events it
-/// reads another znode instead of sending pings.
+/// Watches over the ZooKeeper protocol, and registers the one-shot watch again after each event. Between
+/// events, keeps the session alive by reading another znode instead of sending pings.
 async fn zookeeper(probe: &Probe) -> Option<()> {
     let session_timeout = probe.context.session_timeout;
     let read_timeout = session_timeout * 2 / 3;
