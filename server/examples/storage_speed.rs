@@ -39,7 +39,7 @@ fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let word = |position: usize| arguments.get(position).map(String::as_str);
     let directory = word(1).map_or_else(std::env::temp_dir, PathBuf::from).join("quorate-storage-speed");
-    let nodes = word(2).map_or(1_000_000, |nodes| nodes.parse().expect("a number of nodes"));
+    let nodes = word(2).map_or(1_000_000, |nodes| nodes.parse().expect("the node count must be an integer"));
     match word(0) {
         Some("log") => log(&directory),
         Some("checkpoint") => {
@@ -71,16 +71,17 @@ fn id(index: u64) -> LogId {
     LogId::new(LeaderId::new_committed(1, 1), index)
 }
 
-/// Measures single-entry appends with varying numbers in flight. The writer group-commits them.
+/// Measures the throughput and latency of single-entry appends, with 1 to 256 appends in flight. The log
+/// writer syncs concurrent appends together (group commit).
 fn log(directory: &Path) {
     let payload = Payload(Bytes::from(vec![7; 256]));
     println!("in flight   entries/s   p50 µs   p99 µs");
     for in_flight in [1, 16, 64, 256] {
         remove(directory);
-        std::fs::create_dir_all(directory).expect("a directory");
-        let (mut log, _) =
-            LogStore::open(LogOptions::new(directory.join("log")), OpenMode::New).expect("a log");
-        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
+        std::fs::create_dir_all(directory).expect("the directory is created");
+        let (mut log, _) = LogStore::open(LogOptions::new(directory.join("log")), OpenMode::New)
+            .expect("the log is created");
+        let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
         let mut waits = Vec::new();
         let begun = Instant::now();
         runtime.block_on(async {
@@ -90,16 +91,16 @@ fn log(directory: &Path) {
                 while waiting.len() < in_flight {
                     let entry = Entry { log_id: id(index), payload: EntryPayload::Normal(payload.clone()) };
                     let (sender, receiver) = TypeConfig::oneshot();
-                    log.append([entry], IOFlushed::signal(sender)).await.expect("accepted");
+                    log.append([entry], IOFlushed::signal(sender)).await.expect("the append is accepted");
                     waiting.push_back((Instant::now(), receiver));
                     index += 1;
                 }
-                let (since, receiver) = waiting.pop_front().expect("some are waiting");
+                let (since, receiver) = waiting.pop_front().expect("at least one append is in flight");
                 receiver.await.expect("the callback is called").expect("the write succeeds");
                 waits.push(since.elapsed());
                 // Purge periodically, as a real member does.
                 if index % 200_000 == 0 {
-                    log.purge(id(index - 100_000)).await.expect("accepted");
+                    log.purge(id(index - 100_000)).await.expect("the purge is accepted");
                 }
             }
         });
@@ -115,7 +116,7 @@ struct Source(Mutex<(State, u64)>);
 
 impl Source {
     fn create(&self, from: u64, count: u64) {
-        let mut inner = self.0.lock().expect("not poisoned");
+        let mut inner = self.0.lock().expect("the lock is not poisoned");
         for number in from..from + count {
             inner.1 += 1;
             let path = format!("/n{number:010}");
@@ -130,7 +131,7 @@ impl Source {
     }
 
     fn set(&self, nodes: u64, count: u64) {
-        let mut inner = self.0.lock().expect("not poisoned");
+        let mut inner = self.0.lock().expect("the lock is not poisoned");
         for step in 0..count {
             inner.1 += 1;
             let number = step.wrapping_mul(2_654_435_761) % nodes;
@@ -146,7 +147,7 @@ impl Source {
 
 impl FrozenSource for Source {
     fn begin(&self) -> Option<CheckpointMeta> {
-        let mut inner = self.0.lock().expect("not poisoned");
+        let mut inner = self.0.lock().expect("the lock is not poisoned");
         inner.0.freeze();
         Some(CheckpointMeta {
             applied: id(inner.1),
@@ -158,25 +159,26 @@ impl FrozenSource for Source {
     }
 
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite> {
-        self.0.lock().expect("not poisoned").0.frozen_chunk(bytes_max)
+        self.0.lock().expect("the lock is not poisoned").0.frozen_chunk(bytes_max)
     }
 
     fn abandon(&self) {
-        self.0.lock().expect("not poisoned").0.abandon_frozen();
+        self.0.lock().expect("the lock is not poisoned").0.abandon_frozen();
     }
 }
 
 fn write(directory: &Path, nodes: u64) {
     let source = Arc::new(Source(Mutex::new((State::new(), 0))));
     source.create(0, nodes);
-    println!("state of {nodes} nodes: {}", memory());
-    let store = Arc::new(SledCheckpoints::open(directory).expect("opened"));
-    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("a runtime");
-    let checkpointer = Checkpointer::start(store.clone(), WorkMode::Thread).expect("a thread");
-    let checkpoint = |what: &str| {
+    println!("created {nodes} nodes in memory: {}", memory());
+    let store = Arc::new(SledCheckpoints::open(directory).expect("the checkpoint store opens"));
+    let runtime = tokio::runtime::Builder::new_current_thread().build().expect("the runtime starts");
+    let checkpointer =
+        Checkpointer::start(store.clone(), WorkMode::Thread).expect("the checkpoint thread starts");
+    let checkpoint = |step_name: &str| {
         let begun = Instant::now();
         runtime.block_on(checkpointer.checkpoint(source.clone())).expect("the write succeeds");
-        println!("{what}: {:.2?}, {}", begun.elapsed(), memory());
+        println!("{step_name}: {:.2?}, {}", begun.elapsed(), memory());
     };
     checkpoint("first checkpoint (all nodes)");
     source.set(nodes, 1000);
@@ -185,19 +187,20 @@ fn write(directory: &Path, nodes: u64) {
     checkpoint("checkpoint of 100,000 scattered changes");
     source.create(nodes, nodes / 10);
     checkpoint("checkpoint of 10% new nodes");
-    let files = SnapshotStore::open(Arc::new(DiskFiles), directory.join("snapshots")).expect("opened");
+    let files = SnapshotStore::open(Arc::new(DiskFiles), directory.join("snapshots"))
+        .expect("the snapshot store opens");
     let begun = Instant::now();
     let built = runtime.block_on(checkpointer.run(move |store| files.build(store)));
-    let file = built.expect("done").expect("built");
-    let length = std::fs::metadata(&file.path).expect("a file").len() >> 20;
+    let file = built.expect("the checkpoint thread is running").expect("the snapshot is built");
+    let length = std::fs::metadata(&file.path).expect("the snapshot file exists").len() >> 20;
     println!("snapshot file: {:.2?}, {length} MiB, {}", begun.elapsed(), memory());
     assert!(store.meta().expect("the read succeeds").is_some());
 }
 
 fn load(directory: &Path) {
     let begun = Instant::now();
-    let store = SledCheckpoints::open(directory).expect("opened");
-    println!("open: {:.2?}, {}", begun.elapsed(), memory());
+    let store = SledCheckpoints::open(directory).expect("the checkpoint store opens");
+    println!("open the checkpoint: {:.2?}, {}", begun.elapsed(), memory());
     let begun = Instant::now();
     let mut bytes = 0;
     store
@@ -208,7 +211,8 @@ fn load(directory: &Path) {
         .expect("the data is valid");
     println!("read all {} MiB of records: {:.2?}, {}", bytes >> 20, begun.elapsed(), memory());
     let begun = Instant::now();
-    let (state, _) = load_state(&store, directory, 0).expect("the data is valid").expect("it exists");
+    let (state, _) =
+        load_state(&store, directory, 0).expect("the data is valid").expect("a checkpoint exists");
     println!("load {} nodes: {:.2?}, {}", state.counts().znodes, begun.elapsed(), memory());
 }
 

@@ -25,16 +25,16 @@ const PURGE_DELAY_MS: std::ffi::c_long = 500;
 ///
 /// Call this first in `main`, before any other thread is started.
 pub fn configure() {
-    // SAFETY: each call writes one integer in mimalloc's option table and checks the bounds itself. The table
-    // is not synchronised, but no other thread exists yet.
+    // SAFETY: each call writes one integer in mimalloc's option table, and mimalloc checks that the option
+    // number is in bounds. The table is not synchronised, but no other thread exists yet.
     unsafe {
         libmimalloc_sys::mi_option_set_enabled(ABANDONED_PAGE_PURGE, true);
         libmimalloc_sys::mi_option_set(PURGE_DELAY, PURGE_DELAY_MS);
     }
 }
 
-/// Returns the memory freed by this thread, and by exited threads, to the OS. Takes about a millisecond with
-/// a million znodes, and longer if there is much to return.
+/// Returns the memory freed by this thread, and by exited threads, to the OS. Takes about a millisecond on a
+/// member with a million znodes, and longer if much memory has been freed.
 pub fn release_memory() {
     // SAFETY: `mi_collect` may be called at any time from any thread.
     unsafe { libmimalloc_sys::mi_collect(true) }
@@ -49,6 +49,6 @@ mod tests {
         // SAFETY: each call reads one option, and no other test in this binary writes options.
         let defaults = [ABANDONED_PAGE_PURGE, PURGE_DELAY]
             .map(|option| unsafe { libmimalloc_sys::mi_option_get(option) });
-        assert_eq!(defaults, [0, 10], "see mi_option_e in mimalloc.h");
+        assert_eq!(defaults, [0, 10], "the option numbers must match mi_option_e in mimalloc.h");
     }
 }

@@ -1,19 +1,20 @@
 //! Large zeroed allocations that are not resident until they are written.
 //!
-//! sled allocates 6 MiB of zeroed memory for its page table and uses a few kilobytes of it. Once adjacent
-//! memory has been freed, mimalloc zeroes such an allocation by writing to it, which makes all of it
-//! resident.
+//! sled allocates 6 MiB of zeroed memory for its page table and uses only a few kilobytes of it. If memory
+//! next to such an allocation was freed earlier, mimalloc clears the allocation by writing zeros, which makes
+//! all 6 MiB resident.
 
 use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
-/// Minimum size in bytes for lazy zeroing. Smaller zeroed allocations are buffers that will soon be filled.
+/// Zeroed allocations of at least this many bytes are zeroed lazily by the kernel. Smaller ones gain nothing
+/// from that, because they are buffers that will soon be filled.
 const LARGE: usize = 2 << 20;
 /// Alignment in bytes for `madvise`: a multiple of all common page sizes.
 const PAGE_ALIGNMENT: usize = 64 << 10;
 
-/// mimalloc, except that the kernel zeroes large allocations lazily.
+/// A global allocator that wraps mimalloc and lets the kernel zero large allocations lazily.
 #[derive(Debug)]
 pub struct Allocator;
 
@@ -61,7 +62,7 @@ unsafe impl GlobalAlloc for Allocator {
 unsafe fn clear(block: *mut u8, size: usize) {
     let before = block.addr().wrapping_neg() % PAGE_ALIGNMENT;
     let after = (size - before) % PAGE_ALIGNMENT;
-    // SAFETY: all three parts lie within the block.
+    // SAFETY: the unaligned head, the whole pages and the unaligned tail all lie within the block.
     unsafe {
         if drop_pages(block.add(before), size - before - after) {
             block.write_bytes(0, before);
@@ -72,13 +73,14 @@ unsafe fn clear(block: *mut u8, size: usize) {
     }
 }
 
-/// Discards the pages and returns whether they now read as zeros. madvise(2) guarantees this for private
-/// anonymous memory, which mimalloc uses.
+/// Discards the pages and returns whether they now read as zeros. madvise(2) guarantees zeros for private
+/// anonymous memory, which is the kind that mimalloc uses.
 #[cfg(target_os = "linux")]
 unsafe fn drop_pages(first: *mut u8, size: usize) -> bool {
     // SAFETY: the caller owns these pages.
     unsafe {
         // If mimalloc is configured to use huge pages, `madvise` may skip the last page without an error.
+        // Detect that by setting the last byte to 1 and checking that it reads as 0 afterwards.
         let last = first.add(size - 1);
         last.write(1);
         rustix::mm::madvise(first.cast(), size, rustix::mm::Advice::LinuxDontNeed).is_ok() && last.read() == 0
@@ -107,7 +109,7 @@ mod tests {
             expected[start..start + size].fill(0);
             // SAFETY: the range lies within `used`.
             unsafe { clear(used.as_mut_ptr().add(start), size) };
-            assert!(used == expected, "{size} bytes at offset {start}");
+            assert!(used == expected, "clear must zero exactly {size} bytes at offset {start}");
         }
     }
 }

@@ -13,9 +13,9 @@ use rcgen::{
     KeyPair, KeyUsagePurpose, SanType,
 };
 
-/// The SPIFFE trust domain. It can be the same for all clusters because each has its own CA.
+/// The SPIFFE trust domain. All clusters can share this name, because each cluster trusts only its own CA.
 const TRUST_DOMAIN: &str = "quorate.internal";
-/// Certificates are backdated by this much to tolerate clock skew.
+/// A certificate's validity starts this long before it is issued, to tolerate clock skew.
 const BACKDATE: Duration = Duration::from_secs(3600);
 const DAY: Duration = Duration::from_secs(24 * 3600);
 

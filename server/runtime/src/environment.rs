@@ -18,7 +18,7 @@ pub trait EnvironmentSource: Send + Sync + Debug + 'static {
     fn entropy(&self) -> [u8; 16];
 }
 
-/// A cheaply cloneable handle to a [`EnvironmentSource`].
+/// A cheaply cloneable handle to an [`EnvironmentSource`].
 #[derive(Clone, Debug)]
 pub struct Environment(Arc<dyn EnvironmentSource>);
 

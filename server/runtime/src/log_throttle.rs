@@ -26,10 +26,13 @@ impl StateLog {
                 }
                 self.logged_at = None;
             }
-            Err(why) if self.logged_at.is_none_or(|logged_at| now - logged_at >= REMINDER) => {
+            Err(reason) if self.logged_at.is_none_or(|logged_at| now - logged_at >= REMINDER) => {
                 let began = *self.began.get_or_insert(now);
                 self.logged_at = Some(now);
-                tracing::warn!(since_s = (now - began).as_secs(), "this member cannot serve clients: {why}");
+                tracing::warn!(
+                    since_s = (now - began).as_secs(),
+                    "this member cannot serve clients: {reason}"
+                );
             }
             Err(_) => {}
         }
@@ -43,13 +46,14 @@ const SLOW: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub struct SlowLog {
     logged_at: Option<Instant>,
-    /// Slow operations since the last message.
+    /// The number of slow operations since the last log message.
     unlogged: u64,
 }
 
 impl SlowLog {
-    /// Records an operation's duration. Logs `what` if the operation was slow and a message is due.
-    pub fn note(&mut self, took: Duration, what: &'static str) {
+    /// Records an operation's duration. Logs `message` if the operation was slow and nothing was logged in
+    /// the last minute.
+    pub fn note(&mut self, took: Duration, message: &'static str) {
         if took < SLOW {
             return;
         }
@@ -57,7 +61,7 @@ impl SlowLog {
         if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REMINDER) {
             let times = std::mem::take(&mut self.unlogged);
             self.logged_at = Some(Instant::now());
-            tracing::warn!(took_ms = took.as_millis(), times, "{what}");
+            tracing::warn!(took_ms = took.as_millis(), times, "{message}");
         }
     }
 }

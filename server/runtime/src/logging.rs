@@ -44,7 +44,7 @@ pub fn install_with(extra: Option<ExtraLayer>, as_json: bool, default_filter: &s
     }
 }
 
-/// Extends a directive for the target `quorate_server` to all crates of the server.
+/// Makes a log level that is set for the target `quorate_server` apply to all `quorate_*` crates.
 fn with_server_crates(filter: Targets) -> Targets {
     let level = filter.iter().find(|(target, _)| *target == "quorate_server").map(|(_, level)| level);
     filter.with_targets(level.map(|level| ("quorate_", level)))

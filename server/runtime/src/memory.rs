@@ -1,7 +1,7 @@
 //! Reports the memory available to this process, considering both the machine and its cgroup.
 //!
-//! Page cache counts as free. Without procfs the amount is unknown, and no request is rejected for lack of
-//! memory.
+//! The page cache counts as free memory. On a system without procfs, the available memory is unknown, and the
+//! member then never rejects a request for lack of memory.
 
 use std::fs;
 use std::path::Path;
@@ -16,7 +16,8 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Returns whether an OOM kill is near: free memory is below both 128 MiB and 5% of the total.
+    /// Returns whether the process is close to running out of memory: free memory is below both 128 MiB and
+    /// 5% of the total.
     pub fn is_low(self) -> bool {
         self.free < (self.total / 20).min(128 << 20)
     }
@@ -74,7 +75,11 @@ mod tests {
         write("proc/self/cgroup", "0::/a/b\n");
         write("sys/fs/cgroup/a/b/memory.max", "max\n");
         write("sys/fs/cgroup/a/b/memory.current", "90000000\n");
-        assert_eq!(available_under(root.path()).map(|memory| memory.free), Some(512_000_000), "no limit");
+        assert_eq!(
+            available_under(root.path()).map(|memory| memory.free),
+            Some(512_000_000),
+            "a cgroup without a limit is ignored"
+        );
         write("sys/fs/cgroup/a/b/memory.max", "100000000\n");
         assert_eq!(available_under(root.path()).map(|memory| memory.free), Some(10_000_000));
         write("sys/fs/cgroup/a/b/memory.stat", "anon 1\ninactive_file 30000000\n");

@@ -29,7 +29,7 @@ pub struct Metrics {
     pub commands_proposed: IntCounter,
     /// Requests by frontend, method and outcome.
     pub requests: IntCounterVec,
-    /// Sessions that this member, as leader, expired for lack of heartbeats.
+    /// Sessions that this member expired while it was the leader, because their heartbeats stopped.
     pub sessions_expired: IntCounter,
     /// Clients disconnected for reading too slowly.
     pub slow_clients_disconnected: IntCounter,
@@ -76,19 +76,20 @@ pub struct Gauges {
     pub clock_ahead: Gauge,
     /// Bytes of the log on disk.
     pub log_bytes: IntGauge,
-    /// Quota usage and quota limit, by path and kind.
+    /// Two gauges, labelled by path and quota kind: the current usage and the limit.
     pub quotas: [IntGaugeVec; 2],
-    /// The time up to which each backup is complete.
+    /// Per backup: the Unix time up to which the backup contains all changes.
     pub backups: IntGaugeVec,
-    /// Per link: 1 if the remote cluster is reachable, and the number of services with stale instances.
+    /// Two gauges per linked cluster: whether it is reachable (1 or 0), and the number of services whose
+    /// imported instances are stale.
     pub links: [IntGaugeVec; 2],
-    /// Per link: seconds by which the leader lags behind the remote cluster.
+    /// Per linked cluster: the age in seconds of the data that the leader has imported from it.
     pub link_lags: GaugeVec,
     /// Resident memory of the process.
     pub resident_bytes: Gauge,
-    /// Open file descriptors, and their limit.
+    /// Two gauges: the number of open file descriptors, and the maximum allowed.
     pub open_files: [IntGauge; 2],
-    /// Free bytes on the data directory's disk, and the reserve that must stay free.
+    /// Two gauges: the free bytes on the data directory's disk, and the reserve in bytes that must stay free.
     pub disk: [IntGauge; 2],
 }
 

@@ -13,8 +13,8 @@ pub struct TaskGuard {
 }
 
 impl TaskGuard {
-    /// Spawns a task on the current runtime. The future is boxed so that tokio's generic code is compiled
-    /// only once.
+    /// Spawns a task on the current runtime. The future is boxed so that tokio's generic task code is
+    /// compiled once, instead of once per future type.
     pub fn spawn(name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskGuard {
         TaskGuard { name, handle: tokio::spawn(Box::pin(task) as BoxFuture<'static, ()>) }
     }

@@ -1,7 +1,7 @@
 //! A shared ticker that aligns a member's periodic tasks, so that one wake-up serves all tasks that are due.
 //!
-//! On an idle member, waking up costs more than the work itself. Do not use this for timeouts or retry
-//! backoff.
+//! On an idle member, waking a thread costs more CPU time than the periodic work itself. Do not use the
+//! ticker for timeouts or retry backoff, because the next tick may come almost immediately.
 
 use std::time::Duration;
 
@@ -19,8 +19,8 @@ impl Ticker {
         Ticker { origin: Instant::now() }
     }
 
-    /// Sleeps until the next multiple of `period` since the origin, so for at most `period`. Missed ticks are
-    /// skipped.
+    /// Sleeps until the time since the ticker's origin is the next multiple of `period`. The sleep lasts at
+    /// most `period`. Missed ticks are skipped.
     pub fn next(self, period: Duration) -> Sleep {
         let now = Instant::now();
         let into = (now - self.origin).as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);

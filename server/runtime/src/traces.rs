@@ -50,7 +50,8 @@ mod exporter {
 
         /// Flushes the remaining spans and shuts the exporter down.
         pub async fn end(self) {
-            // `shutdown` blocks, and the exporter needs this runtime thread to make progress.
+            // `shutdown` blocks until the exporter has finished, and the exporter runs on the async runtime.
+            // Call it on a blocking thread, so that the runtime can keep running the exporter.
             let ended = tokio::task::spawn_blocking(move || self.provider.shutdown());
             if let Ok(Err(error)) = ended.await {
                 tracing::debug!(%error, "failed to flush traces at shutdown");
@@ -74,7 +75,7 @@ mod exporter {
     pub fn adopt(span: &Span, headers: &http::HeaderMap) {
         if !span.is_disabled() && headers.contains_key("traceparent") {
             let caller = TraceContextPropagator::new().extract(&Headers(headers));
-            // This fails only for a span that has already ended.
+            // `set_parent` fails only for a span that has already ended, so the error is ignored.
             let _ = span.set_parent(caller);
         }
     }

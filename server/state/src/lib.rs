@@ -1,4 +1,4 @@
-//! This member's in-memory copy of the replicated state, with the watches and session queues that apply feeds.
+//! This member's in-memory copy of the replicated state, its watches, and the message queues of its sessions.
 //!
 //! Consensus applies committed entries to [`local_state`]. Responses and events leave through [`sessions`].
 

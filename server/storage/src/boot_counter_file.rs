@@ -1,7 +1,8 @@
 //! The member's boot counter, stored in `<data-dir>/starts`.
 //!
-//! A data directory restored from an older copy has lost votes and acknowledged entries. Its boot counter is
-//! also too low, which is how the other members detect the rollback (see `quorate_consensus::peer_table`).
+//! A data directory that was restored from an older copy has lost votes and acknowledged entries. Its boot
+//! counter is also lower than the value that the other members remember, which is how they detect the
+//! rollback (see `quorate_consensus::peer_table`).
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -19,9 +20,10 @@ const FORMAT: &str = "quorate starts 1";
 pub enum BootCounter {
     /// The most recent boot. Its number is 0 before the first boot.
     Latest(Boot),
-    /// An initial member has bootstrapped in this directory and has not counted its first boot yet.
+    /// The member has just bootstrapped in this directory as an initial member of the cluster. No boot has
+    /// been counted yet.
     Bootstrapped,
-    /// The data directory was rolled back: the cluster knew of a later boot.
+    /// The data directory was restored from an older copy: the other members remember a higher boot number.
     RolledBack {
         /// The highest boot number known to the cluster.
         known: u64,
@@ -131,7 +133,11 @@ mod tests {
             for index in 0..text.len() {
                 let mut bytes = text.clone().into_bytes();
                 bytes[index] ^= 1;
-                assert_eq!(std::str::from_utf8(&bytes).ok().and_then(parse), None, "byte {index}");
+                assert_eq!(
+                    std::str::from_utf8(&bytes).ok().and_then(parse),
+                    None,
+                    "corruption of byte {index} was not detected"
+                );
             }
         }
     }

@@ -1,7 +1,8 @@
 //! The member's incarnation id and its cluster's bootstrap record, stored in `<data-dir>/founding`.
 //!
-//! The file is written when an empty directory is first used, and again when the member may participate in
-//! Raft. It is text, so that an operator can read it. The last line is a checksum of the others.
+//! The file is written when an empty directory is first used, and again once the member is allowed to
+//! participate in Raft. It is text, so that an operator can read it. The last line is a checksum of the
+//! preceding lines.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -160,11 +161,11 @@ mod tests {
             let mut bytes = text.clone().into_bytes();
             bytes[index] ^= 1;
             if let Ok(damaged) = String::from_utf8(bytes) {
-                assert!(parse(&damaged).is_err(), "byte {index}: {damaged}");
+                assert!(parse(&damaged).is_err(), "corruption of byte {index} was not detected: {damaged}");
             }
         }
         for length in 0..text.len() - 1 {
-            assert!(parse(&text[..length]).is_err(), "truncated to {length}");
+            assert!(parse(&text[..length]).is_err(), "truncation to {length} bytes was not detected");
         }
     }
 }

@@ -19,7 +19,7 @@ pub enum DataDirError {
     /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// The operation, as a verb.
+        /// The failed operation, as a verb such as "open".
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn a_new_directory_is_private_and_an_existing_one_keeps_its_mode() {
-        let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
+        let mode =
+            |path: &Path| fs::metadata(path).expect("the directory exists").permissions().mode() & 0o777;
         let directory = tempfile::tempdir().expect("a directory");
         let (above, existing) = (directory.path().join("above"), directory.path().join("standing"));
         let new = above.join("data");

@@ -1,9 +1,11 @@
 //! Everything that a member keeps on disk. docs/formats.md describes the files.
 //!
 //! - [`log_store`]: the Raft log, in segments;
-//! - [`checkpoint`]: the state as of one log index, in sled; [`snapshot_store`]: the same as a file to transfer;
+//! - [`checkpoint`]: the state as of one log index, in sled;
+//! - [`snapshot_store`]: a checkpoint as a single file that can be sent to a peer;
 //! - [`data_dir`], [`bootstrap_file`], [`boot_counter_file`]: the data directory's lock and identity;
-//! - [`files`]: the file system interface, which the simulator replaces; [`types`]: our openraft type configuration.
+//! - [`files`]: the file system interface, which the simulator replaces;
+//! - [`types`]: Quorate's openraft type configuration.
 
 pub mod boot_counter_file;
 pub mod bootstrap_file;

@@ -10,8 +10,8 @@ use openraft::type_config::alias;
 use serde::{Deserialize, Serialize};
 
 openraft::declare_raft_types!(
-    /// Quorate's choice of types for openraft. Everything not named here is openraft's default:
-    /// `u64` terms, leader ids that order by (term, node), the multi-thread capable tokio runtime.
+    /// Quorate's choice of types for openraft. All other types are openraft's defaults: `u64` terms, leader
+    /// ids that are ordered by (term, node), and the tokio runtime.
     pub TypeConfig:
         D = Payload,
         R = (),
@@ -60,12 +60,12 @@ impl fmt::Debug for Payload {
 /// A member's name and addresses. Part of the replicated membership, so all members know them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct MemberAddress {
-    // The order is part of the stored format: append only.
+    // The order of these fields is part of the on-disk format. Add new fields only at the end.
     /// A human-readable name, shown in status output and logs.
     pub name: String,
-    /// `host:port` for other members.
+    /// The `host:port` that other members connect to.
     pub peer: String,
-    /// `host:port` for clients.
+    /// The `host:port` that clients connect to.
     pub client: String,
     /// `host:port` of the HTTP listener for metrics and health checks.
     pub http: String,
@@ -79,7 +79,7 @@ impl fmt::Display for MemberAddress {
 
 /// The term and member id of the leader that proposed an entry. Totally ordered.
 pub type LeaderId = alias::LeaderIdOf<TypeConfig>;
-/// The part of a [`LeaderId`] that committed entries carry.
+/// The form of a [`LeaderId`] that is stored in log ids.
 pub type CommittedLeaderId = alias::CommittedLeaderIdOf<TypeConfig>;
 /// An entry's id: the leader that proposed it, and its index.
 pub type LogId = alias::LogIdOf<TypeConfig>;
@@ -87,17 +87,18 @@ pub type LogId = alias::LogIdOf<TypeConfig>;
 pub type Entry = alias::EntryOf<TypeConfig>;
 /// An entry's contents: blank, a [`Payload`], or a membership change.
 pub type EntryPayload = alias::PayloadOf<TypeConfig>;
-/// A Raft vote: for a candidate, or committed for an established leader.
+/// A Raft vote: a term and the member voted for. It is marked as committed once that member has won the
+/// election.
 pub type Vote = alias::VoteOf<TypeConfig>;
-/// The voters (in one or two configurations) and learners, with their addresses.
+/// The voters and learners, with their addresses. During joint consensus there are two sets of voters.
 pub type Membership = openraft::Membership<u64, MemberAddress>;
-/// A membership with the log id that set it.
+/// A membership, with the id of the log entry that introduced it.
 pub type StoredMembership = alias::StoredMembershipOf<TypeConfig>;
 /// A snapshot's last log id and membership.
 pub type SnapshotMeta = alias::SnapshotMetaOf<TypeConfig>;
 /// The callback that reports when an append is durable or has failed.
 pub type IoFlushed = openraft::storage::IOFlushed<TypeConfig>;
-/// The first and last log ids that a log store holds.
+/// The id of the last purged entry and the id of the last entry in a log store.
 pub type LogState = openraft::LogState<TypeConfig>;
 
 #[cfg(test)]

@@ -12,7 +12,8 @@ use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket,
 };
 
-/// An in-memory [`CheckpointStore`]. Clones share the data, so it can outlive a simulated member.
+/// An in-memory [`CheckpointStore`]. Clones share the data, so the data survives the restart of a simulated
+/// member.
 #[derive(Clone, Default)]
 pub struct MemoryCheckpoints(Arc<Mutex<Stored>>);
 
@@ -126,7 +127,7 @@ struct MemoryReplacement {
     store: MemoryCheckpoints,
     generation: u64,
     records: BTreeMap<Bytes, Bytes>,
-    /// Set by [`Replacement::seal`].
+    /// The checkpoint's metadata, or `None` until [`Replacement::seal`] is called.
     meta: Option<CheckpointMeta>,
 }
 

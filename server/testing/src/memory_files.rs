@@ -12,7 +12,8 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_storage::files::{File, Files};
 
-/// The unit of atomic writes in a power loss, in bytes.
+/// The size of a disk sector in bytes. In a power loss, each sector is written either completely or not at
+/// all.
 const SECTOR: usize = 512;
 
 /// A fault to inject.
@@ -102,17 +103,18 @@ impl MemoryFiles {
         }
     }
 
-    /// Makes the next operation of the fault's kind fail, once.
+    /// Injects `fault` into the next operation that it applies to. The fault fires only once.
     pub fn inject(&self, fault: Fault) {
         self.inject_at(1, fault);
     }
 
-    /// Makes the `nth` operation of the fault's kind from now fail, once.
+    /// Injects `fault` into the `nth` operation from now that it applies to, counting from 1. The fault fires
+    /// only once.
     pub fn inject_at(&self, nth: u64, fault: Fault) {
         self.disk().faults.push((nth, fault));
     }
 
-    /// Returns the number of successful file syncs. Group commit tests use it.
+    /// Returns the number of successful file syncs, which lets tests check that appends share a sync.
     pub fn syncs(&self) -> u64 {
         self.disk().syncs
     }
@@ -244,7 +246,7 @@ impl Files for MemoryFiles {
     fn sync_directory(&self, path: &Path) -> io::Result<()> {
         let mut disk = self.disk();
         if disk.take_fault(Fault::SyncFails) || disk.take_fault(Fault::KilledBeforeSync) {
-            return Err(io::Error::other("injected: the directory was not synced"));
+            return Err(io::Error::other("injected fault: the directory was not synced"));
         }
         if !matches!(disk.names.get(path), Some(Node::Directory)) {
             return Err(io::ErrorKind::NotFound.into());
@@ -254,7 +256,8 @@ impl Files for MemoryFiles {
         let current: Vec<_> =
             disk.names.iter().filter(|(name, _)| inside(name)).map(|(n, k)| (n.clone(), k.clone())).collect();
         disk.durable_names.extend(current);
-        // Treat the ancestors of a synced directory as durable. Quorate creates its directories only once.
+        // As a simplification, the ancestors of a synced directory become durable too. This is accurate
+        // enough, because Quorate creates its directories only once.
         for ancestor in path.ancestors().skip(1) {
             disk.durable_names.insert(ancestor.to_path_buf(), Node::Directory);
         }
@@ -273,7 +276,7 @@ impl MemoryFile {
         if disk.generation == self.generation {
             return Ok(());
         }
-        Err(io::Error::other("this handle is from before a simulated crash"))
+        Err(io::Error::other("the file handle is invalid: it was opened before a simulated crash"))
     }
 }
 
@@ -317,10 +320,12 @@ impl File for MemoryFile {
         if disk.take_fault(Fault::SyncFails) {
             let lost = std::mem::take(&mut content.dirty);
             content.failed.extend(lost);
-            return Err(io::Error::other("injected: the file was not synced"));
+            return Err(io::Error::other("injected fault: the file was not synced"));
         }
         if is_killed {
-            return Err(io::Error::other("injected: killed before the file was synced"));
+            return Err(io::Error::other(
+                "injected fault: the process was killed before the file was synced",
+            ));
         }
         disk.syncs += 1;
         let length = content.seen.len();
@@ -376,7 +381,7 @@ mod tests {
         files.sync_directory(Path::new("/d")).expect("sync");
         file.write_at(0, &[7; 1536]).expect("write");
         let mut survives = [true, false, true].into_iter();
-        files.crash(|| survives.next().expect("three sectors"));
+        files.crash(|| survives.next().expect("the write covers only three sectors"));
         let bytes = files.contents(Path::new("/d/f")).expect("the file");
         assert!(bytes[..512].iter().all(|b| *b == 7));
         assert!(bytes[512..1024].iter().all(|b| *b == 0));
@@ -391,7 +396,7 @@ mod tests {
         files.inject(Fault::SyncFails);
         assert!(file.sync().is_err());
         file.write_at(0, b"x").expect("write");
-        file.sync().expect("fails once");
+        file.sync().expect("the injected fault fires only once");
         files.crash(|| false);
         assert_eq!(files.contents(Path::new("/d/f")).as_deref(), Some(&b"x\0"[..]));
     }
@@ -404,7 +409,7 @@ mod tests {
             file.write_at(0, b"x").expect("write");
             files.inject(Fault::KilledBeforeSync);
             assert!(file.sync().is_err());
-            let next = files.open(Path::new("/d/f")).expect("it exists");
+            let next = files.open(Path::new("/d/f")).expect("the file exists");
             assert_eq!(files.contents(Path::new("/d/f")).as_deref(), Some(&b"x"[..]));
             if is_synced {
                 next.sync().expect("sync");
@@ -420,7 +425,7 @@ mod tests {
         let (files, _) = one_file();
         let path = Path::new("/d/small");
         quorate_storage::files::replace_whole(&files, path, b"old").expect("the write succeeds");
-        // The first sync is for the file, the second for its directory.
+        // `replace_whole` syncs the file and then its directory. Kill the process before the directory sync.
         files.inject_at(2, Fault::KilledBeforeSync);
         assert!(quorate_storage::files::replace_whole(&files, path, b"new").is_err());
         let read = quorate_storage::files::read_whole(&files, path).expect("the data is valid");

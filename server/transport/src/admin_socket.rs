@@ -1,5 +1,6 @@
-//! The admin socket: a Unix socket in the data directory, for users who can read the member's data anyway.
-//! Its callers are authenticated as the superuser, so an operator can always grant roles.
+//! The admin socket: a Unix socket in the data directory. Its callers are authenticated as the superuser, so
+//! an operator can always grant roles. This is safe because only users who can already read the member's data
+//! can connect.
 //!
 //! Loopback addresses are not trusted in this way: behind a proxy or in a container, every client appears
 //! local.
@@ -60,8 +61,8 @@ impl Drop for SocketFile {
     }
 }
 
-/// Returns whether the caller is root or the member's own user. This covers the moment before the file's mode
-/// is set.
+/// Returns whether the caller is root or the user that runs this member. The check rejects other users who
+/// connect after the socket is bound but before its file mode is restricted.
 fn is_own_user_or_root(stream: &UnixStream) -> bool {
     let caller = stream.peer_cred().map(|credentials| credentials.uid());
     caller.is_ok_and(|uid| uid == 0 || uid == rustix::process::geteuid().as_raw())

@@ -13,9 +13,10 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
-/// One in this many file descriptors is reserved for the member's own use.
+/// The process's file descriptor limit is divided by this to get the number of descriptors that are reserved
+/// for the log, checkpoints and peers.
 const RESERVED_DIVISOR: usize = 4;
-/// The maximum number of reserved file descriptors.
+/// The maximum number of file descriptors that are reserved for the log, checkpoints and peers.
 const RESERVED_MAX: usize = 1024;
 /// The pause after a failed `accept`.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -43,8 +44,8 @@ impl ConnectionLimit {
         ConnectionLimit { permits: Arc::new(Semaphore::new(max)), max, is_full: Arc::default() }
     }
 
-    /// Accepts the next client within the limit, and returns it with its permit. Closes connections beyond
-    /// the limit.
+    /// Accepts the next client connection and returns it with a permit that counts it towards the limit.
+    /// While the limit is reached, new connections are closed immediately.
     ///
     /// # Cancel safety
     /// No client is lost if the future is dropped.

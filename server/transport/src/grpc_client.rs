@@ -1,8 +1,8 @@
 //! The gRPC client for peers that do not support [`crate::frames`]. The server side is
 //! [`crate::grpc_server`].
 //!
-//! There is one HTTP/2 connection per address and purpose, opened lazily and reused. Snapshots have their
-//! own, so that they never delay a heartbeat.
+//! There is one HTTP/2 connection per address and purpose, opened lazily and reused. Snapshots have a
+//! separate connection, so that they never delay a heartbeat.
 
 use std::collections::HashMap;
 use std::pin::Pin;
@@ -55,7 +55,9 @@ impl GrpcTransport {
             Some(channel) => channel.clone(),
             None => {
                 let endpoint = Endpoint::from_shared(format!("http://{address}"))
-                    .map_err(|error| PeerError::Unreachable(format!("peer address {address:?}: {error}")))?
+                    .map_err(|error| {
+                        PeerError::Unreachable(format!("invalid peer address {address:?}: {error}"))
+                    })?
                     .connect_timeout(CONNECT_TIMEOUT)
                     .http2_keep_alive_interval(KEEP_ALIVE)
                     .keep_alive_timeout(KEEP_ALIVE)

@@ -23,9 +23,9 @@ use quorate_runtime::tasks::TaskGuard;
 
 /// The timeout for writing a rejection to a client.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of accepted connections that may wait for the server.
+/// The maximum number of accepted connections that are queued until the server takes them.
 const BACKLOG: usize = 16;
-/// The pause before retrying when no server is receiving connections.
+/// The pause before offering a connection again, when no server is attached to receive it.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 /// The response to plaintext HTTP clients, such as browsers, probes and scrapers, on a port that requires
 /// TLS.
@@ -82,8 +82,8 @@ impl Listener {
     }
 }
 
-/// Hands a port's connections to successive servers: first the one that reports startup progress, then the
-/// real one. No connection is lost in the switch, even during its TLS handshake.
+/// Passes a port's connections to successive servers: first a temporary server that reports startup progress,
+/// then the main server. No connection is lost in the switch, even if its TLS handshake is in progress.
 #[derive(Debug)]
 pub struct ListenerHandoff {
     to: Arc<Mutex<mpsc::Sender<Socket>>>,
@@ -112,7 +112,7 @@ async fn forward(mut listener: Listener, to: Arc<Mutex<mpsc::Sender<Socket>>>) {
             let server = lock(&to).clone();
             match server.send(arrival).await {
                 Ok(()) => break,
-                // The server has stopped. Keep the connection for the next one.
+                // The server has stopped. Keep the connection for the next server.
                 Err(SendError(back)) => arrival = back,
             }
             sleep(RETRY_DELAY).await;

@@ -20,7 +20,7 @@ pub type Inbound = Pin<Box<dyn Stream<Item = Result<Bytes, PeerError>> + Send>>;
 /// The reason why a request to a peer failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 pub enum PeerError {
-    // The order is part of the wire format: append only.
+    // The order of these variants is part of the wire format. Add new variants only at the end.
     /// The connection could not be established, or broke.
     #[error("peer unreachable: {0}")]
     Unreachable(String),
@@ -33,7 +33,8 @@ pub enum PeerError {
 }
 
 impl PeerError {
-    /// Creates a rejection from its text, classified as the receiving peer would classify it.
+    /// Creates a `Rejected` error from a message. The message's prefix selects the [`Rejection`] variant,
+    /// just as when the message arrives from a peer.
     pub fn rejected(text: impl Into<String>) -> PeerError {
         PeerError::Rejected(Rejection::from(text.into()))
     }
@@ -42,7 +43,7 @@ impl PeerError {
 /// The kind of traffic that a stream carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum StreamKind {
-    /// Log entries to a follower, and acknowledgements back.
+    /// Log entries from the leader to a follower, and the follower's acknowledgements.
     Append,
     /// Commands forwarded to the leader, without responses.
     Propose,
@@ -53,7 +54,8 @@ pub enum StreamKind {
 /// The progress of all streams of one kind to one peer, in message bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamProgress {
-    /// Bytes that the peer has reported as received, parts of messages included. It never decreases.
+    /// The bytes that the peer has reported as received, including parts of messages. This number never
+    /// decreases.
     pub acknowledged: u64,
     /// Bytes that the latest stream has sent and the peer has not yet acknowledged.
     pub in_flight: u64,
@@ -92,11 +94,13 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
     /// Handles a bidirectional stream and returns the responses.
     fn stream(&self, kind: StreamKind, input: Inbound) -> Inbound;
 
-    /// Reports that more of a stream's next message has arrived, but not all of it.
+    /// Notifies the handler that part of a stream's next message has arrived. The message is not complete
+    /// yet.
     fn message_arriving(&self, _kind: StreamKind) {}
 }
 
-/// Holds the current [`PeerHandler`]: none at first, then the bootstrap handler, then the replica's.
+/// Holds the current [`PeerHandler`]. There is none at first. The bootstrap code then installs its handler,
+/// which the running replica replaces later.
 #[derive(Clone, Debug, Default)]
 pub struct PeerSwitch {
     handler: Arc<RwLock<Option<Arc<dyn PeerHandler>>>>,
@@ -128,7 +132,8 @@ impl PeerSwitch {
     /// Returns the current handler.
     ///
     /// # Errors
-    /// `Unreachable` if no handler is set, because the member is starting or was rejected.
+    /// `Unreachable` if no handler is set, because this member is still starting or the cluster has rejected
+    /// it.
     pub fn current(&self) -> Result<Arc<dyn PeerHandler>, PeerError> {
         let handler = self.handler.read().unwrap_or_else(PoisonError::into_inner).clone();
         handler.ok_or_else(|| PeerError::Unreachable("this member is starting".into()))

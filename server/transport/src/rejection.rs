@@ -18,9 +18,11 @@ const DISK_FULL: &str = "disk";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "String", into = "String")]
 pub enum Rejection {
-    /// The peer cannot decode the message. An older release responds in this way to every request added after it.
+    /// The peer cannot decode the message. A peer also responds with this if the request type is newer than
+    /// its release.
     Malformed(String),
-    /// The sender's release does not support the cluster version. The text starts with the required release.
+    /// The sender's release does not support the cluster version. The text starts with the required release
+    /// number.
     ReleaseTooOld(String),
     /// The leader's disk is almost full, so it accepts no proposals.
     DiskFull(String),

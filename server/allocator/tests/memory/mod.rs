@@ -10,7 +10,7 @@ pub const ALLOCATED: usize = 128 * MIB;
 pub fn resident() -> usize {
     let statm = std::fs::read_to_string("/proc/self/statm").expect("procfs is mounted");
     let pages = statm.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok());
-    pages.expect("the second number is the resident pages") * 4096
+    pages.expect("the second field of statm is the number of resident pages") * 4096
 }
 
 pub fn many_small_blocks() -> Vec<Box<[u8]>> {

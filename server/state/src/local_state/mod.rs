@@ -1,13 +1,14 @@
 //! This member's copy of the replicated state, its watches, and the clients that wait for responses.
 //!
-//! One lock guards all of them. While holding it, apply changes the state, fires the watches and then
-//! responds to the writer, queueing all messages in outboxes. Events and replies on a connection are
-//! therefore in zxid order, and a reply never overtakes the event for a change that it reflects. A read
-//! registers its watch under the same lock. Nothing here waits for a client.
+//! One lock guards the state, the watches and the waiting clients. To apply a command, the member takes the
+//! lock, changes the state, queues the watch events and then queues the reply to the writer. Events and
+//! replies on a connection are therefore in zxid order, and a reply never overtakes the event for a change
+//! that it reflects. A read registers its watch under the same lock. This module never waits for a client.
 //!
 //! Invariants:
 //! - the state changes only in [`LocalState::apply`], only by committed commands, in log order;
-//! - a session is attached to this member from when its Attach applies until it ends or attaches again;
+//! - a session is attached to this member from the time its Attach command is applied until the session ends
+//!   or attaches to another connection;
 //! - the lock is never held across an await: every method is synchronous.
 //!
 //! [`subscribers`] tracks waiting clients, and [`watches`] serves reads and fires watches.
@@ -48,8 +49,8 @@ pub struct Progress {
     pub zxid: Zxid,
 }
 
-/// A hook for the simulator's invariant checks. It is called for every apply, under the lock and before any
-/// client is notified. It must not change anything.
+/// A hook for the simulator's invariant checks. It is called for every applied command, while the state is
+/// locked and before any client is notified. It must not change anything.
 pub trait ApplyObserver: Send + Sync + fmt::Debug + 'static {
     /// Called after a command of the entry at `index` has been applied.
     fn command(&self, member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied);
@@ -89,11 +90,11 @@ struct Inner {
     /// When the state's logical clock last advanced.
     time_advanced_at: Instant,
     gap_seen: bool,
-    /// Applied commands that were submitted at this member.
+    /// The number of applied commands that were submitted at this member.
     completed_writes: u64,
-    /// Ticket and state digest of the most recent `DigestMark` commands.
+    /// For each recent `DigestMark` command: its ticket, and the state digest at the time it was applied.
     marks: VecDeque<(u64, u128)>,
-    /// Outboxes that hold an event but whose readers have not been woken yet. See [`LocalState::run_wakes`].
+    /// Outboxes with a queued event whose reader task has not been woken yet. See [`LocalState::run_wakes`].
     pending_wakes: VecDeque<Outbox>,
 }
 
@@ -109,11 +110,12 @@ pub struct Sizes {
     pub watches: quorate_core::watches::WatchCounts,
     /// Sessions attached to this member.
     pub attached: usize,
-    /// Writes of attached sessions that have not been applied yet.
+    /// The number of writes from attached sessions that have not been applied yet.
     pub in_flight: usize,
     /// Unary calls waiting for their result.
     pub calls: usize,
-    /// Writes and calls submitted at this member that have been applied since it started.
+    /// The number of writes and unary calls that were submitted at this member and applied since the member
+    /// started.
     pub completed_writes: u64,
     /// Messages waiting in all outboxes.
     pub outbox_messages: usize,
@@ -165,7 +167,8 @@ impl LocalState {
         self.tenants.subscribe()
     }
 
-    /// Returns the usage of each quota. Watch quotas are per member, so their usage is this member's.
+    /// Returns the usage of each quota. Watch quotas apply to each member separately, so their usage counts
+    /// only the watches on this member.
     pub fn quotas(&self) -> Vec<QuotaUse> {
         let inner = self.lock();
         let mut quotas = inner.state.quotas();
@@ -175,7 +178,8 @@ impl LocalState {
         quotas
     }
 
-    /// Updates the watch limits and notifies subscribers if the tenants have changed.
+    /// If the tenants have changed, updates the watch limits and notifies the subscribers of
+    /// [`LocalState::tenants`].
     fn sync_tenants(&self, inner: &mut Inner) {
         if !Arc::ptr_eq(inner.state.tenants(), &self.tenants.borrow()) {
             let tenants = inner.state.tenants().clone();
@@ -203,13 +207,13 @@ impl LocalState {
         *self.progress.borrow()
     }
 
-    /// Runs `inspect` on the state. It blocks apply, so keep it short.
+    /// Runs `inspect` on the state. No entries can be applied meanwhile, so `inspect` must be fast.
     pub fn with_state<T>(&self, inspect: impl FnOnce(&State) -> T) -> T {
         inspect(&self.lock().state)
     }
 
-    /// Returns the state digest at the `DigestMark` command with ticket `mark`, if this member applied it
-    /// recently.
+    /// Returns the state digest that was recorded when the `DigestMark` command with ticket `mark` was
+    /// applied. Returns `None` unless this member applied that command recently.
     pub fn digest_at_mark(&self, mark: u64) -> Option<u128> {
         self.lock().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
     }
@@ -220,8 +224,8 @@ impl LocalState {
         inspect(inner.applied_index, &inner.state)
     }
 
-    /// Runs `change` on the state. Use this only for checkpointing: to freeze the state or drain a frozen
-    /// view.
+    /// Runs `change` on the state. Use this only for checkpointing: to freeze the state, or to read the
+    /// changed records from the frozen view.
     pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(&mut self.lock().state)
     }
@@ -323,8 +327,8 @@ impl LocalState {
 }
 
 impl Inner {
-    /// Fires watches, then responds to the local client that waits for this command, if any. Returns the
-    /// session if it has deferred reads that can now run.
+    /// Fires the watches for an applied command, then responds to its client if that client is connected to
+    /// this member. Returns the client's session if it has deferred reads that can now run.
     fn publish(&mut self, member: MemberId, command: &Command, mut applied: Applied) -> Option<SessionId> {
         let changes = std::mem::take(&mut applied.changes);
         if is_injected(InjectedBug::WatchesAfterReplies) {

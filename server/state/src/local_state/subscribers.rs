@@ -37,7 +37,8 @@ pub struct AttachParams {
     pub acknowledged: WriteNumber,
     /// Notified when one of the session's writes is applied, or the session is detached from this member.
     pub progress: Arc<Notify>,
-    /// Receives the sending time of each heartbeat that the leader has confirmed.
+    /// Whenever the leader confirms one of the session's heartbeats, this is set to the time at which the
+    /// heartbeat was sent to the leader.
     pub confirmed_at: watch::Sender<Instant>,
 }
 
@@ -67,14 +68,14 @@ pub(super) struct DeferredRead {
 pub(super) struct PendingCall {
     pub(super) responder: oneshot::Sender<CallResult>,
     pub(super) attaching: Option<AttachParams>,
-    /// The encoded command, kept for proposing again. Only set for calls with a request id.
+    /// The encoded command, kept so that it can be proposed again. Only set for calls with a request id.
     pub(super) command: Option<Bytes>,
     /// Whether more than one copy of the command may reach the log.
     pub(super) was_resent: bool,
 }
 
-/// Maximum number of writes, newest first, for which a resuming client is notified that the reply was
-/// evicted.
+/// When a client resumes its session, it gets an error for each unacknowledged write whose reply was evicted
+/// from the reply cache. At most this many errors are sent, for the newest of those writes.
 const EVICTED_REPORTED_MAX: u64 = 64 << 10;
 
 impl LocalState {
@@ -99,14 +100,15 @@ impl LocalState {
     }
 
     /// Registers a session's next write before it is proposed. Returns false if the connection no longer owns
-    /// the session, or is closed now because the session's reply cache is full.
+    /// the session. If the session's reply cache is full, closes the connection and returns false.
     pub fn expect_write(&self, write: &Command, encoded: Bytes) -> bool {
         let Origin::Session { session, epoch, number, acknowledged } = write.origin else { return false };
         let inner = &mut *self.lock();
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return false };
         if inner.state.is_reply_cache_full(session, acknowledged) {
-            // The acknowledgement may be queued after this write. A reconnecting client sends it first.
+            // Close the connection instead of waiting: the acknowledgement that would free the cache may be
+            // queued behind this write. After reconnecting, the client sends its acknowledgement first.
             let detail =
                 format!("acknowledged: too many unacknowledged replies after write {}", acknowledged.0);
             attached.outbox.close(Error::new(ErrorKind::Overloaded, detail));
@@ -120,16 +122,16 @@ impl LocalState {
         true
     }
 
-    /// Returns the count and estimated bytes of a session's unapplied writes, or `None` if it is not
-    /// attached.
+    /// Returns the count and estimated bytes of a session's unapplied writes, or `None` if the session is not
+    /// attached to this member with this `epoch`.
     pub fn in_flight(&self, session: SessionId, epoch: AttachEpoch) -> Option<(usize, usize)> {
         let inner = self.lock();
         let attached = inner.attached.get(&session).filter(|attached| attached.epoch == epoch)?;
         Some((attached.in_flight.len(), attached.in_flight.weight()))
     }
 
-    /// Returns all commands that must be proposed again if they were lost. Each session's writes are in
-    /// order.
+    /// Returns the unapplied commands that are safe to propose again, in case they were lost on the way to
+    /// the leader. Each session's writes are in order.
     pub fn unapplied(&self) -> Vec<Bytes> {
         let mut inner = self.lock();
         inner.gap_seen = false;
@@ -142,8 +144,8 @@ impl LocalState {
         writes.chain(calls).collect()
     }
 
-    /// Returns whether apply found a gap in an attached session's write numbers since the last
-    /// [`LocalState::unapplied`].
+    /// Returns whether a write was lost: a session's write reached the log before its predecessor.
+    /// [`LocalState::unapplied`] resets this flag.
     pub fn gap_seen(&self) -> bool {
         self.lock().gap_seen
     }
@@ -156,7 +158,8 @@ impl LocalState {
         });
     }
 
-    /// Fails the pending calls that have no request id and a ticket below `ticket` with `OutcomeUnknown`.
+    /// Fails pending calls with `OutcomeUnknown` if their ticket is below `ticket` and they have no request
+    /// id. Such calls are not safe to propose again.
     pub fn fail_calls_before(&self, ticket: u64) {
         let error = Error::new(
             ErrorKind::OutcomeUnknown,
@@ -165,7 +168,8 @@ impl LocalState {
         self.lock().fail_calls(&error, |number, call| number < ticket && call.command.is_none());
     }
 
-    /// Records that the leader has confirmed heartbeats of these sessions, which were sent to it at `sent_at`.
+    /// Records that the leader has confirmed the heartbeats of these sessions. `sent_at` is the time at which
+    /// the heartbeats were sent to the leader.
     pub fn confirm_sessions(&self, sessions: &[(SessionId, AttachEpoch)], sent_at: Instant) {
         let inner = self.lock();
         for (session, epoch) in sessions {
@@ -175,8 +179,8 @@ impl LocalState {
         }
     }
 
-    /// Fails all calls in flight, and detaches the sessions that wait for a write or an event. The other sessions can
-    /// still read with session consistency.
+    /// Fails all pending calls, and detaches every session that has a write in flight or a watch. The other
+    /// sessions stay attached and can still read with session consistency.
     pub fn end_waiting_clients(&self, reason: &Error) {
         let mut inner = self.lock();
         let is_waiting = |attached: &Attached| {
@@ -209,8 +213,8 @@ impl LocalState {
 }
 
 impl Inner {
-    /// Delivers a command's outcome to its local client. Returns the session if its deferred reads can now
-    /// run.
+    /// Delivers a command's outcome to its client, if that client is connected to this member. Returns the
+    /// client's session if it has deferred reads that can now run.
     pub(super) fn respond(
         &mut self,
         member: MemberId,
@@ -276,8 +280,9 @@ impl Inner {
         let Some(call) = self.calls.remove(&ticket) else { return };
         let result = match outcome {
             CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => Ok(reply),
-            // A retryable error promises that the write has no effect. It is not recorded under the request id, so
-            // another copy of the command can still execute.
+            // A retryable error would promise that the write has no effect. But this rejection is not
+            // recorded under the request id, so another copy of the resent command can still execute. Report
+            // the outcome as unknown instead.
             CommandOutcome::Stale(error) if call.was_resent && error.kind.is_retryable() => Err(Error::new(
                 ErrorKind::OutcomeUnknown,
                 format!(
@@ -286,9 +291,10 @@ impl Inner {
                 ),
             )),
             CommandOutcome::Stale(error) => Err(error),
-            CommandOutcome::Forgotten | CommandOutcome::Gap { .. } => {
-                Err(Error::new(ErrorKind::OutcomeUnknown, "the write's original reply is no longer cached"))
-            }
+            CommandOutcome::Forgotten | CommandOutcome::Gap { .. } => Err(Error::new(
+                ErrorKind::OutcomeUnknown,
+                "the write's outcome is unknown: its original reply is no longer cached",
+            )),
         };
         if let (Some(attaching), Ok(WriteReply { result: Ok(done), .. })) = (call.attaching, &result)
             && let WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) = done
@@ -367,7 +373,8 @@ impl Inner {
     }
 
     fn fail_all_calls(&mut self, reason: &Error) {
-        // Reconnecting is safe regardless of the outcome of the first attempt.
+        // A failed connection attempt can always be retried, even if it took effect, so it gets `reason`
+        // unchanged. All other calls get `OutcomeUnknown`.
         self.fail_calls(reason, |_, call| call.attaching.is_some());
         let detail = format!("{}; retry with the same request_id", reason.detail);
         self.fail_calls(&Error::new(ErrorKind::OutcomeUnknown, detail), |_, _| true);

@@ -1,7 +1,7 @@
 //! Serves reads and delivers watch events. A read and the registration of its watch are atomic.
 //!
-//! A watch belongs to a connection, with or without a session. The connection gets only events that its
-//! identities may read.
+//! A watch belongs to a connection, with or without a session. The connection receives events only for nodes
+//! that its authenticated identities may read.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,17 +20,18 @@ use super::subscribers::{Attached, DeferredRead};
 use super::{Inner, LocalState};
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 
-/// The id of watches that [`LocalState::rearm_for_session`] registers again. ZooKeeper's protocol has no
-/// ids for watches.
+/// The placeholder id of all watches that [`LocalState::rearm_for_session`] restores. ZooKeeper's protocol
+/// has no watch ids.
 const REARMED: WatchId = WatchId(0);
 /// The zxid −1, which ZooKeeper uses for events that belong to no transaction.
 const NO_TRANSACTION: Zxid = Zxid(u64::MAX);
 
-/// Number of connections to wake at a time for an event. Waking in small batches keeps each connection's
-/// memory in the CPU cache, and lets the first frames be sent while later ones are still being encoded.
+/// When an event goes to many connections, they are woken in batches of this size. Small batches keep each
+/// connection's memory in the CPU cache, and let the first frames be sent while later ones are still being
+/// encoded.
 const WAKE_BATCH: usize = 16;
 
-/// A connection that can have watches. Unary watches have no session.
+/// A connection that can have watches: either a session's connection or a watch request without a session.
 #[derive(Debug)]
 pub(super) struct Watcher {
     pub(super) outbox: Outbox,
@@ -117,7 +118,7 @@ impl LocalState {
         }
     }
 
-    /// Registers the watches of a session's previous connection again. A watch that missed a change after
+    /// Restores the watches that a session had on its previous connection. A watch that missed a change after
     /// `since` fires immediately, with the zxid [`NO_TRANSACTION`].
     pub fn rearm_for_session(
         &self,
@@ -140,7 +141,7 @@ impl LocalState {
             let exists = ReadRequest::Exists { path: path.clone(), watch: None };
             let stat = match inner.state.read(&exists, &caller) {
                 Ok(ReadResult::Exists(stat)) => Ok(Some(stat)),
-                // A caller that may not read the node gets no watch.
+                // If the caller may not read the node, report no missed event. The watch is still registered.
                 Err(error) if error.kind == ErrorKind::NoAuth => Err(()),
                 // Treat an invalid path as a missing node.
                 Ok(_) | Err(_) => Ok(None),
@@ -178,8 +179,8 @@ impl LocalState {
         }
     }
 
-    /// Returns the authenticated identities of each session, in order. Sessions not attached to this member
-    /// have none.
+    /// Returns the authenticated identities of each session, in the order of `sessions`. The list is empty
+    /// for a session that is not attached to this member.
     pub fn identities_of(&self, sessions: &[SessionId]) -> Vec<Vec<Identity>> {
         let inner = self.lock();
         let watcher = |session| inner.watchers.get(&inner.attached.get(session)?.watcher);
@@ -192,12 +193,15 @@ impl LocalState {
         self.lock().add_watcher(outbox, identities)
     }
 
-    /// Registers a watch for a watcher without a session, first replaying the events after the request's
-    /// `since`.
+    /// Registers a watch for a watcher without a session. If the request has a `since` position, the events
+    /// after that position are replayed first.
     pub fn watch(&self, watcher: WatcherId, request: &ReadRequest) -> Result<Zxid, Error> {
         let mut inner = self.lock();
         let Some(known) = inner.watchers.get(&watcher) else {
-            return Err(Error::new(ErrorKind::Unavailable, "the watch's connection has ended"));
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                "cannot add the watch: the watch's connection has ended",
+            ));
         };
         let (outbox, identities) = (known.outbox.clone(), known.identities.clone());
         let result =
@@ -208,8 +212,8 @@ impl LocalState {
         reply.result.map(|_| reply.zxid)
     }
 
-    /// Returns the position up to which a sessionless watcher has received all events, or `None` if some are
-    /// queued.
+    /// Returns the position up to which a watcher without a session has received all events. Returns `None`
+    /// if events are still queued for it.
     pub fn delivered_through(&self, watcher: WatcherId) -> Option<Position> {
         let inner = self.lock();
         let known = inner.watchers.get(&watcher)?;
@@ -345,9 +349,9 @@ impl Inner {
         }
     }
 
-    /// Queues the events that a resumed watch has missed. Returns true if it was a one-shot watch and has
-    /// fired. Fails with `WatchGap` if the events would fill half of the outbox; the client must then read
-    /// again.
+    /// Queues the events that a resumed watch has missed. Returns true if the watch is one-shot and has now
+    /// fired. Fails with `WatchGap` if the events would fill half of the outbox. The client must then read
+    /// the current state again.
     #[allow(clippy::too_many_arguments)] // the destructured fields of an AddWatch request
     fn replay(
         &self,
@@ -367,7 +371,10 @@ impl Inner {
                     && acl::permits(&list, Permissions::READ, caller.identities)
                 {
                     if outbox.is_half_full() {
-                        return Err(Error::new(ErrorKind::WatchGap, "too many changes were missed"));
+                        return Err(Error::new(
+                            ErrorKind::WatchGap,
+                            "cannot resume the watch: it missed more changes than can be replayed; read the current state and watch again",
+                        ));
                     }
                     outbox.push(Outgoing::Event(event));
                 }
@@ -380,8 +387,9 @@ impl Inner {
     }
 }
 
-/// Filters an event by the caller's roles. Returns `None` if they deny reading the event's path. For a change
-/// to an unreadable child, returns the event without the child's stat and value.
+/// Filters an event by the caller's roles. Returns `None` if the roles do not permit reading the event's
+/// path. If the change is to a child that the caller may not read, returns the event without the child's stat
+/// and value.
 fn filter_by_roles(
     state: &State,
     change: &Change,
@@ -399,8 +407,8 @@ fn filter_by_roles(
     Some(WatchEvent { body: Arc::new(body), ..event })
 }
 
-/// Returns the watch that a read registers: a data or child watch only on success, an exists watch on a
-/// missing node too.
+/// Returns the watch that a read registers. Data and child watches are registered only if the read succeeds.
+/// An `Exists` read also registers a watch if the node is missing.
 fn watch_to_register<'a>(
     request: &'a ReadRequest,
     result: &Result<ReadResult, Error>,

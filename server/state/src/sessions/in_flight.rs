@@ -1,8 +1,8 @@
-//! A session's numbered writes, from submission until they have applied on this member.
+//! A session's numbered writes, from their submission until this member has applied them.
 //!
 //! The writes are kept encoded and in order, so that they can be proposed again after a leader change or a
-//! lost peer connection. Apply deduplicates write numbers and rejects gaps, so a duplicate is harmless and a
-//! lost write is detected.
+//! lost peer connection. The state machine skips a write number that it has already applied, so a duplicate
+//! is harmless. It rejects a write whose predecessor is missing, so a lost write is detected.
 
 use std::collections::VecDeque;
 
@@ -19,7 +19,7 @@ pub struct InFlight {
 /// A write's number, its encoded command, and the estimated bytes of command and reply.
 type Write = (WriteNumber, Bytes, usize);
 
-/// Maximum bytes that a reply adds per operation, beyond the data in the request.
+/// The maximum number of bytes by which an operation's reply can be larger than its request.
 const REPLY_OVERHEAD: usize = 256;
 
 impl InFlight {

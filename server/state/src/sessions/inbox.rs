@@ -17,7 +17,8 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 const REQUESTS_MAX: usize = 4096;
 /// Maximum total bytes of queued large requests. At this limit the frontend stops reading.
 const BYTES_MAX: u32 = 8 << 20;
-/// Requests below this many bytes do not count towards [`BYTES_MAX`]. [`REQUESTS_MAX`] bounds their memory.
+/// Requests smaller than this many bytes do not count towards [`BYTES_MAX`], because [`REQUESTS_MAX`] already
+/// bounds their total memory.
 const LARGE: usize = 2 << 10;
 
 /// One request of a connected session.
@@ -25,7 +26,8 @@ const LARGE: usize = 2 << 10;
 pub enum Incoming {
     /// A numbered write.
     Write {
-        /// Consecutive within a session. The frontend assigns it if the protocol has no write numbers.
+        /// The write's number, consecutive within a session. The frontend assigns it if the client's protocol
+        /// has no write numbers.
         number: WriteNumber,
         /// The client has received the replies to all writes up to this number.
         acknowledged: WriteNumber,
@@ -51,7 +53,7 @@ pub enum Incoming {
         /// The kind and path of each watch.
         watches: Vec<(WatchKind, String)>,
     },
-    /// A client heartbeat. The response confirms that the leader has received it.
+    /// A client heartbeat. The response confirms that the leader has received the heartbeat.
     Heartbeat {
         /// The heartbeat's sequence number, echoed in the response.
         sequence: u64,
@@ -73,7 +75,7 @@ pub enum Incoming {
     },
 }
 
-/// A queued request. It holds its share of the byte limit until it is dropped.
+/// A queued request. Its bytes count towards the queue's byte limit until it is dropped.
 #[derive(Debug)]
 pub struct QueuedRequest {
     /// The request.
@@ -92,7 +94,8 @@ pub struct InboxSender {
 /// The coordinator's end of the queue.
 pub type InboxReceiver = mpsc::Receiver<QueuedRequest>;
 
-/// The session no longer accepts requests. The outbox carries the reason.
+/// An error that means that the session no longer accepts requests. The client gets the reason through the
+/// session's outbox.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InboxClosed;
 
@@ -115,7 +118,8 @@ impl InboxSender {
         let capacity = if bytes < LARGE {
             None
         } else {
-            // A request larger than the byte limit takes the whole limit.
+            // Cap the permits at the byte limit. Otherwise a request larger than the limit would wait
+            // forever.
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(BYTES_MAX);
             tokio::select! {
                 capacity = self.capacity.clone().acquire_many_owned(bytes) => Some(capacity.map_err(|_| InboxClosed)?),

@@ -20,17 +20,18 @@ const MESSAGES_MAX: usize = 256 * 1024;
 /// Maximum estimated bytes of queued messages. Beyond this, the connection is closed.
 const BYTES_MAX: usize = 64 << 20;
 
-/// Reads are served only while the queue holds fewer bytes than this. Events and replies to writes are always
-/// queued.
+/// A client's reads are served only while its outbox holds fewer bytes than this. Events and replies to
+/// writes are not subject to this limit.
 const READ_BYTES_MAX: usize = 8 << 20;
-/// Reads are served only while the queue holds fewer messages than this.
+/// A client's reads are served only while its outbox holds fewer messages than this.
 const READ_MESSAGES_MAX: usize = 32 * 1024;
 
-/// Maximum total bytes of replies to requests that were admitted but have not completed yet. Together with
-/// [`READ_BYTES_MAX`], this stays below [`BYTES_MAX`].
+/// The outbox space in bytes that is reserved for the replies to requests still in progress. This value plus
+/// [`READ_BYTES_MAX`] is less than [`BYTES_MAX`], so those replies cannot overflow the outbox.
 pub const RESERVED_REPLY_BYTES: usize = 48 << 20;
 
-/// The reader stops adding messages to a batch once it holds this many bytes.
+/// The target size in bytes of a batch from [`OutboxReader::take`]. No more messages are added once the batch
+/// reaches this size.
 const TAKE_BYTES: usize = 1 << 20;
 
 /// A message queued for a client.
@@ -52,7 +53,8 @@ pub enum Outgoing {
     },
     /// A watch fired.
     Event(WatchEvent),
-    /// A heartbeat response: the heartbeat reached a leader that then confirmed its quorum.
+    /// A heartbeat response. It means that the heartbeat reached the leader, and that a quorum then confirmed
+    /// its leadership.
     Heartbeat {
         /// The sequence number chosen by the client.
         sequence: u64,
@@ -66,7 +68,7 @@ pub enum Outgoing {
 /// The result of pushing a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pushed {
-    /// The queue was empty, so its reader may be asleep.
+    /// The queue was empty, so its reader may need to be woken.
     First,
     /// Other messages are queued before this one, or a wake-up is already pending.
     Queued,
@@ -204,8 +206,8 @@ impl Outbox {
         self.shared.lock().closed.is_some()
     }
 
-    /// Returns whether the queue is short enough to serve more reads. Events and replies to writes are queued
-    /// regardless.
+    /// Returns whether the queue is short enough to serve more of the client's reads. Events and replies to
+    /// writes are queued even if this returns false.
     pub fn has_capacity(&self) -> bool {
         let queue = self.shared.lock();
         queue.closed.is_some() || (queue.bytes < READ_BYTES_MAX && queue.messages.len() < READ_MESSAGES_MAX)
@@ -255,7 +257,8 @@ impl OutboxReader {
         self.shared.try_take(max)
     }
 
-    /// Signals that the client is still reading, however slowly. Wakes [`Outbox::taken`].
+    /// Signals that the client is still reading from its connection, even if slowly. Wakes the task that
+    /// waits in [`Outbox::taken`].
     pub fn note_progress(&self) {
         self.shared.taken.notify_one();
     }
@@ -353,7 +356,7 @@ fn weight(message: &Outgoing) -> usize {
     }
 }
 
-/// Estimates an error's size in bytes. Its detail can contain a long path.
+/// Estimates an error's size in bytes. Errors are counted because their detail text can contain a long path.
 fn weight_of_error(error: &Error) -> usize {
     error.detail.len()
 }

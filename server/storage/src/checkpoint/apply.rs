@@ -1,5 +1,6 @@
 //! Applies changed records to the stored blocks. A small set of changes becomes one sled batch. A large set
-//! is stored as sorted runs, which are read, and eventually compacted, as an [`Overlay`] on the blocks.
+//! is stored in sorted run files instead. An [`Overlay`] merges the runs with the blocks, both for reading
+//! and for compaction.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -23,7 +24,8 @@ pub struct Plan {
     pub growth: i64,
 }
 
-/// Computes the block writes for sorted `changes`. Returns `None` if they exceed `bytes_max`.
+/// Computes the block writes that apply the sorted `changes`. Returns `None` if the written blocks would
+/// exceed `bytes_max` bytes in total.
 pub fn plan(
     database: &Database,
     changes: &[RecordWrite],
@@ -72,7 +74,8 @@ fn update(
 /// Sorts changes by key and keeps only the last change to each key.
 pub fn sort(changes: &mut Vec<RecordWrite>) {
     changes.sort_by(|a, b| a.key.cmp(&b.key));
-    // `dedup_by` removes its first argument, the later change, so swap the two to keep that one.
+    // `dedup_by` removes its first argument, which is the later change. Swap the two, so that the later
+    // change is kept.
     changes.dedup_by(|later, earlier| {
         let same = later.key == earlier.key;
         if same {
@@ -96,7 +99,8 @@ impl Overlay {
         Ok(Overlay((!runs.is_empty()).then(|| Merge::open(directory, runs)).transpose()?))
     }
 
-    /// Visits the changes up to the stored record `key`, then that record itself unless a change replaces it.
+    /// Visits all changes whose keys are at most `key`. Then visits the stored record (`key`, `value`),
+    /// unless one of those changes replaced or deleted it.
     pub fn visit(
         &mut self,
         key: &[u8],

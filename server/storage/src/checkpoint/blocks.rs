@@ -5,7 +5,8 @@
 //! records, which gives reasonably sized pages and loads ten times faster. Much larger blocks would be faster
 //! still, but sled's cache cannot evict large pages.
 //!
-//! - A block's key is at most its first record's key, and greater than all keys in the previous block.
+//! - A block's key is less than or equal to its first record's key, and greater than all keys in the previous
+//!   block.
 //! - Records are sorted within a block; no block is empty.
 //! - Changing a record rewrites its block; a block that has grown too large is split.
 
@@ -41,8 +42,8 @@ impl Default for BlockBuilder {
 }
 
 impl BlockBuilder {
-    /// Creates a builder that finishes a block at `target` bytes, or before a record that would exceed
-    /// [`SPLIT`].
+    /// Creates a builder that finishes a block once it has `target` bytes, or earlier if the next record
+    /// would make it larger than [`SPLIT`].
     fn new(target: usize) -> BlockBuilder {
         BlockBuilder { target, key: Vec::new(), bytes: Vec::new() }
     }
@@ -118,7 +119,7 @@ pub fn update(
 
     let mut out = Vec::new();
     let total: usize = merged.iter().map(|(key, value)| key.len() + value.len() + 5).sum();
-    // Split evenly, to avoid a tiny last block.
+    // Split the records into blocks of about equal size, to avoid a tiny last block.
     let target = if total <= SPLIT { usize::MAX } else { total / total.div_ceil(FILL) };
     let mut builder = BlockBuilder::new(target);
     for (key, value) in merged {
@@ -131,7 +132,8 @@ pub fn update(
     Ok(out)
 }
 
-/// Stores the first new block under the old block's `key`, or deletes that key if no block remains.
+/// Gives the first block in `out` the old block's `key`, so that it overwrites the old block. If `out` is
+/// empty, adds a deletion of the old block instead.
 fn keep_key(key: &[u8], out: &mut Vec<BlockWrite>) {
     let Some(block) = out.first_mut() else {
         out.push(BlockWrite { key: key.to_vec(), value: None });
@@ -182,7 +184,7 @@ mod tests {
             let upper = stored.range(after).next().map(|(key, _)| key.clone());
             let count = rest.iter().take_while(|c| upper.as_ref().is_none_or(|u| c.key < u[..])).count();
             let block = floor.as_ref().map(|(_, value)| &value[..]);
-            let writes = update(&key, block, &rest[..count]).expect("whole blocks");
+            let writes = update(&key, block, &rest[..count]).expect("the stored blocks are valid");
             apply(stored, writes);
             rest = &rest[count..];
         }
@@ -251,12 +253,12 @@ mod tests {
         };
         let mut stored = Stored::new();
         change(&mut stored, &(1..10_001).map(|number| write(number << 8, 200)).collect::<Vec<_>>());
-        assert!(stored.len() < 10_000 / 12, "{} blocks", stored.len());
+        assert!(stored.len() < 10_000 / 12, "too many blocks: {}", stored.len());
         for round in 0..20 {
             let sizes = (1..10_001).filter(|number| number % 7 == round % 7);
             change(&mut stored, &sizes.map(|n| write(n << 8, 150 + (n % 100) as usize)).collect::<Vec<_>>());
         }
-        assert!(stored.len() < 10_000 / 8, "{} blocks", stored.len());
+        assert!(stored.len() < 10_000 / 8, "too many blocks: {}", stored.len());
         assert!(stored.values().all(|block| block.len() <= SPLIT + 300));
     }
 
@@ -270,7 +272,7 @@ mod tests {
         for bit in 0..value.len() * 8 {
             let mut bad = value.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(open(&key, &bad).is_err(), "bit {bit}");
+            assert!(open(&key, &bad).is_err(), "flipping bit {bit} was not detected");
         }
     }
 }

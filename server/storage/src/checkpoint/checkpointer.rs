@@ -1,5 +1,6 @@
-//! The worker that writes checkpoints, builds snapshots from them and replaces them. It has a dedicated
-//! thread, because these jobs take from milliseconds to seconds and must not run concurrently.
+//! The worker that writes checkpoints, builds snapshots from them, and replaces them with received snapshots.
+//! It has a dedicated thread, because these jobs take from milliseconds to seconds and must not run
+//! concurrently.
 
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -9,8 +10,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{CheckpointError, CheckpointMeta, CheckpointStore};
 
-/// Bytes to read from the frozen state at a time. The state is locked during each read, so this bounds how
-/// long apply is blocked: a few hundred records, well below a millisecond.
+/// Bytes to read from the frozen state at a time. No entries can be applied during a read, because the state
+/// is locked. A chunk of this size holds a few hundred records and takes well below a millisecond to read.
 const CHUNK: usize = 64 << 10;
 /// Capacity of the job queue. When it is full, callers wait.
 const QUEUE: usize = 16;
@@ -18,7 +19,8 @@ const QUEUE: usize = 16;
 /// A frozen view of the state that is read in chunks.
 pub trait FrozenSource: Send + Sync + 'static {
     /// Freezes the state, unless it is already frozen for this checkpoint, and returns the view's metadata.
-    /// The view is exactly the state after `applied`. Returns `None` if there is nothing to write.
+    /// The view is the exact state after the log entry [`CheckpointMeta::applied`]. Returns `None` if there
+    /// is nothing to write.
     fn begin(&self) -> Option<CheckpointMeta>;
 
     /// Returns the view's next changed records, or an empty list when all have been returned.
@@ -34,8 +36,9 @@ pub trait FrozenSource: Send + Sync + 'static {
 pub struct CheckpointDone {
     /// The metadata of the new checkpoint.
     pub meta: CheckpointMeta,
-    /// The metadata of the previous checkpoint. The log may be purged only up to its `applied`, so that a
-    /// snapshot and the log can still rebuild the state if the new checkpoint is unreadable.
+    /// The metadata of the previous checkpoint. The log may be purged only up to that checkpoint's `applied`
+    /// entry. If the new checkpoint is unreadable, the state can then still be rebuilt from a snapshot and
+    /// the log.
     pub previous: Option<CheckpointMeta>,
 }
 
@@ -50,7 +53,7 @@ pub enum WorkMode {
 
 type Work = Box<dyn FnOnce() + Send>;
 
-/// Runs checkpoint jobs one at a time. Clones share the thread, which exits when the last clone is dropped.
+/// Runs checkpoint jobs one at a time. Clones share one thread, which exits when the last clone is dropped.
 #[derive(Clone)]
 pub struct Checkpointer {
     store: Arc<dyn CheckpointStore>,
@@ -72,11 +75,11 @@ impl Checkpointer {
                 let own = store.clone();
                 let thread =
                     std::thread::Builder::new().name("quorate-checkpoint".into()).spawn(move || {
-                        // Startup has just loaded the checkpoint, so the store still holds its buffers.
+                        // Free the buffers that the store still holds from loading the checkpoint at startup.
                         own.release_resources();
                         while let Some(work) = receiver.blocking_recv() {
-                            // Run each job on a new thread, so that the allocator releases its memory at
-                            // thread exit.
+                            // Run each job on a new thread, because the allocator returns a thread's freed
+                            // memory to the OS when the thread exits.
                             std::thread::scope(|scope| {
                                 scope.spawn(|| {
                                     work();
@@ -98,9 +101,9 @@ impl Checkpointer {
     ///
     /// # Errors
     ///
-    /// After `Io` or `Damaged` the member must stop: the contents of the disk are unknown, and the state
-    /// considers the records of a fully read view to be written. `Superseded` is harmless: a snapshot has
-    /// replaced both the checkpoint and the state.
+    /// After `Io` or `Damaged` the member must stop. The contents of the disk are unknown, and the state may
+    /// already have marked the records as written, so a later checkpoint would omit them. `Superseded` is
+    /// harmless: a snapshot has replaced both the checkpoint and the state.
     ///
     /// # Cancel safety
     ///
@@ -127,7 +130,7 @@ impl Checkpointer {
             Worker::Thread { queue, .. } => {
                 let (done, result) = oneshot::channel();
                 let work: Work = Box::new(move || {
-                    // The receiver is gone if the caller was cancelled.
+                    // Sending fails only if the caller was cancelled, so the error is ignored.
                     drop(done.send(work(store.as_ref())));
                 });
                 let queue = queue.as_ref().ok_or(CheckpointError::Stopped)?;
@@ -144,7 +147,8 @@ impl Checkpointer {
 }
 
 impl Drop for Worker {
-    /// Waits for the queued jobs to finish, so that the directory is never open twice.
+    /// Waits for the queued jobs to finish, so that the checkpoint directory is no longer in use when it is
+    /// reopened.
     fn drop(&mut self) {
         let Worker::Thread { queue, thread } = self else { return };
         queue.take();

@@ -8,8 +8,9 @@
 //! # Workarounds for sled 0.34
 //!
 //! **Flush is not durable.** On Linux, sled's flush only calls `sync_file_range`, so every commit also calls
-//! fdatasync on sled's file. sled does not sync blob files either. Values are small and segments large so
-//! that sled never creates one, and any that exists is synced too.
+//! fdatasync on sled's file. sled does not sync its blob files (separate files for large values) either. Our
+//! values are small and our segments large, so sled should never create a blob file. If one does exist, it is
+//! synced too.
 //!
 //! **Segments are reused too early.** sled overwrites a segment once its contents have been rewritten and
 //! flushed, although that flush is not durable. Data that must survive a power loss is therefore changed one
@@ -17,10 +18,10 @@
 //! file is also synced before opening, because sled trusts data that a killed process left in the page cache.
 //!
 //! **The thread pool can deadlock.** sled's seven threads write buffers and then take the segment list's
-//! lock. The lock's holder may be waiting for a file truncation, which needs a thread from the same pool, so
-//! seven buffers in flight cause a deadlock. The background flusher can produce any number of buffers during
-//! garbage collection (replacing a page also collects some), so it is disabled, and writers flush after
-//! [`UNDRAINED_MAX`] bytes.
+//! lock. The lock's holder may be waiting for a file truncation, which needs a thread from the same pool.
+//! With seven buffers in flight no thread is free, and sled deadlocks. The background flusher can produce any
+//! number of buffers during garbage collection, so it is disabled. Replacing a page also triggers some
+//! garbage collection, so writers flush after every [`UNDRAINED_MAX`] bytes.
 //!
 //! Smaller workarounds are explained where they are implemented: [`remove_half_written`], [`open_on_new_thread`],
 //! [`guarded`], [`collect_garbage`], [`sled_error`], [`Database::block_above`] and `Database::drop`.
@@ -40,16 +41,18 @@ use quorate_core::record_file::PieceError;
 
 /// Size of sled's page cache in bytes. Pages are only needed while a checkpoint is written or loaded.
 const CACHE: u64 = 16 << 20;
-/// Size of a sled segment in bytes. A page must fit in a quarter of a segment. A page briefly holds up to 17
-/// blocks, each with one large record of up to about 48 KiB plus 4 KiB of other records. sled keeps up to
-/// three segments in memory.
+/// Size of a sled segment in bytes. A sled page must fit in a quarter of a segment. In the worst case, a page
+/// briefly holds 17 blocks of about 52 KiB each (one large record plus 4 KiB of other records). sled keeps up
+/// to three segments in memory.
 const SEGMENT: usize = 4 << 20;
 
-/// sled is flushed after this many bytes of blocks. Including rewritten pages and garbage, they fill one or
-/// two segments. Every batch is also flushed, because it completes one or two buffers by itself.
+/// sled is flushed whenever this many bytes of blocks have been written, which limits its buffers in flight.
+/// That much data fills one or two segments, counting rewritten pages and garbage collection. Every batch is
+/// flushed too, because a batch alone fills one or two buffers.
 const UNDRAINED_MAX: usize = 2 << 20;
 
-/// Attempts to acquire sled's file lock. The threads of a recently closed instance may still hold it briefly.
+/// The number of attempts to acquire sled's file lock. The threads of a recently closed sled instance may
+/// still hold the lock briefly.
 const LOCK_TRIES: u32 = 200;
 const LOCK_WAIT: Duration = Duration::from_millis(25);
 
@@ -60,7 +63,7 @@ const HALF_WRITTEN: &str = ".generating";
 const OS_ERROR_PREFIX: &str = "Os { code:";
 
 const META: &[u8] = &[0, b'm'];
-/// All keys above this one belong to blocks.
+/// A sled key that separates metadata from blocks: every greater key belongs to a block.
 const BELOW_BLOCKS: &[u8] = &[0, 0xff, 0xff];
 
 /// An open sled database.
@@ -78,9 +81,9 @@ impl Drop for Database {
     /// Closes sled, or leaks it if closing could panic.
     ///
     /// sled syncs its file on drop and panics if that fails, which would hide the member's own report of a
-    /// disk failure. So sled is leaked if a trial sync fails, or if it has already panicked. If sled's own
-    /// write failed, it closes without syncing and must be dropped: an open file occupies disk space even
-    /// after it is removed.
+    /// disk failure. The database is therefore leaked if our own sync fails first, or if sled has already
+    /// panicked. If one of sled's writes has failed, sled closes without syncing and cannot panic. It is then
+    /// dropped normally, because an open file occupies disk space even after it is removed.
     fn drop(&mut self) {
         let is_broken = self.is_broken.load(Ordering::Relaxed);
         if is_broken || (self.drain().is_ok() && self.sync_files().is_err()) {
@@ -144,7 +147,7 @@ impl Database {
         self.sync()
     }
 
-    /// Writes one block of a checkpoint that is not current yet. Does not sync.
+    /// Writes one block of a replacement checkpoint that is still being built. Does not sync.
     pub fn write(&self, write: BlockWrite) -> Result<(), CheckpointError> {
         let bytes = write.value.as_ref().map_or(0, Vec::len);
         self.run(|tree| match write.value {
@@ -159,7 +162,7 @@ impl Database {
 
     /// Returns the block that would contain `key`: the last block whose key is at most `key`.
     pub fn block_for(&self, key: &[u8]) -> Result<Option<Block>, CheckpointError> {
-        // The smallest key above `key`.
+        // Appending a zero byte gives the smallest key that is greater than `key`.
         let mut above = key.to_vec();
         above.push(0);
         let found = self.run(|tree| tree.get_lt(&above))?;
@@ -168,8 +171,8 @@ impl Database {
 
     /// Returns the first block whose key is greater than `key`.
     pub fn block_above(&self, key: &[u8]) -> Result<Option<Block>, CheckpointError> {
-        // Use one lookup per block instead of an iterator: sled's cache tracks only lookups, and evicts pages
-        // only after enough of them.
+        // Use one lookup per block instead of an iterator. sled's cache evicts pages only after a number of
+        // lookups and does not count iteration, so an iterator would keep every page in memory.
         self.run(|tree| tree.get_gt(key))
     }
 
@@ -228,7 +231,7 @@ impl Database {
             let path = entry.map_err(CheckpointError::io("list", &directory))?.path();
             match File::open(&path).and_then(|blob| blob.sync_all()) {
                 Ok(()) => any = true,
-                // sled removes blobs in the background.
+                // A blob file may disappear at any time, because sled removes them in the background.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => return Err(CheckpointError::io("sync", &path)(error)),
             }
@@ -242,7 +245,7 @@ impl Database {
 
     fn decode_meta(&self, bytes: &[u8]) -> Result<CheckpointMeta, CheckpointError> {
         CheckpointMeta::decode(bytes).map_err(|error| match error {
-            MetaError::Damaged(what) => self.damaged(format!("invalid metadata: {what}")),
+            MetaError::Damaged(reason) => self.damaged(format!("invalid metadata: {reason}")),
             MetaError::Newer(reason) => CheckpointError::Newer { path: self.path.clone(), reason },
         })
     }
@@ -261,9 +264,10 @@ impl Database {
 
 /// Frees the memory that a closed sled instance has left to crossbeam-epoch.
 ///
-/// crossbeam-epoch frees it only when a thread pins an epoch, and no thread does until sled is opened again.
+/// crossbeam-epoch frees deferred garbage only when a thread pins an epoch. Without this call, no thread
+/// would do so until sled is opened again.
 pub fn collect_garbage() {
-    // Each flush frees only part of the garbage, and nothing whose epoch is still current.
+    // Repeat the flush, because each one frees only part of the garbage, and none from the current epoch.
     const ROUNDS: usize = 64;
     for _ in 0..ROUNDS {
         crossbeam_epoch::pin().flush();
@@ -284,8 +288,8 @@ fn batch_of(writes: Vec<BlockWrite>) -> sled::Batch {
 /// Removes incomplete sled snapshot files.
 ///
 /// On every open, sled writes a small snapshot file under a temporary name. If a crash or a full disk leaves
-/// one incomplete, sled treats it as the newest and fails to open. Removing it loses nothing, because sled
-/// then replays its log from the previous snapshot.
+/// such a file incomplete, sled treats it as the newest snapshot and fails to open. Removing the file loses
+/// nothing, because sled then replays its log from the previous snapshot.
 fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
     let names = match DiskFiles.list(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -300,8 +304,8 @@ fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
 
 /// Opens sled on a new thread.
 ///
-/// On the first open, sled allocates 19 MB of zeroed histograms that it never uses. They stay non-resident
-/// only if the allocator knows that the memory is fresh, which is the case on a new thread.
+/// On the first open, sled allocates 19 MB of zeroed histograms that it never uses. On a new thread, the
+/// allocator uses fresh pages from the OS and need not write zeros to them, so they never become resident.
 fn open_on_new_thread(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::Db>, CheckpointError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()
@@ -317,15 +321,16 @@ fn guarded<T>(path: &Path, work: impl FnOnce() -> T) -> Result<T, CheckpointErro
     panics::catch(work).map_err(|text| CheckpointError::damaged(path, format!("sled panicked: {text}")))
 }
 
-/// Returns whether opening failed on the file lock. sled has no error kind for this, so match its message.
+/// Returns whether sled failed to open because its file is locked. sled has no error kind for this case, so
+/// this function matches the error message.
 fn is_locked(error: &sled::Error) -> bool {
     matches!(error, sled::Error::Io(source) if source.to_string().contains("could not acquire lock"))
 }
 
 fn sled_error(path: &Path, error: sled::Error) -> CheckpointError {
     match error {
-        // sled reports corruption as an I/O error without an OS error code. It reports an earlier OS error as
-        // a string that contains the code.
+        // sled reports corruption as an I/O error too, so treat only errors with an OS error code as real I/O
+        // errors. When sled repeats an earlier OS error, the code appears only in the message text.
         sled::Error::Io(source)
             if source.raw_os_error().is_some() || source.to_string().starts_with(OS_ERROR_PREFIX) =>
         {
@@ -341,8 +346,9 @@ fn sync_file(path: &Path) -> Result<(), CheckpointError> {
 
 /// Evicts the database's files from the page cache, on a best-effort basis.
 ///
-/// After a failed write-back, the kernel keeps the pages and marks them clean. Evicting them ensures that the
-/// next startup verifies the digest against the data that is really on disk.
+/// After a failed write-back, the kernel keeps the unwritten pages in its cache and marks them clean.
+/// Evicting them ensures that the next startup verifies the checkpoint against the data that is really on
+/// disk.
 fn evict_page_cache(path: &Path) {
     let names = DiskFiles.list(path).unwrap_or_default();
     for file in names.iter().filter_map(|name| File::open(path.join(name)).ok()) {
@@ -368,10 +374,10 @@ mod tests {
 
     use super::*;
 
-    /// Returns whether the start of a file is in the page cache, or `None` if the file system cannot report
-    /// that.
+    /// Returns whether the start of a file is in the page cache, or `None` if the file system does not
+    /// support this check.
     fn is_cached(path: &Path) -> Option<bool> {
-        let (file, mut bytes) = (File::open(path).expect("it exists"), [0; 512]);
+        let (file, mut bytes) = (File::open(path).expect("the file exists"), [0; 512]);
         match rustix::io::preadv2(&file, &mut [IoSliceMut::new(&mut bytes)], 0, ReadWriteFlags::NOWAIT) {
             Ok(_) => Some(true),
             Err(rustix::io::Errno::AGAIN) => Some(false),
@@ -395,8 +401,8 @@ mod tests {
         }
         // Make the sync fail by renaming the file.
         std::fs::rename(&file, path.join("elsewhere")).expect("renamed");
-        // Retry, because the kernel does not evict pages that are in use, which happens while other tests
-        // write.
+        // Retry, because the kernel does not evict pages that are in use. Writes by other tests can keep
+        // these pages in use for a while.
         let is_evicted = (0..1000).any(|_| {
             database.sync().expect_err("the file is missing");
             is_cached(&path.join("elsewhere")) == Some(false)

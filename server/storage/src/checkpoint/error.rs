@@ -16,7 +16,7 @@ pub enum CheckpointError {
     /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// The operation, as a verb.
+        /// The failed operation, as a verb such as "open".
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
@@ -59,7 +59,7 @@ pub enum CheckpointError {
     Newer {
         /// The file or directory.
         path: PathBuf,
-        /// The unsupported version.
+        /// The error that names the unsupported version.
         reason: VersionPrefixError,
     },
     /// A snapshot was installed while the checkpoint was being written or read.
@@ -79,8 +79,8 @@ impl CheckpointError {
         move |source| CheckpointError::Io { action, path, source }
     }
 
-    /// Returns whether the write failed for lack of disk space. Optional work such as compaction tolerates
-    /// this.
+    /// Returns whether a write failed for lack of disk space. Optional work, such as compaction, is postponed
+    /// after such an error instead of stopping the member.
     pub(super) fn is_out_of_space(&self) -> bool {
         use io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         let CheckpointError::Io { source, .. } = self else { return false };

@@ -43,8 +43,8 @@ pub fn store_state(
     replacement.finish()
 }
 
-/// Checks a loaded state against `meta`. The loader recomputes the digest from the records, so this compares
-/// the stored data with the state that was in memory when the checkpoint was written.
+/// Checks a loaded state's zxid and digest against `meta`. The loader recomputed the digest from the stored
+/// records, so a match shows that they equal the state that was in memory when the checkpoint was written.
 pub(crate) fn check_state(state: &State, meta: &CheckpointMeta) -> Result<(), String> {
     if state.zxid() != meta.zxid {
         return Err(format!("the stored state has zxid {}, expected {}", state.zxid(), meta.zxid));
@@ -69,10 +69,10 @@ pub fn check_covers_purged(
     let applied = meta.map(|meta| meta.applied.index);
     match log_purged {
         Some(purged) if applied.is_none_or(|applied| applied < purged.index) => {
-            let position = applied.map_or("there is no checkpoint".into(), |index| {
+            let checkpoint_position = applied.map_or("there is no checkpoint".into(), |index| {
                 format!("the checkpoint is at entry {index}")
             });
-            let what = format!("the log was purged up to entry {}, but {position}", purged.index);
+            let what = format!("the log was purged up to entry {}, but {checkpoint_position}", purged.index);
             Err(CheckpointError::damaged(label, what))
         }
         _ => Ok(()),

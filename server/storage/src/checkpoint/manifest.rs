@@ -1,7 +1,8 @@
 //! The MANIFEST file, which lists the sorted runs that overlay a checkpoint's blocks.
 //!
-//! Replacing this file commits a large checkpoint. It also records which block directory the runs belong to,
-//! so a stale manifest left by a crash is ignored. See [`super::runs`] for the runs themselves.
+//! Replacing this file commits a large checkpoint. The file also names the checkpoint directory that its runs
+//! belong to. If a crash leaves the manifest of an older directory behind, that manifest is ignored. See
+//! [`super::runs`] for the runs themselves.
 
 use std::io;
 use std::ops::Range;
@@ -13,9 +14,9 @@ use super::error::CheckpointError;
 use super::meta::MetaError;
 use crate::files::{self, DiskFiles, Files};
 
-/// The file's name.
+/// The file name of the manifest.
 pub const NAME: &str = "MANIFEST";
-/// The format that this code reads and writes.
+/// The version of the manifest format that this code reads and writes.
 const VERSION: u32 = 1;
 
 /// The contents of the MANIFEST file.
@@ -25,7 +26,7 @@ pub struct Manifest {
     pub checkpoint: u64,
     /// The numbers of the runs that overlay the blocks.
     pub runs: Range<u32>,
-    /// The metadata of the state that blocks and runs form together.
+    /// The metadata of the checkpoint, which consists of the blocks with the runs applied.
     pub meta: CheckpointMeta,
 }
 
@@ -124,16 +125,19 @@ mod tests {
         assert_eq!(Manifest::read(directory.path()).expect("readable"), Some(manifest));
 
         let path = path_in(directory.path());
-        let whole = std::fs::read(&path).expect("it exists");
+        let whole = std::fs::read(&path).expect("the manifest exists");
         for bit in 0..whole.len() * 8 {
             let mut bad = whole.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
             std::fs::write(&path, &bad).expect("written");
-            assert!(Manifest::read(directory.path()).is_err(), "bit {bit}");
+            assert!(Manifest::read(directory.path()).is_err(), "flipping bit {bit} was not detected");
         }
         for length in 0..whole.len() {
             std::fs::write(&path, &whole[..length]).expect("written");
-            assert!(Manifest::read(directory.path()).is_err(), "{length} bytes");
+            assert!(
+                Manifest::read(directory.path()).is_err(),
+                "truncation to {length} bytes was not detected"
+            );
         }
         Manifest::remove(directory.path()).expect("removed");
         assert_eq!(Manifest::read(directory.path()).expect("readable"), None);

@@ -95,10 +95,13 @@ mod tests {
             for bit in 0..bytes.len() * 8 {
                 let mut bad = bytes.clone();
                 bad[bit / 8] ^= 1 << (bit % 8);
-                assert!(CheckpointMeta::decode(&bad).is_err(), "bit {bit}");
+                assert!(CheckpointMeta::decode(&bad).is_err(), "flipping bit {bit} was not detected");
             }
             for length in 0..bytes.len() {
-                assert!(CheckpointMeta::decode(&bytes[..length]).is_err(), "length {length}");
+                assert!(
+                    CheckpointMeta::decode(&bytes[..length]).is_err(),
+                    "truncation to {length} bytes was not detected"
+                );
             }
         }
     }

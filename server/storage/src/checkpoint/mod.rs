@@ -39,8 +39,8 @@ pub use panics::abort_on_panic;
 pub(crate) use runs::piece_error;
 pub use sled_store::SledCheckpoints;
 
-/// Identifies the checkpoint being written. Installing a snapshot or beginning another checkpoint invalidates
-/// it.
+/// Identifies the checkpoint that is being written. A ticket becomes invalid when a snapshot is installed or
+/// another checkpoint begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ticket(pub u64);
 
@@ -88,7 +88,7 @@ pub trait CheckpointStore: Send + Sync + 'static {
     /// Visits the durable checkpoint's records in the order of their keys.
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError>;
 
-    /// Releases resources while the store is idle. They are reacquired on the next use.
+    /// Frees memory and closes files while the store is idle. The store reacquires them on its next use.
     fn release_resources(&self) {}
 
     /// Begins a complete new checkpoint next to the current one, for example to receive a snapshot from a
@@ -102,7 +102,8 @@ pub trait Replacement: Send + Sync {
     /// Adds a record. Keys must be in ascending order.
     fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), CheckpointError>;
 
-    /// Makes all added records durable. This does the slow work, so that [`Replacement::finish`] is fast.
+    /// Makes all added records durable. Syncing is slow, and doing it here keeps [`Replacement::finish`]
+    /// fast.
     fn seal(&mut self, meta: &CheckpointMeta) -> Result<(), CheckpointError>;
 
     /// Atomically and durably makes the sealed replacement the current checkpoint, then removes the old one.

@@ -1,8 +1,9 @@
 //! Panic handling. A panic aborts the process, because it may leave state inconsistent. The one exception is
 //! sled, which panics on some kinds of corruption. Those panics become errors, and the checkpoint is rebuilt.
 //!
-//! Release builds therefore unwind, and [`abort_on_panic`] aborts on every panic outside [`catch`]. That
-//! includes panics on sled's background threads, whose effects are unknown.
+//! Catching sled's panics requires unwinding, so release builds unwind too. [`abort_on_panic`] then aborts on
+//! every panic outside [`catch`]. That includes panics on sled's background threads, whose effects are
+//! unknown.
 
 use std::any::Any;
 use std::cell::Cell;

@@ -2,8 +2,8 @@
 //!
 //! The state yields changed records in arbitrary order. Applying them unsorted would rewrite each block many
 //! times, so they are buffered, sorted and spilled to run files, which are merged on read. Runs with higher
-//! numbers are newer. The [`super::manifest`] lists the live runs. If a crash interrupts their compaction
-//! into blocks, it is simply repeated.
+//! numbers are newer. The [`super::manifest`] lists the live runs. If a crash interrupts the compaction of
+//! runs into blocks, the compaction is repeated later.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -24,7 +24,8 @@ use quorate_core::record_file::{
 
 /// Chunk size in bytes. It is small because a merge keeps one chunk of every run in memory.
 const CHUNK: usize = 64 << 10;
-/// A run is synced after this many bytes, which bounds the delay for log syncs on the same disk.
+/// A run file is synced whenever this many bytes have been written. Syncing much more at once would delay
+/// syncs of the Raft log on the same disk.
 const UNSYNCED_MAX: u64 = 1 << 20;
 
 /// Returns the file name of run `number`.
@@ -62,7 +63,7 @@ fn write_run(
     if written.is_err()
         && let Err(error) = DiskFiles.remove(&directory.join(file_name(number)))
     {
-        // The next open removes the file.
+        // A warning is enough, because the file is removed when the store is next opened.
         tracing::warn!(number, %error, "failed to remove an incomplete checkpoint run file");
     }
     written
@@ -194,7 +195,8 @@ impl Run {
         }
         let damage = |error| piece_error(&self.path, self.offset, error);
         let record = record_file::records(&self.chunk[self.position..]).next();
-        let (key, value) = record.expect("bytes are left").map_err(damage)?;
+        let (key, value) =
+            record.expect("the chunk has unread bytes, so it yields a record").map_err(damage)?;
         self.position += 5 + key.len() + value.map_or(0, <[u8]>::len);
         let value = value.map(|value| self.chunk.slice_ref(value));
         self.next = Some(RecordWrite { key: self.chunk.slice_ref(key), value });

@@ -8,12 +8,12 @@
 //! ```
 //!
 //! A small checkpoint is committed as one sled batch of blocks and metadata. A large one would rewrite nearly
-//! every block, so it is written as sorted runs and committed by replacing the manifest. Runs overlay the
-//! blocks, newest on top. When there are many runs, they are merged into one. When they are as large as the
-//! blocks, both are compacted into new blocks. This is a log-structured merge (O'Neil et al. 1996); a pass
-//! through sled costs ten times as much as merging files. A compaction interrupted by a crash is repeated. A
-//! complete new checkpoint, from compaction or from a peer's snapshot, is built next to the current one and
-//! activated by replacing CURRENT.
+//! every block, so it is written as sorted runs and committed by replacing the manifest. A change in a run
+//! overrides the blocks and all older runs. When there are many runs, they are merged into one. When the runs
+//! are as large as the blocks, runs and blocks are compacted into new blocks. This is a log-structured merge
+//! (O'Neil et al. 1996). Merging comes first because rewriting data in sled costs ten times as much as
+//! merging files. A compaction interrupted by a crash is repeated. A complete new checkpoint, from compaction
+//! or from a peer's snapshot, is built next to the current one and activated by replacing CURRENT.
 //!
 //! An open sled database keeps about 80 MB of buffers and pages for a large tree, yet is used for only a few
 //! seconds per minute. It is therefore closed while idle.
@@ -41,11 +41,13 @@ const BUFFER_BYTES: usize = 8 << 20;
 /// A checkpoint that rewrites more bytes of blocks than this is committed as runs. A larger batch would fill
 /// too many of sled's buffers at once (see [`super::database`]).
 const BATCH_BYTES: usize = 2 << 20;
-/// Above this many runs, they are merged into one, because startup must read them all.
+/// When there are more runs than this, they are merged into one, because startup must read every run.
 const RUNS_MAX: usize = 12;
-/// Runs larger than this multiple of the blocks' size are compacted into blocks without being merged first.
+/// When the runs' total size exceeds this multiple of the blocks' total size, the runs are compacted into the
+/// blocks directly, without first being merged into one run.
 const RUNS_SHARE: u64 = 2;
-/// Number of blocks that the reader thread may read ahead of the visitor.
+/// During a scan, the thread that reads from sled may be this many blocks ahead of the thread that processes
+/// the records.
 const BLOCKS_AHEAD: usize = 64;
 
 /// A [`CheckpointStore`] in a directory on disk. Clones share the store.
@@ -69,7 +71,8 @@ struct Current {
     runs: Range<u32>,
     /// Total size of the blocks in bytes. Measured by the last full scan and adjusted on each write.
     blocks_bytes: u64,
-    /// Incremented by every `begin` and every replacement. Only the latest ticket is valid.
+    /// The only valid [`Ticket`]. It is incremented whenever a checkpoint begins or a replacement is
+    /// installed.
     ticket: u64,
     staged: Staged,
 }
@@ -84,7 +87,7 @@ impl Current {
 struct Staged {
     changes: Vec<RecordWrite>,
     bytes: usize,
-    /// The number of the next run to write. It follows the runs of earlier checkpoints.
+    /// The number of the next run file to write. Numbering continues from the runs of earlier checkpoints.
     next_run: u32,
 }
 
@@ -136,7 +139,7 @@ impl SledCheckpoints {
     /// The store must not be open.
     pub fn set_aside(directory: &Path) -> Result<PathBuf, CheckpointError> {
         let free = (1_u32..).map(|number| directory.join(format!("damaged-{number}")));
-        let aside = free.into_iter().find(|path| !path.exists()).expect("numbers do not run out");
+        let aside = free.into_iter().find(|path| !path.exists()).expect("an unused directory name exists");
         DiskFiles.create_directory(&aside).map_err(CheckpointError::io("create", &aside))?;
         let names = DiskFiles.list(directory).map_err(CheckpointError::io("list", directory))?;
         for name in names.iter().filter(|name| is_ours(name)) {
@@ -172,14 +175,15 @@ impl SledCheckpoints {
         self.compact(meta)
     }
 
-    /// Merges or compacts the runs if they are too many or larger than the blocks. Skips this if disk space
-    /// is short, because the checkpoint is already durable.
+    /// Merges the runs if there are too many, and compacts them into the blocks if they are larger than the
+    /// blocks. Both steps are skipped if disk space is low, which is safe because the checkpoint is already
+    /// durable.
     fn compact(&self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let directory = &self.0.directory;
         let (runs, blocks_bytes) = {
             let current = self.current();
-            // Assume a minimum size for the blocks. A small tree's runs mostly hold short-lived change log
-            // records.
+            // Treat the blocks as having a minimum size, so that a small tree is not compacted constantly.
+            // Its runs mostly hold change log records that will soon be deleted.
             let blocks_min = (RUNS_MAX * self.0.buffer_bytes) as u64;
             (current.runs.clone(), current.blocks_bytes.max(blocks_min))
         };
@@ -203,9 +207,9 @@ impl SledCheckpoints {
         Ok(())
     }
 
-    /// Compacts the blocks and `runs_bytes` bytes of runs into new blocks. Returns false if disk space is
-    /// short. The old blocks are never overwritten, so they and the runs stay intact after a power loss or a
-    /// full disk.
+    /// Compacts the blocks and the runs, whose total size is `runs_bytes`, into new blocks. Returns false if
+    /// disk space is low. The old blocks are never overwritten, so they and the runs stay intact after a
+    /// power loss or a full disk.
     fn apply_runs(&self, runs_bytes: u64, meta: &CheckpointMeta) -> Result<bool, CheckpointError> {
         let bytes = runs_bytes.saturating_add(self.current().blocks_bytes);
         let Some(applied) = self.0.if_space_available(bytes, || self.applied(meta))? else {
@@ -248,7 +252,7 @@ impl Shared {
         if runs.is_empty() && database.meta()? != meta {
             return Err(CheckpointError::damaged(
                 &path,
-                "its metadata changed while the database was closed",
+                "the checkpoint's metadata changed while the database was closed",
             ));
         }
         Ok(open.insert(Arc::new(database)).clone())
@@ -282,19 +286,19 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs optional `work` that needs up to `bytes` of disk space, or returns `None` if space is short.
-    /// Twice that amount must be free, because the log needs space too.
+    /// Runs optional `work` that needs up to `bytes` of disk space, or returns `None` if disk space is low.
+    /// The work starts only if twice `bytes` is free, so that space remains for the log.
     fn if_space_available<T>(
         &self,
         bytes: u64,
         work: impl FnOnce() -> Result<T, CheckpointError>,
     ) -> Result<Option<T>, CheckpointError> {
         let free = free_bytes(&self.directory);
-        let waits = |why: &dyn std::fmt::Display| {
+        let waits = |reason: &dyn std::fmt::Display| {
             tracing::warn!(
                 needed_mb = bytes >> 20,
                 free_mb = free >> 20,
-                "checkpoint compaction was postponed: {why}. No data is at risk, but checkpoints use more disk space \
+                "checkpoint compaction was postponed: {reason}. No data is at risk, but checkpoints use more disk space \
                  and startup takes longer. Free some disk space"
             );
         };
@@ -351,7 +355,8 @@ impl CheckpointStore for SledCheckpoints {
     fn visit(&self, visitor: RecordVisitor<'_>) -> Result<(), CheckpointError> {
         let database = self.0.database()?;
         let runs = self.0.current().runs.clone();
-        // sled and the visitor take about equally long, so run them on separate threads.
+        // Reading blocks from sled takes about as long as visiting their records, so do the two on separate
+        // threads.
         std::thread::scope(|scope| {
             let (sender, blocks) = mpsc::sync_channel(BLOCKS_AHEAD);
             let reading = &database;
@@ -456,12 +461,14 @@ impl Replacement for SledReplacement {
             (current.runs, current.blocks_bytes) = (0..0, self.bytes);
             (open.replace(Arc::new(database)), number)
         };
-        // sled stops its threads when its last handle is dropped.
+        // Close the old database before its files are removed. sled stops its threads when its last handle is
+        // dropped.
         drop(old);
-        // The manifest and the runs belong to the old checkpoint.
+        // Remove the manifest and the runs, which belong to the old checkpoint.
         Manifest::remove(directory)?;
         runs::remove_all_but(directory, &(0..0))?;
-        // Remove only the old directory, because another replacement may be in progress.
+        // Remove only the old checkpoint's directory. Any other directory may belong to a replacement in
+        // progress.
         let old = directory.join(name_of(number));
         DiskFiles.remove_directory(&old).map_err(CheckpointError::io("remove", &old))
     }
@@ -477,7 +484,7 @@ impl Drop for SledReplacement {
 
 fn remove_unfinished(path: &Path) {
     if let Err(error) = DiskFiles.remove_directory(path) {
-        // The next open removes the directory.
+        // A warning is enough, because the directory is removed when the store is next opened.
         tracing::warn!(path = %path.display(), %error, "failed to remove an incomplete checkpoint");
     }
 }
@@ -510,12 +517,12 @@ fn make_directory(directory: &Path) -> Result<(), CheckpointError> {
     directory.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Initialises a directory that has no CURRENT file. Fails if it holds a checkpoint, since CURRENT was then
-/// lost.
+/// Initialises a directory that has no CURRENT file. Fails if the directory holds a committed checkpoint,
+/// because that means that the CURRENT file was lost.
 fn begin_first(directory: &Path) -> Result<u64, CheckpointError> {
     for path in checkpoints_in(directory)?.values() {
-        // Only a database without metadata is safe to remove: a crash left it before CURRENT was first
-        // written.
+        // A database without metadata holds no checkpoint and is safe to remove. It is left over from a first
+        // startup that crashed before writing the CURRENT file.
         if Database::exists(path) && Database::open(path)?.meta()?.is_some() {
             let what = format!("a checkpoint exists, but the {CURRENT} file is missing");
             return Err(CheckpointError::damaged(path, what));
@@ -645,7 +652,7 @@ mod tests {
         }
         assert!(
             runs_max > RUNS_MAX / 2 && times_merged > 1 && times_applied > 1,
-            "{runs_max} runs, merged {times_merged} times, applied {times_applied} times"
+            "too little coverage: at most {runs_max} runs, {times_merged} merges, {times_applied} compactions"
         );
     }
 
@@ -700,7 +707,7 @@ mod tests {
         assert!(store.current().runs.len() <= 2, "runs of twice the blocks' size are compacted");
     }
 
-    /// Overwriting blocks in place could lose the only copy of their records in a power loss.
+    /// If compaction overwrote blocks in place, a power loss could destroy the only copy of their records.
     #[test]
     fn compaction_does_not_overwrite_the_old_blocks() {
         let directory = tempfile::tempdir().expect("a directory");
@@ -753,7 +760,8 @@ mod tests {
         replacement.seal(&meta(9)).expect("the write succeeds");
         replacement.finish().expect("the checkpoint is installed");
         drop(store);
-        // Simulate a crash between the replacement and its cleanup.
+        // Simulate a crash after the new checkpoint became current, but before the old manifest and run were
+        // removed.
         std::fs::write(directory.path().join(manifest::NAME), left_behind).expect("written");
         std::fs::write(directory.path().join(runs::file_name(0)), run).expect("written");
         let store = open();

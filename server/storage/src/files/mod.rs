@@ -40,7 +40,7 @@ pub trait Files: Send + Sync + 'static {
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
 }
 
-/// An open file. Reads and writes carry their offset: there is no cursor to share.
+/// An open file. Every read and write specifies its offset, so threads share no file position.
 pub trait File: Send + Sync {
     /// Returns the file's length in bytes.
     fn length(&self) -> io::Result<u64>;
@@ -59,15 +59,15 @@ pub fn read_exactly(file: &dyn File, offset: u64, length: usize) -> io::Result<V
     if read < length {
         return Err(io::Error::new(
             io::ErrorKind::UnexpectedEof,
-            format!("{length} bytes expected at offset {offset}, {read} found"),
+            format!("the file is too short: {length} bytes expected at offset {offset}, {read} found"),
         ));
     }
     Ok(buffer)
 }
 
-/// Reads a small file written by [`replace_whole`]. Syncs the directory first, because the writer may have
-/// been killed before its rename was durable. The result, including `NotFound`, therefore still holds after a
-/// power loss.
+/// Reads a small file written by [`replace_whole`]. Syncs the directory first, because the writing process
+/// may have been killed before its rename was durable. Without that sync, a later power loss could undo what
+/// this function returned, whether that is the contents or `NotFound`.
 pub fn read_whole(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     files.sync_directory(&parent(path)?)?;
     let file = files.open(path)?;
@@ -91,8 +91,8 @@ pub fn replace_whole(files: &dyn Files, path: &Path, bytes: &[u8]) -> io::Result
     files.sync_directory(&directory)
 }
 
-/// Returns the temporary name used while `path` is being written. Leftover temporary files are removed on
-/// open.
+/// Returns the temporary name that is used while `path` is being written. Temporary files left by a crash are
+/// removed later.
 pub fn temporary_name(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TEMPORARY_ENDING);

@@ -15,7 +15,7 @@ pub enum LogError {
     /// An I/O operation failed.
     #[error("cannot {action} {}: {source}", path.display())]
     Io {
-        /// The operation, as a verb.
+        /// The failed operation, as a verb such as "open".
         action: &'static str,
         /// The file or directory.
         path: PathBuf,
@@ -25,7 +25,7 @@ pub enum LogError {
     /// Data that was previously synced is corrupt.
     #[error("{} is damaged at offset {offset}: {what}. {ADVICE}", path.display())]
     Damaged {
-        /// The segment.
+        /// The path of the corrupt segment file.
         path: PathBuf,
         /// The byte offset of the first corrupt batch or field.
         offset: u64,
@@ -35,9 +35,9 @@ pub enum LogError {
     /// A required segment is missing.
     #[error("{} is missing: {what}. {ADVICE}", path.display())]
     Missing {
-        /// The segment, or the log's directory.
+        /// The path of the missing segment file, or of the log's directory if there are no segments.
         path: PathBuf,
-        /// The evidence that the segment existed.
+        /// An explanation of why the segment must exist.
         what: String,
     },
     /// The segment was written by a newer release.
@@ -46,7 +46,7 @@ pub enum LogError {
         path.display(), super::format::VERSION
     )]
     UnknownFormat {
-        /// The segment.
+        /// The path of the segment file.
         path: PathBuf,
         /// The segment's format version.
         version: u32,

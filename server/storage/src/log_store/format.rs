@@ -31,9 +31,10 @@ pub const ALIGNMENT: usize = 8;
 /// The byte that follows a batch's body. It is non-zero, so that recovery can distinguish a torn write from
 /// later corruption.
 pub const END_MARK: u8 = 0xa5;
-/// Bytes before a record's content.
+/// The size in bytes of a record's header: its tag and its length.
 pub const RECORD_HEADER: usize = 5;
-/// Bytes of an entry record's content before the payload: checksum, term, member, index.
+/// The size in bytes of the fields that precede an entry's payload: checksum, term, leader's member id and
+/// index.
 const ENTRY_FIELDS: usize = 28;
 /// Maximum length of a batch's body in bytes. A header with a larger length is corrupt.
 pub const BODY_LIMIT: usize = 128 << 20;
@@ -50,7 +51,7 @@ pub struct Malformed(pub String);
 pub struct SegmentHeader {
     /// The segment's number, which must match its file name.
     pub number: u64,
-    /// The sequence number of its first batch.
+    /// The sequence number of the segment's first batch.
     pub first_sequence: u64,
 }
 
@@ -252,9 +253,9 @@ pub enum Control {
     Vote(Vote),
     /// All entries after this id were removed. `None` removes every entry.
     Truncate(Option<LogId>),
-    /// Everything up to this id was purged.
+    /// All entries up to and including this id were purged.
     Purge(LogId),
-    /// Everything up to this id is known to be committed.
+    /// All entries up to and including this id are known to be committed.
     Committed(Option<LogId>),
     /// The last record of a segment. It is written only after the next segment has been created.
     Sealed,
@@ -291,8 +292,8 @@ pub fn records(body: &[u8]) -> impl Iterator<Item = Result<Record, Malformed>> +
     })
 }
 
-/// Decodes one entry record, as found at its location in a segment, and verifies its own checksum.
-/// The payload shares `record`'s memory.
+/// Decodes a single entry record that was read from a segment, and verifies the entry's checksum. The
+/// returned payload shares `record`'s memory.
 pub fn decode_entry(record: &Bytes) -> Result<Entry, Malformed> {
     let (tag, content) = split_record(record)?;
     let id = entry_id(tag, content)?;
@@ -352,7 +353,9 @@ fn decode_record(tag: u8, content: &[u8], offset: usize, length: usize) -> Resul
 
 fn entry_id(tag: u8, content: &[u8]) -> Result<LogId, Malformed> {
     if !matches!(tag, tag::BLANK | tag::NORMAL | tag::MEMBERSHIP) || content.len() < ENTRY_FIELDS {
-        return Err(Malformed("the record is not a log entry".into()));
+        return Err(Malformed(
+            "expected a log entry, but the record has another type or is too short".into(),
+        ));
     }
     let leader = LeaderId::new_committed(u64_at(content, 4), u64_at(content, 12));
     Ok(LogId::new(leader, u64_at(content, 20)))
@@ -424,7 +427,9 @@ mod tests {
         assert!(header.matches(9, &body));
         let read: Vec<Record> = records(&body).collect::<Result<_, _>>().expect("records");
         assert!(matches!(&read[0], Record::Control(Control::Vote(vote)) if *vote == Vote::new(4, 1)));
-        let Record::Entry { id, offset, length: found } = &read[1] else { panic!("an entry") };
+        let Record::Entry { id, offset, length: found } = &read[1] else {
+            panic!("the second record must be an entry")
+        };
         assert_eq!((id.index, *found), (7, length));
         assert_eq!(
             decode_entry(&body.slice(*offset..offset + length)).expect("the data is valid"),
@@ -448,14 +453,14 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            assert!(decode_entry(&Bytes::from(bad)).is_err(), "bit {bit}");
+            assert!(decode_entry(&Bytes::from(bad)).is_err(), "flipping bit {bit} was not detected");
         }
     }
 
     #[test]
     fn malformed_records_are_errors() {
         for body in [&[1u8][..], &[4, 255, 255, 255, 255], &[77, 0, 0, 0, 0], &[4, 1, 0, 0, 0, 9]] {
-            assert!(records(body).any(|record| record.is_err()), "{body:?}");
+            assert!(records(body).any(|record| record.is_err()), "a malformed record was accepted: {body:?}");
         }
     }
 }

@@ -31,7 +31,7 @@ impl Locations {
         if self.locations.is_empty() {
             self.first = index;
         }
-        debug_assert_eq!(index, self.end(), "the log has no holes");
+        debug_assert_eq!(index, self.end(), "log indexes must be consecutive");
         self.locations.push_back(location);
     }
 

@@ -11,7 +11,7 @@
 //! - Nothing is reported as durable before it has been synced. A vote is not even readable until then.
 //! - After a failed write or sync, nothing more is written and every later write returns that error.
 //! - Indexes are contiguous. An append that would leave a gap or overwrite an entry is rejected.
-//! - The disk holds the segments with unpurged entries, and at most one more.
+//! - The disk holds only the segments that contain unpurged entries, plus at most one other segment.
 
 pub mod error;
 pub mod format;
@@ -56,7 +56,7 @@ pub struct LogOptions {
     pub directory: PathBuf,
     /// The file system to use.
     pub files: Arc<dyn Files>,
-    /// About this many bytes of recent entries stay in memory.
+    /// The approximate size limit in bytes of the in-memory cache of recent entries.
     pub cache_bytes: usize,
     /// A new segment is started once the active one has this many bytes. Disk space is reclaimed in whole
     /// segments.
@@ -66,7 +66,7 @@ pub struct LogOptions {
     pub growth_bytes: u64,
     /// Where the writer runs.
     pub writer: WriterMode,
-    /// Records the time to write and sync each batch.
+    /// The histogram that records the time to write and sync each batch.
     pub sync_histogram: Option<Histogram>,
 }
 
@@ -101,8 +101,8 @@ impl std::fmt::Debug for TaskHooks {
 pub enum OpenMode {
     /// Create a log for a new member. Fails if one exists.
     New,
-    /// Open an existing member's log. Fails if it is missing or empty, because votes and entries would be
-    /// lost.
+    /// Open an existing member's log. Fails if the log is missing or empty, because that means that the
+    /// member has lost its vote and entries.
     Existing,
 }
 
@@ -143,11 +143,12 @@ enum Worker {
 }
 
 impl LogStore {
-    /// Opens or creates the log, depending on `begin`.
+    /// Opens an existing log or creates a new one, as selected by `begin`.
     ///
     /// # Errors
     ///
-    /// Every [`LogError`] names the file, the offset where there is one, and what to do.
+    /// Fails if the log is corrupt, missing or inaccessible, or if it exists although `begin` is `New`. The
+    /// [`LogError`] names the file and, where possible, the offset and the remedy.
     pub fn open(options: LogOptions, begin: OpenMode) -> Result<(LogStore, LogOpened), LogError> {
         let files = options.files.clone();
         let directory = options.directory.clone();
@@ -210,11 +211,12 @@ impl LogStore {
     }
 
     /// Reconciles the log with a checkpoint at `applied`. Call this before Raft starts, to recover from a
-    /// crash between installing a snapshot and purging the log. If the log has a different entry at that
-    /// index, that entry and all later ones conflict with the committed snapshot and are removed.
+    /// crash between installing a snapshot and purging the log. If the log has a different entry at
+    /// `applied.index`, that entry and all later ones conflict with the committed snapshot and are removed.
     ///
-    /// Raft itself purges a log that ends before that index, unless the last entry has a later term. Raft
-    /// compares terms first and would then append at the wrong index, so such a log is purged here.
+    /// If the log ends before `applied.index`, Raft normally purges it. But Raft compares terms first, so it
+    /// would keep a log whose last entry has a later term than `applied`, and then append at the wrong index.
+    /// Such a log is purged here.
     pub async fn reconcile_with_checkpoint(&mut self, applied: LogId) -> io::Result<()> {
         let state = lock(&self.view).state.clone();
         if applied.index < state.first_index() {
@@ -235,14 +237,14 @@ impl LogStore {
         }
         let last = lock(&self.view).state.last;
         if last > Some(applied) {
-            tracing::warn!(%applied, "purging the log: it ends before the checkpoint but in a later term");
+            tracing::warn!(%applied, "purging the log: its last entry has a lower index but a later term than the checkpoint");
             self.purge(applied).await?;
             is_changed = true;
         }
         if is_changed { self.flush().await } else { Ok(()) }
     }
 
-    /// Applies `accept` to the readers' view, then submits `job` to the writer.
+    /// Calls `accept` to update the readers' view of the log, then submits `job` to the writer.
     ///
     /// # Cancel safety
     ///
@@ -269,8 +271,8 @@ impl LogStore {
         Ok(())
     }
 
-    /// Updates the readers' view. The lock is released before the writer is woken, since the writer takes it
-    /// first.
+    /// Updates the readers' view of the log. The view's lock is released before the writer is woken, because
+    /// the writer needs that lock immediately.
     fn accept(&self, change: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
         let mut view = lock(&self.view);
         view.check()?;
@@ -279,7 +281,8 @@ impl LogStore {
 }
 
 impl Drop for LogStore {
-    /// Waits for the queued jobs to be written, so that the directory is never open twice.
+    /// Waits for the queued jobs to be written, so that the log's directory is no longer in use when it is
+    /// reopened.
     fn drop(&mut self) {
         if let Worker::Thread { queue, thread } = &mut self.worker {
             queue.take();
@@ -308,8 +311,8 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         result.await.unwrap_or_else(|_| Err(writer_gone()))
     }
 
-    /// Updates the commit index in memory. It is persisted with the next batch. Losing it is safe, because
-    /// the member learns it again from the leader.
+    /// Updates the commit index in memory. The index is persisted with the next batch. Losing it in a crash
+    /// is safe, because the member learns it again from the leader.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let mut view = lock(&self.view);
         view.check()?;
@@ -332,13 +335,15 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.send(job, move |view| view.append(&seen)).await
     }
 
-    /// Returns before the truncation is durable. This is safe because later appends become durable after it.
-    /// A crash in between only restores entries that the leader will truncate again.
+    /// Returns before the truncation is durable. This is safe because the writer keeps the order of jobs: no
+    /// later append becomes durable before the truncation. An earlier crash only restores entries that the
+    /// leader will truncate again.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         self.send(Job::Truncate { after: last_log_id }, |view| view.truncate(last_log_id)).await
     }
 
-    /// Purges entries up to `upto`. The caller must have a durable checkpoint at or above it.
+    /// Purges the entries up to and including `upto`. The caller must have a durable checkpoint that includes
+    /// `upto`.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         let purge = |view: &mut View| {
             view.purge(upto);

@@ -2,7 +2,8 @@
 //!
 //! Readers can run concurrently. Recent entries come from the cache. Older entries are read from the
 //! segments, about a megabyte at a time, and each is verified against its checksum. Such reads block the
-//! calling thread. They occur only at startup and when a peer lags behind the cache.
+//! calling thread. They occur only at startup and when a lagging peer needs entries that are no longer
+//! cached.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -66,7 +67,8 @@ impl LogReader {
         }
     }
 
-    /// Returns the sequence number of the batch that is being written, if any. It stays the same while the disk hangs.
+    /// Returns the sequence number of the batch that is being written, if any. If repeated calls return the
+    /// same number for a long time, the disk is stalled.
     pub fn write_in_progress(&self) -> Option<u64> {
         lock(&self.view).writing
     }

@@ -13,10 +13,11 @@
 //!
 //! Recovered data may exist only in the page cache, if the previous process was killed before a sync or its
 //! sync failed. Raft will rely on that data, so [`recover`] makes it durable before returning. The writer
-//! syncs each batch before the next and stops after a failure, so only a little can be unsynced: the last
+//! syncs each batch before the next and stops after a failure, so only these parts can be unsynced: the last
 //! batch (with the segment header, if it is the first batch), the zeros after it, the previous segment's
 //! seal, and directory entries. Syncing is not enough, because the kernel marks pages clean after a failed
-//! write-back. These bytes are therefore rewritten before both files and the directory are synced.
+//! write-back. Recovery therefore rewrites these bytes, and then syncs the last two segments and the
+//! directory.
 
 use std::collections::VecDeque;
 use std::io;
@@ -46,7 +47,7 @@ pub struct Recovered {
     pub active: ActiveSegment,
     /// The next batch's sequence number.
     pub next_sequence: u64,
-    /// The file and offset at which a torn batch was truncated, if any. The caller logs this.
+    /// The file and offset at which a torn batch was truncated, if any. The caller logs the truncation.
     pub cut: Option<(PathBuf, u64)>,
 }
 
@@ -161,7 +162,8 @@ struct Replay {
     next_sequence: u64,
     /// Whether the last replayed segment is sealed.
     sealed: bool,
-    /// The offset of the last write to the last replayed segment: its last batch, or its header.
+    /// The offset at which the last write to the most recently replayed segment began: the offset of its last
+    /// batch, or 0 if that batch was written together with the segment header.
     last_write: u64,
     /// The offset after the last valid batch of the last replayed segment.
     end: u64,
@@ -210,7 +212,8 @@ impl Replay {
             self.check_padding(&mut window, &path, at, batch)?;
         }
         if self.inherited.is_none() {
-            // The first batch was synced together with the header, so it cannot be torn.
+            // The first batch is synced before the segment gets its final name, so an invalid first batch is
+            // corrupt, not torn.
             return Err(LogError::damaged(&path, self.end, "the segment's first batch is invalid"));
         }
         Ok(())
@@ -300,11 +303,11 @@ impl Replay {
         let before = inherited.last.map(|id| id.index);
         if self.first_segment > 1 && before > self.state.purged.map(|id| id.index) {
             let path = directory.join(segment::file_name(self.first_segment - 1));
-            let what = "it contained entries that had not been purged".into();
+            let what = "the segment contained entries that had not been purged".into();
             return Err(LogError::Missing { path, what });
         }
-        // Discard a commit index beyond the durable entries. Clamping it would be wrong, because the current
-        // last entry may not be committed.
+        // Discard a commit index that is beyond the last durable entry. Lowering it to that entry would be
+        // wrong, because that entry may not be committed.
         if self.state.committed > self.state.last {
             self.state.committed = None;
         }

@@ -8,8 +8,8 @@ use super::error::LogError;
 use super::format::{SEGMENT_HEADER, SegmentHeader};
 use crate::files::{self, File, Files};
 
-/// Segments grow in multiples of this many bytes. Any other length means that the file was truncated
-/// externally.
+/// Segment files grow in multiples of this many bytes. If a file's length is not such a multiple, something
+/// other than Quorate has truncated it.
 pub const PAGE: u64 = 4096;
 /// Maximum number of zero bytes per write during preallocation.
 const ZEROS: usize = 64 << 10;
@@ -77,7 +77,7 @@ impl ActiveSegment {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 return Err(LogError::io("remove", &unfinished)(error));
             }
-            // A leftover from a crash was removed, or there was none.
+            // Either a temporary file left by a crash was removed, or no such file existed.
             _ => {}
         }
         let file = files.create(&unfinished).map_err(LogError::io("create", &unfinished))?;
@@ -88,8 +88,8 @@ impl ActiveSegment {
         Ok(active)
     }
 
-    /// Syncs the segment and then renames it to its final name, so that a file with a segment name always
-    /// starts out valid.
+    /// Syncs the segment and then renames it to its final name. A file with a segment's name therefore always
+    /// has a valid header and first batch, even after a crash.
     pub fn publish(&self, files: &dyn Files, directory: &Path) -> Result<(), LogError> {
         let path = &self.segment.path;
         self.segment.sync()?;
@@ -101,9 +101,8 @@ impl ActiveSegment {
 
     /// Appends bytes without syncing.
     ///
-    /// The file is first extended with zeros. Its length is therefore always a multiple of [`PAGE`], and a
-    /// torn write leaves zeros in place of the missing bytes, which lets recovery distinguish it from
-    /// corruption.
+    /// If necessary, the file is first extended with zeros to a multiple of [`PAGE`]. A torn write therefore
+    /// leaves zeros in place of the missing bytes, which lets recovery distinguish it from corruption.
     pub fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.end + bytes.len() as u64;
         // Round up, so that the file length is a multiple of `PAGE` for any configured step.
@@ -130,7 +129,7 @@ mod tests {
         assert!(file_name(9) < file_name(10));
         assert_eq!(parse_file_name(&file_name(42)), Some(42));
         for other in ["log-42.seg", "log-0000000000000042.seg.tmp", "LOCK", "log-000000000000004x.seg"] {
-            assert_eq!(parse_file_name(other), None, "{other}");
+            assert_eq!(parse_file_name(other), None, "{other} is not a segment name");
         }
     }
 }

@@ -10,10 +10,10 @@ use crate::types::{LogId, Vote};
 /// - `committed` may lag behind the true commit index, but never exceeds it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct State {
-    // The order is part of the stored format: append only.
+    // The order of these fields is part of the on-disk format. Add new fields only at the end.
     /// The last saved vote.
     pub vote: Option<Vote>,
-    /// The last id known to be committed when this was written.
+    /// The id of the last entry that is known to be committed.
     pub committed: Option<LogId>,
     /// The id of the last purged entry.
     pub purged: Option<LogId>,
@@ -88,7 +88,7 @@ mod tests {
     #[test]
     fn entries_have_no_holes() {
         let mut state = State::default();
-        state.append(id(1, 1)).expect("any first index");
+        state.append(id(1, 1)).expect("a new log accepts any first index");
         state.append(id(1, 2)).expect("the index is consecutive");
         assert!(state.append(id(1, 4)).is_err());
         assert!(state.append(id(1, 2)).is_err());
@@ -111,6 +111,6 @@ mod tests {
         assert!(state.purge(id(2, 8)));
         assert_eq!(state.last, Some(id(2, 8)));
         assert!(!state.purge(id(2, 7)));
-        state.append(id(3, 9)).expect("follows the purge");
+        state.append(id(3, 9)).expect("the index follows the last purged entry");
     }
 }

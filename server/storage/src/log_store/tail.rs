@@ -9,9 +9,10 @@
 //! intact, only data after the end of its body is considered. Otherwise, a later batch counts only if its
 //! checksums are valid and its sequence number is possible at its offset.
 //!
-//! Limitations: corruption is mistaken for a torn write if it zeroes a whole sector of the last batch, or the
-//! header's sector of the batch before a torn one. A torn batch is reported as corrupt if it lost its header
-//! and its client data contains a batch with valid checksums and a possible sequence number.
+//! There are two limitations. Corruption is mistaken for a torn write if it zeroes a whole sector of the last
+//! batch. The same happens if the last batch is torn and corruption zeroes the sector with the preceding
+//! batch's header. Conversely, a torn batch is reported as corrupt if it lost its header and its client data
+//! contains a batch with valid checksums and a possible sequence number.
 
 use std::ops::Range;
 
@@ -21,11 +22,12 @@ use super::segment::Segment;
 use super::window::Window;
 use crate::files;
 
-/// Maximum bytes per write.
+/// The maximum number of bytes per write when clearing or rewriting part of a segment.
 const STEP: usize = 64 << 10;
 /// The size in bytes of a batch that has one empty record.
 const SMALLEST_BATCH: u64 = (BATCH_HEADER + RECORD_HEADER + 1).next_multiple_of(ALIGNMENT) as u64;
-/// The unit of atomic writes in a power loss, in bytes.
+/// The size of a disk sector in bytes. In a power loss, each sector is written either completely or not at
+/// all.
 const SECTOR: u64 = 512;
 
 /// The contents of a segment after its last valid batch.
@@ -37,8 +39,9 @@ pub enum Tail {
     Torn,
 }
 
-/// Classifies the bytes after `end`, the end of the last valid batch in an unsealed segment. `sequence` is
-/// the number of the batch expected there. Fails if the bytes indicate corruption.
+/// Classifies the bytes after offset `end`, where the last valid batch of an unsealed segment ends.
+/// `sequence` is the sequence number that a batch at `end` should have. Fails if the bytes indicate
+/// corruption.
 pub fn classify(segment: &Segment, end: u64, sequence: u64) -> Result<Tail, LogError> {
     let damaged = |what: String| Err(LogError::damaged(&segment.path, end, what));
     if last_byte_set(segment, end)?.is_none() {
@@ -56,7 +59,7 @@ pub fn classify(segment: &Segment, end: u64, sequence: u64) -> Result<Tail, LogE
     }
     let header_end = end + BATCH_HEADER as u64;
     if last_byte_set(segment, header_end)?.is_none() {
-        // A header followed only by zeros was never completely written.
+        // Only zeros follow the header, so the batch was never completely written.
         return Ok(Tail::Torn);
     }
     let Some(batch) = header else {
@@ -117,8 +120,9 @@ pub fn batch_headers(segment: &Segment, from: u64, limit: usize) -> Result<Vec<u
     Ok(found)
 }
 
-/// Returns the offset of a valid batch after the invalid batch `sequence` at `end`. Its sequence number must
-/// be higher than `sequence`, by no more than the number of batches that fit in between.
+/// Searches for a valid batch after the invalid one at offset `end`, and returns its offset. `sequence` is
+/// the invalid batch's sequence number. A match must have a higher sequence number, and the difference must
+/// not exceed the number of batches that fit between the two offsets.
 fn valid_batch_after(segment: &Segment, end: u64, sequence: u64) -> Result<Option<u64>, LogError> {
     let read_error = |error| LogError::io("read", &segment.path)(error);
     let mut headers = Window::new(segment.file.as_ref(), segment.length);
@@ -158,7 +162,8 @@ fn last_byte_set(segment: &Segment, from: u64) -> Result<Option<u64>, LogError> 
     Ok(found)
 }
 
-/// Returns whether the part of `range` in any one sector is all zeros, which means that it was never written.
+/// Splits `range` at sector boundaries and returns whether any piece contains only zeros. Such a piece is
+/// taken to be a sector that a torn write never reached.
 fn misses_a_sector(segment: &Segment, range: Range<u64>) -> Result<bool, LogError> {
     let mut window = Window::new(segment.file.as_ref(), segment.length);
     let mut offset = range.start;

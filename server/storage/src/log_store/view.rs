@@ -3,8 +3,9 @@
 //! - An accepted entry that is not on the disk yet is in the cache, so reads never wait.
 //! - The cache is a contiguous tail of the log. When it exceeds its size limit, the oldest entries that are
 //!   already on disk are evicted.
-//! - `locations` reflects the disk, so it may still contain entries that were truncated in `state`. Their
-//!   indexes are above `state.last` or are cached again, so they are never looked up.
+//! - `locations` reflects the disk, so it may still contain entries that were truncated in `state`. These
+//!   stale locations are never looked up: each such index is either above `state.last` or belongs to a newer
+//!   entry in the cache.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,7 +22,8 @@ const ENTRY_OVERHEAD: usize = 64;
 
 /// The log as readers see it.
 pub struct View {
-    /// The state after the last accepted job, except that the vote is the last durable one.
+    /// The log state after the last accepted job. The exception is the vote, which changes only once it is
+    /// durable.
     pub state: State,
     /// The locations of the entries on disk.
     pub locations: Locations,
@@ -38,7 +40,7 @@ pub struct View {
     cache_bytes_max: usize,
     /// Entries from this index on may not be on the disk yet.
     unwritten_from: u64,
-    /// Truncations that were accepted and not yet written.
+    /// The number of truncations that were accepted but are not on disk yet.
     truncations_pending: usize,
 }
 
@@ -147,7 +149,7 @@ impl View {
     pub fn find(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Found> {
         let end = range.end.min(self.state.next_index().unwrap_or(0));
         let cached_from = self.cached_from(end);
-        // A log that was never purged may begin at any index.
+        // If the log was never purged, its first entry may have any index, so use the lowest stored index.
         let first = match self.state.purged {
             Some(_) => self.state.first_index(),
             None => self.locations.first().unwrap_or(cached_from).min(cached_from),
@@ -159,7 +161,9 @@ impl View {
             let location = self.locations.get(index);
             let segment = location.and_then(|location| self.segment(u64::from(location.segment)));
             let (Some(location), Some(segment)) = (location, segment) else {
-                return Err(io::Error::other(format!("entry {index} is neither in memory nor on the disk")));
+                return Err(io::Error::other(format!(
+                    "cannot read the log: entry {index} is neither in memory nor on the disk"
+                )));
             };
             bytes += location.length as usize + ENTRY_OVERHEAD;
             found.on_disk.push((segment.clone(), location));
@@ -197,7 +201,7 @@ fn cost(entry: &Entry) -> usize {
     ENTRY_OVERHEAD
         + match &entry.payload {
             EntryPayload::Normal(payload) => payload.len(),
-            // Memberships are few and small.
+            // Ignore the size of membership entries, because they are rare and small.
             EntryPayload::Blank | EntryPayload::Membership(_) => 0,
         }
 }

@@ -4,7 +4,7 @@ use std::io;
 
 use crate::files::File;
 
-/// Minimum bytes per read.
+/// The minimum number of bytes to read from the file when the buffer is refilled.
 const STEP: usize = 1 << 20;
 
 /// A buffered range of a file. It is refilled when a read falls outside it.

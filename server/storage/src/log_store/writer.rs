@@ -22,8 +22,8 @@ use super::view::View;
 use crate::types::{Entry, EntryPayload, IoFlushed, LogId, Vote};
 use quorate_runtime::log_throttle::SlowLog;
 
-/// No more jobs are added to a batch once it has this many payload bytes. This bounds the latency of its
-/// first job.
+/// No more jobs are added to a batch once it has this many payload bytes. The limit bounds how long the
+/// batch's first job waits for the write.
 const GROUP_BYTES: usize = 4 << 20;
 /// A batch takes at most this many jobs.
 const GROUP_JOBS: usize = 4096;
@@ -31,7 +31,8 @@ const GROUP_JOBS: usize = 4096;
 const BUFFER_KEPT: usize = 1 << 20;
 /// Bytes reserved in the batch buffer for headers and control records. The buffer grows if they need more.
 const BUFFER_SPARE: usize = 4 << 10;
-/// Maximum number of deleted segments queued for closing. Beyond that, the writer closes them itself.
+/// The maximum number of deleted segment files that may wait for the background thread that closes them. If
+/// more are deleted, the writer closes them itself.
 const CLOSING_MAX: usize = 64;
 
 /// A request to the writer.
@@ -117,8 +118,9 @@ impl Writer {
 
     /// Processes jobs until all senders are dropped.
     ///
-    /// The file system frees a deleted file when it is closed (unlink(2)), which takes tens of milliseconds for a
-    /// segment. A second thread closes them, so that no append waits for it.
+    /// The file system frees a deleted file's space when the file is closed (see unlink(2)), which takes tens
+    /// of milliseconds for a segment. A second thread closes deleted segments, so that appends are not
+    /// delayed.
     pub fn run(mut self, mut queue: mpsc::Receiver<Job>) {
         std::thread::scope(|scope| {
             let (closing, deleted) = std::sync::mpsc::sync_channel(CLOSING_MAX);
@@ -128,7 +130,8 @@ impl Writer {
             }
             while let Some(job) = queue.blocking_recv() {
                 for segment in self.process(&mut group(job, &mut queue)) {
-                    // If the closing thread cannot accept the segment, it is closed here.
+                    // If the closing thread's queue is full or the thread is not running, the segment is
+                    // closed here.
                     drop(closing.try_send(segment));
                 }
             }
@@ -260,7 +263,8 @@ impl Writer {
         }
         let committed = lock(&self.view).state.committed;
         let flush = jobs.iter().any(|job| matches!(job, Job::Flush { .. }));
-        // Defer a commit index beyond this batch until the batch that contains its entry.
+        // Write the commit index only if it has changed and its entry is in this batch or an earlier one.
+        // Otherwise a later batch writes it.
         let known = committed <= self.state.last && committed != self.state.committed;
         if known && (flush || !self.batch.is_empty()) {
             self.batch.add(&Control::Committed(committed))?;
@@ -289,9 +293,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts the next segment. The order matters: first the new segment is made durable with its state
-    /// record, then the old one is sealed, and only then are entries written. A seal therefore proves that
-    /// the next segment existed, and without a seal the next segment holds no acknowledged data.
+    /// Starts the next segment in three steps: make the new segment durable with its state record, seal the
+    /// old segment, and only then write entries to the new one. Recovery relies on this order. A seal proves
+    /// that the next segment existed, and without a seal the next segment holds no acknowledged data.
     fn rotate(&mut self) -> Result<(), LogError> {
         let header =
             SegmentHeader { number: self.active.segment.number + 1, first_sequence: self.next_sequence + 1 };
@@ -308,7 +312,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Deletes fully purged segments, oldest first so that a crash leaves no gap.
+    /// Deletes the segments whose entries have all been purged. The oldest is deleted first, so that a crash
+    /// leaves no gap in the segment numbers.
     fn remove_purged(&mut self, deleted: &mut Vec<Segment>) -> Result<(), LogError> {
         let Some(purged) = self.state.purged else { return Ok(()) };
         loop {
@@ -369,7 +374,7 @@ pub fn begin_segment(
     Ok(segment)
 }
 
-/// Locks the view. Nothing slow happens under this lock.
+/// Locks the readers' view of the log. No slow operation may run while this lock is held.
 pub fn lock(view: &Mutex<View>) -> MutexGuard<'_, View> {
     view.lock().expect("no code panics while it holds the view lock")
 }

@@ -81,9 +81,10 @@ impl SnapshotStore {
         }
         let temporary = files::temporary_name(&path);
         if let Err(error) = self.write_whole(checkpoints, &meta, &temporary) {
-            // Free the disk space now, because the next attempt may use a different file name.
-            if let Err(left) = self.remove_if_exists(&temporary) {
-                tracing::warn!("failed to remove an incomplete snapshot: {left}");
+            // Remove the incomplete file now. The next attempt may use a different file name and would not
+            // replace it.
+            if let Err(remove_error) = self.remove_if_exists(&temporary) {
+                tracing::warn!("failed to remove an incomplete snapshot: {remove_error}");
             }
             return Err(error);
         }
@@ -113,12 +114,12 @@ impl SnapshotStore {
         Ok(None)
     }
 
-    /// Opens a file for reading.
+    /// Opens the snapshot file at `path` for reading.
     pub fn reader(&self, path: &Path) -> Result<SnapshotReader, CheckpointError> {
         SnapshotReader::open(self.files.as_ref(), path)
     }
 
-    /// Reads a whole file, verifying each piece.
+    /// Reads a whole snapshot file, verifying each piece, and returns its metadata.
     fn verify(&self, path: &Path) -> Result<CheckpointMeta, CheckpointError> {
         let mut reader = self.reader(path)?;
         while reader.next_piece()?.is_some() {}
@@ -134,8 +135,8 @@ impl SnapshotStore {
         if self.has(path)? { self.remove(path) } else { Ok(()) }
     }
 
-    /// Writes the checkpoint to `path` and reads it back, so that an unreadable file never replaces a good
-    /// one.
+    /// Writes the checkpoint to `path` and verifies the file by reading it back, so that an unreadable
+    /// snapshot never replaces a valid one.
     fn write_whole(
         &self,
         checkpoints: &dyn CheckpointStore,

@@ -15,7 +15,7 @@ use crate::checkpoint::{
 };
 use crate::types::LogId;
 
-/// Opens the durable checkpoint in a directory.
+/// A function that opens the checkpoint store in a directory.
 pub type OpenCheckpoints =
     Arc<dyn Fn(&Path) -> Result<Arc<dyn CheckpointStore>, CheckpointError> + Send + Sync>;
 
@@ -27,8 +27,9 @@ pub struct OpenedCheckpoint {
     pub loaded: Option<(State, CheckpointMeta)>,
 }
 
-/// Opens the checkpoint in `directory` and loads it, for a log that was purged up to `log_purged`.
-/// For `index_seed` see [`State::with_index_seed`].
+/// Opens and loads the checkpoint in `directory`, rebuilding it if it is corrupt. `log_purged` is the last
+/// entry purged from the log, which the checkpoint must include. For `index_seed`, see
+/// [`State::with_index_seed`].
 ///
 /// # Errors
 ///

@@ -23,7 +23,7 @@ pub struct SnapshotReceiver {
 }
 
 /// A complete, verified and durable snapshot that is not the current checkpoint yet. Raft decides whether to
-/// install it. A late snapshot from a former leader is dropped.
+/// install it. For example, it discards a snapshot that arrives late from a former leader.
 pub struct ReceivedSnapshot {
     /// The snapshot's metadata.
     pub meta: CheckpointMeta,
@@ -33,7 +33,7 @@ pub struct ReceivedSnapshot {
 
 impl ReceivedSnapshot {
     /// Durably makes the snapshot the current checkpoint and returns its state. The caller must replace the
-    /// in-memory state with it before anything else is written.
+    /// in-memory state with the returned one before anything else is written.
     ///
     /// # Errors
     ///

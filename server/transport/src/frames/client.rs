@@ -25,12 +25,12 @@ use crate::security::dialer::Dialer;
 
 /// A stream fails when nothing arrives for this long, not even a keepalive.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for connecting, and again for the peer to echo the opening bytes.
+/// The timeout for connecting to a peer. The peer then has the same time to echo the opening bytes.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A pooled connection that has been idle for this long is closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// After this time, a peer that needed the gRPC fallback is tried with frames again, because it may have been
-/// upgraded.
+/// How long to use the gRPC fallback for a peer that does not support frames. Afterwards frames are tried
+/// again, because the peer may have been upgraded.
 const FALLBACK_DURATION: Duration = Duration::from_secs(10);
 
 type Connection = Framed<Box<dyn ByteStream>, Codec>;
@@ -56,11 +56,11 @@ pub struct FrameTransport {
 
 struct Shared {
     connector: Arc<dyn Connector>,
-    /// The transport for peers of older releases.
+    /// The gRPC transport, for peers whose release does not support this frame protocol.
     fallback: Arc<dyn PeerTransport>,
-    /// The connection pool for each peer address. An entry is dropped after a failure.
+    /// The connection pool for each peer address. A peer's pool is dropped when a call or stream to it fails.
     pools: Mutex<BTreeMap<String, Pool>>,
-    /// The byte counters for each peer address and stream kind. They are kept across failures.
+    /// The byte counters for each peer address and stream kind. They are kept when a connection fails.
     counters: Mutex<BTreeMap<(String, StreamKind), Arc<Counters>>>,
 }
 
@@ -68,7 +68,7 @@ struct Shared {
 struct Pool {
     /// Connections without a call in flight, each with the time at which it became idle.
     idle: Vec<(Instant, Connection)>,
-    /// When the peer was found to need the fallback.
+    /// When the peer was found not to support frames, so that the gRPC fallback is used.
     fallback_since: Option<Instant>,
 }
 
@@ -172,11 +172,11 @@ impl Shared {
             on_partial_message: Box::new(|| {}),
         };
         let (mut responses, sender) = split(socket, options);
-        // An empty first response accepts the stream.
+        // The peer signals that it accepts the stream by sending an empty first response.
         responses.next().await.ok_or_else(closed)??;
         let mut sending = Box::pin(sender.send_all(input.map(Frame::Message)));
         let mut is_sending = true;
-        // The task that polls for responses also sends, because a separate task would cost a task switch per
+        // Send from the task that polls for responses. A separate sending task would cost a task switch per
         // message.
         Ok(Box::pin(futures_util::stream::poll_fn(move |context| {
             if is_sending && let Poll::Ready(sent) = sending.as_mut().poll(context) {
@@ -209,7 +209,8 @@ impl Shared {
         };
         match timeout(CONNECT_TIMEOUT, exchange).await {
             Ok(Ok(response)) if response == purpose.opening() => Ok(Some(socket)),
-            // An HTTP/2 server sends its settings before it reads anything.
+            // Any other response comes from an older peer's gRPC server, which sends its HTTP/2 settings
+            // before it reads anything. Use the fallback for this peer.
             Ok(Ok(_)) => {
                 self.pools().entry(address.to_owned()).or_default().fallback_since = Some(Instant::now());
                 Ok(None)
@@ -224,7 +225,8 @@ impl Shared {
         let mut pools = self.pools();
         let idle = &mut pools.get_mut(address)?.idle;
         while let Some((since, mut connection)) = idle.pop() {
-            // The peer sends nothing unsolicited, so a readable connection has been closed.
+            // The peer never sends on an idle connection. If the connection is readable, the peer has closed
+            // it.
             if since.elapsed() < IDLE_MAX && connection.next().now_or_never().is_none() {
                 return Some(connection);
             }
@@ -240,8 +242,9 @@ impl Shared {
         pools.entry(address.to_owned()).or_default().idle.push((Instant::now(), connection));
     }
 
-    /// Drops a peer's pool after a failure: its other connections are probably broken too, and it may restart
-    /// with another release.
+    /// Drops a peer's connection pool after a failure. The other connections to that peer are probably broken
+    /// too. Whether it needs the gRPC fallback is also forgotten, because it may restart with a different
+    /// release.
     fn forget(&self, address: &str) {
         self.pools().remove(address);
     }

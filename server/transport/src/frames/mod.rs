@@ -28,7 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 const MAGIC: &[u8; 7] = b"quorate";
 /// The length of the magic bytes plus the purpose byte.
 const OPENING_BYTES: usize = MAGIC.len() + 1;
-/// The kinds of [`Frame`] on the wire.
+/// The kind bytes that identify each [`Frame`] variant on the wire.
 const MESSAGE: u8 = 0;
 const END: u8 = 1;
 const FAILED: u8 = 2;
@@ -41,7 +41,7 @@ enum Purpose {
     Calls,
     /// One stream.
     Stream(StreamKind),
-    /// One stream of frame format 1, opened by release 0.2.0.
+    /// One stream in frame format 1, which has no keepalives. Peers of release 0.2.0 open such streams.
     StreamWithoutKeepalives(StreamKind),
 }
 
@@ -87,7 +87,8 @@ enum Frame {
     End,
     /// The request failed, or the stream ends with this error.
     Failed(PeerError),
-    /// The sender is alive, and has received this many bytes of this stream's messages.
+    /// A sign that the sender is alive. `received` is the number of message bytes that it has received on
+    /// this stream.
     Keepalive { received: u64 },
 }
 
@@ -118,7 +119,7 @@ impl Decoder for Codec {
         let Some(mut frame) = self.lengths.decode(received)? else { return Ok(None) };
         let malformed = |what| io::Error::new(io::ErrorKind::InvalidData, what);
         if frame.is_empty() {
-            return Err(malformed("frame has no kind byte"));
+            return Err(malformed("invalid peer frame: the kind byte is missing"));
         }
         let kind = frame.split_to(1)[0];
         match kind {
@@ -126,11 +127,11 @@ impl Decoder for Codec {
             END => Ok(Some(Frame::End)),
             KEEPALIVE => <[u8; 8]>::try_from(&frame[..])
                 .map(|count| Some(Frame::Keepalive { received: u64::from_be_bytes(count) }))
-                .map_err(|_| malformed("keepalive frame has no valid byte count")),
+                .map_err(|_| malformed("invalid peer frame: a keepalive must contain an 8-byte count")),
             FAILED => postcard::from_bytes(&frame)
                 .map(|error| Some(Frame::Failed(error)))
-                .map_err(|_| malformed("cannot decode an error frame")),
-            _ => Err(malformed("unknown frame kind")),
+                .map_err(|_| malformed("invalid peer frame: cannot decode the error that it carries")),
+            _ => Err(malformed("invalid peer frame: unknown frame kind")),
         }
     }
 }
@@ -195,13 +196,13 @@ mod tests {
         ];
         let (mut codec, mut written) = (Codec::new(), BytesMut::new());
         for frame in sent.clone() {
-            codec.encode(frame, &mut written).expect("small frames");
+            codec.encode(frame, &mut written).expect("the frames are within the size limit");
         }
-        assert_eq!(written[..8], *b"\0\0\0\x04\0one", "docs/formats.md");
+        assert_eq!(written[..8], *b"\0\0\0\x04\0one", "the encoding must match docs/formats.md");
         let (mut arrived, mut read) = (BytesMut::new(), Vec::new());
         for byte in written {
             arrived.put_u8(byte);
-            read.extend(codec.decode(&mut arrived).expect("whole frames"));
+            read.extend(codec.decode(&mut arrived).expect("the frames are valid"));
         }
         assert_eq!(read, sent);
     }
@@ -210,8 +211,12 @@ mod tests {
     fn malformed_frames_are_rejected_without_allocating() {
         for broken in [&b"\0\0\0\0"[..], b"\0\0\0\x01\x09", b"\0\0\0\x02\x02\xff", b"\xff\xff\xff\xff\0"] {
             let mut arrived = BytesMut::from(broken);
-            Codec::new().decode(&mut arrived).expect_err("a broken frame");
-            assert!(arrived.capacity() < 1 << 10, "{broken:?} took {} bytes", arrived.capacity());
+            Codec::new().decode(&mut arrived).expect_err("a malformed frame is rejected");
+            assert!(
+                arrived.capacity() < 1 << 10,
+                "decoding {broken:?} allocated {} bytes",
+                arrived.capacity()
+            );
         }
     }
 

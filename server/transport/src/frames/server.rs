@@ -16,17 +16,18 @@ use super::{ByteStream, Codec, Frame, OPENING_BYTES, Purpose};
 use crate::peer::PeerSwitch;
 use crate::peer::StreamKind;
 
-/// How long a connection may take to send its opening.
+/// How long a new connection may take to send the protocol's opening bytes.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a call for this long is closed. The dialing side discards idle connections after half
 /// this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// A stream fails when nothing arrives for this long. It is longer than the dialing side's, which drives recovery:
-/// this direction carries the bulk data, so congestion delays it first.
+/// The accepting side fails a stream when nothing arrives for this long. The dialing side has a shorter
+/// timeout, because it is the side that reconnects. This timeout is longer because the bulk data flows
+/// towards the accepting side, so congestion delays that direction first.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Serves a connection until it ends. If it uses another protocol, returns the socket and the bytes already
-/// read.
+/// Serves a peer connection until it ends. If the connection does not use the frame protocol, returns the
+/// socket and the bytes already read, so that the caller can try another protocol.
 pub async fn serve_connection<S: ByteStream>(
     mut socket: S,
     switch: &PeerSwitch,
@@ -59,8 +60,8 @@ async fn serve_calls(mut calls: Framed<impl ByteStream, Codec>, switch: &PeerSwi
         let response = tokio::select! {
             biased;
             response = response => response,
-            // The caller sends nothing while it awaits a response, so any event here means that it has given
-            // up.
+            // The caller sends nothing while it waits for a response. Anything that arrives now, including
+            // the end of the connection, means that the caller has abandoned the call.
             _ = calls.next() => return Ok(()),
         };
         calls.send(response.into()).await?;
@@ -80,7 +81,7 @@ async fn serve_stream(
     let notified = handler.clone();
     let on_partial_message = Box::new(move || notified.message_arriving(kind));
     let (requests, sender) = split(socket, Options { timeout, counters: Arc::default(), on_partial_message });
-    // An empty first response accepts the stream.
+    // Send an empty first response, which signals to the dialing side that the stream is accepted.
     let responses = stream::iter([Ok(Bytes::new())]).chain(handler.stream(kind, Box::pin(requests)));
     sender.send_all(responses.map(Frame::from)).await
 }

@@ -1,11 +1,11 @@
 //! Both directions of one stream, with keepalives.
 //!
-//! Each side sends a keepalive twice a second, which reports how many message bytes it has received. A side fails
-//! the stream when no byte at all arrives for its timeout. So a dropped connection is noticed, while a large message
-//! on a slow link may take as long as it needs.
+//! Each side sends a keepalive twice a second, which reports how many message bytes that side has received. A
+//! side fails the stream only when no byte at all arrives within its timeout. A dropped connection is
+//! therefore detected, while a large message on a slow link may take as long as it needs.
 //!
-//! Timeouts count keepalive periods, not elapsed time: a process that was paused, or did not read because of
-//! backpressure, does not blame its peer.
+//! Timeouts count keepalive periods, not elapsed time. If this process was paused, or did not read because of
+//! backpressure, that time therefore does not make the peer time out.
 
 use std::io;
 use std::pin::Pin;
@@ -24,9 +24,10 @@ use tokio_util::codec::{FramedRead, FramedWrite};
 use super::{Codec, Frame, MESSAGE, closed, head, unreachable};
 use crate::peer::{PeerError, StreamProgress};
 
-/// The period of keepalives.
+/// The interval between keepalives.
 const KEEPALIVE: Duration = Duration::from_millis(500);
-/// A larger message is written from its own buffer, without a copy into the connection's.
+/// Messages up to this many bytes are copied into the connection's write buffer. Larger messages are written
+/// directly, to avoid the copy.
 const BUFFERED_MAX: usize = 64 << 10;
 
 /// Counts message bytes across the successive streams of one kind to one peer.
@@ -46,21 +47,22 @@ impl Counters {
 
 /// The settings of one side of a stream.
 pub(super) struct Options {
-    /// How long the peer may send nothing. `None` for frame format 1, which has no keepalives.
+    /// The stream fails if the peer sends nothing for this long. `None` for frame format 1, which has no
+    /// keepalives.
     pub timeout: Option<Duration>,
     pub counters: Arc<Counters>,
-    /// Called when more of a still incomplete message has arrived.
+    /// Called whenever bytes arrive that do not yet complete a message.
     pub on_partial_message: Box<dyn Fn() + Send>,
 }
 
-/// Splits a connection whose handshake is complete.
+/// Splits a connection into the receiving and sending halves of a stream. The handshake must be complete.
 pub(super) fn split<S: AsyncRead + AsyncWrite>(
     socket: S,
     options: Options,
 ) -> (Receiver<ReadHalf<S>>, Sender<WriteHalf<S>>) {
     let (reader, writer) = tokio::io::split(socket);
     let (counters, received) = (options.counters.clone(), Arc::new(AtomicU64::new(0)));
-    // Bytes that an earlier stream left in flight will never be acknowledged, so discard them.
+    // Bytes that an earlier stream left in flight will never be acknowledged, so stop counting them as sent.
     counters.sent.store(counters.get().acknowledged, Ordering::Relaxed);
     let sender = Sender {
         frames: FramedWrite::new(writer, Codec::new()),
@@ -82,7 +84,7 @@ pub(super) fn split<S: AsyncRead + AsyncWrite>(
     (receiver, sender)
 }
 
-/// Elapses once per [`KEEPALIVE`], and does not catch up on missed periods.
+/// A timer that fires once per [`KEEPALIVE`] interval. Missed intervals are skipped.
 struct Period(Pin<Box<Sleep>>);
 
 impl Period {
@@ -99,18 +101,20 @@ impl Period {
     }
 }
 
-/// The incoming messages. A connection that closes before the peer has ended the stream is an error.
+/// The receiving half of a stream. It yields an error if the connection closes before the peer has ended the
+/// stream.
 pub(super) struct Receiver<R> {
     frames: FramedRead<R, Codec>,
     options: Options,
     period: Period,
-    /// Periods that have ended since a byte last arrived.
+    /// The number of keepalive periods that have ended since a byte last arrived.
     idle_periods: u32,
     complete_bytes: u64,
     partial_bytes: usize,
-    /// Complete and partial bytes, shared with the sender for its keepalives.
+    /// The total message bytes received, including those of an incomplete message. The [`Sender`] reports
+    /// this number in its keepalives.
     received: Arc<AtomicU64>,
-    /// The count in the peer's last keepalive.
+    /// The number of bytes that the peer reported as received in its last keepalive.
     acknowledged: u64,
     has_ended: bool,
 }
@@ -176,7 +180,7 @@ impl<R: AsyncRead + Unpin> Stream for Receiver<R> {
     }
 }
 
-/// The outgoing direction.
+/// The sending half of a stream.
 pub(super) struct Sender<W> {
     frames: FramedWrite<W, Codec>,
     keepalive: Option<Period>,
@@ -185,8 +189,8 @@ pub(super) struct Sender<W> {
 }
 
 impl<W: AsyncWrite + Unpin> Sender<W> {
-    /// Sends all frames, with keepalives between them, and then [`Frame::End`]. Frames that are ready together
-    /// share one write.
+    /// Sends all frames, with keepalives between them, and then [`Frame::End`]. Frames that are ready at the
+    /// same time are sent in a single write.
     pub(super) async fn send_all(mut self, frames: impl Stream<Item = Frame>) -> io::Result<()> {
         let mut frames = std::pin::pin!(frames);
         let (mut keepalive, received) = (self.keepalive.take(), self.received.clone());

@@ -1,8 +1,8 @@
 //! The TLS acceptor: detects whether a new connection uses TLS, and performs the handshake.
 //!
-//! The first byte decides: a TLS client starts with a handshake record (22; RFC 8446, section 5.1), and none
-//! of the plaintext protocols does. A client that uses the wrong mode gets an error in its own protocol where
-//! possible.
+//! The connection's first byte identifies the mode: a TLS client starts with a handshake record (byte 22; RFC
+//! 8446, section 5.1), and none of the plaintext protocols does. A client that uses the wrong mode gets an
+//! error in its own protocol where possible.
 
 use std::io;
 use std::net::SocketAddr;
@@ -21,16 +21,17 @@ use super::certificates::Certificates;
 use super::metrics::{RejectedConnections, RejectionReason};
 use super::socket::Socket;
 
-/// The timeout for a client's first byte, and again for its TLS handshake.
+/// The timeout for a client's first byte. The client then has the same time to complete its TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// At most one rejected connection is logged per this interval. The metric counts all of them.
+/// The minimum interval between log messages about rejected connections. The metric still counts every
+/// rejection.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The TCP keepalive interval on peer connections, which detects a peer whose machine has disappeared.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
 const TLS_HANDSHAKE: u8 = 22;
-/// The response to a TLS client on a plaintext port. The client cannot parse it, but it shows up in debugging
-/// tools.
+/// The plaintext response to a TLS client on a port without TLS. The client cannot parse it, but it is
+/// visible in debugging tools.
 const NO_TLS_HERE: &[u8] =
     b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\nx-reason: this port speaks plain text\r\n\r\n";
 
@@ -105,7 +106,7 @@ impl Acceptor {
         let mut first = [0];
         match timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await {
             Ok(Ok(1..)) => {}
-            // A TCP health probe, or a client that has disconnected.
+            // The connection was closed or timed out without sending data, as TCP health probes do.
             _ => return None,
         }
         let speaks_tls = first[0] == TLS_HANDSHAKE;
@@ -160,12 +161,12 @@ impl Acceptor {
         None
     }
 
-    fn reject(&self, address: SocketAddr, reason: RejectionReason, why: &str) {
+    fn reject(&self, address: SocketAddr, reason: RejectionReason, detail: &str) {
         self.rejections.count(self.port.name(), reason);
         let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
         if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
             *logged_at = Some(Instant::now());
-            tracing::warn!(port = self.port.name(), %address, "rejected a connection: {why}");
+            tracing::warn!(port = self.port.name(), %address, "rejected a connection: {detail}");
         }
     }
 }

@@ -28,7 +28,8 @@ use quorate_runtime::environment::Environment;
 
 /// How often the files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// Renewal is overdue this many seconds before expiry.
+/// A certificate that expires within this many seconds is reported as a problem, because its renewal is
+/// overdue.
 const EXPIRY_WARNING_SECONDS: i64 = 7 * 24 * 3600;
 
 /// The kinds of connection that use TLS.
@@ -79,7 +80,8 @@ pub struct ActiveConfig {
     pub authorities: Option<Arc<RootCertStore>>,
     /// When this member's certificate expires, in seconds since the Unix epoch.
     pub ends: i64,
-    /// The next expiry of a CA certificate, or the latest one if all have expired.
+    /// When the next CA certificate expires, in seconds since the Unix epoch. If all have expired, this is
+    /// the most recent expiry.
     ca_expiry: Option<i64>,
     /// The names and validity period of this member's certificate.
     names: Names,
@@ -120,9 +122,11 @@ impl Certificates {
         let reload_error = self.shared.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (active, now) = (self.active(), self.shared.environment.wall_clock().0 / 1000);
         let ends = [("its certificate", Some(active.ends)), ("a CA certificate", active.ca_expiry)];
-        let end = ends.into_iter().filter_map(|(what, end)| match end? - now {
-            ..0 => Some(format!("{what} has expired")),
-            left @ 0..EXPIRY_WARNING_SECONDS => Some(format!("{what} expires in {} hours", left / 3600)),
+        let end = ends.into_iter().filter_map(|(certificate, end)| match end? - now {
+            ..0 => Some(format!("{certificate} has expired")),
+            left @ 0..EXPIRY_WARNING_SECONDS => {
+                Some(format!("{certificate} expires in {} hours", left / 3600))
+            }
             _ => None,
         });
         let reload_error = reload_error
@@ -157,8 +161,8 @@ impl Certificates {
             return Ok(());
         }
         let (files, now) = (&self.shared.files, self.shared.environment.wall_clock());
-        // Do not replace a valid certificate with one outside its validity period. A later reload tries
-        // again.
+        // Do not replace a valid certificate with one that has expired or is not valid yet. The next reload
+        // checks the new certificate again.
         if files.check_time(&self.active().names, now).is_ok() {
             files.check_time(&files.parse(&contents, &ring::default_provider())?.names, now)?;
         }
@@ -222,7 +226,8 @@ fn build(
             Some((server, Arc::new(client)))
         }
     };
-    // CA bundles often contain certificates that expired long ago, so skip those.
+    // Find the next CA expiry. Skip expired certificates, because CA bundles often contain some that expired
+    // long ago.
     let ends = || material.ca_expiries.iter().copied();
     let ca_expiry = ends().filter(|end| *end >= now.0 / 1000).min().or(ends().max());
     Ok(ActiveConfig {
@@ -240,7 +245,8 @@ fn build(
     })
 }
 
-/// Verifies this member's certificate as a peer with the same settings would, and warns if that fails.
+/// Verifies this member's own certificate in the way that a peer with the same settings would. Logs a warning
+/// if peers would reject it.
 fn warn_if_rejected(accepting: &MemberClientVerifier, own: &CertifiedKey, files: &TlsFiles, now: Timestamp) {
     let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
     if let Err(error) = accepting.verify_client_cert(&own.cert[0], &own.cert[1..], now) {

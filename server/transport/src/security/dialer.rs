@@ -46,7 +46,7 @@ impl Dialer {
                     tracing::debug!(%address, %error, "TLS handshake failed; falling back to plaintext")
                 }
                 (Err(error), _) => {
-                    return Err(io::Error::new(error.kind(), format!("TLS with {address}: {error}")));
+                    return Err(io::Error::new(error.kind(), format!("TLS with {address} failed: {error}")));
                 }
                 (socket, _) => return socket,
             }

@@ -1,6 +1,6 @@
 //! Reads and parses the PEM files of the certificate, the private key and the CAs.
 //!
-//! Text encodings and line endings are tolerated. Every error names the file and the remedy.
+//! Different text encodings and line endings are accepted. Every error names the file and the remedy.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use rustls::{Error, InconsistentKeys, RootCertStore};
 use super::ClientAuth;
 use super::names::Names;
 
-/// The maximum size of a PEM file. A browser's whole CA bundle is about a fifth of this.
+/// The maximum size of a PEM file in bytes. For comparison, a browser's whole CA bundle is about 200 KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The paths of the TLS files, and the client authentication mode.
@@ -107,10 +107,11 @@ impl TlsFiles {
             .map_err(|_| no_pem(&self.key, &contents.key, PRIVATE_KEY))?;
         let key = provider.key_provider.load_private_key(key);
         let key = key.map_err(|error| at(&self.key, error.to_string()))?;
-        let names =
-            Names::of(&chain[0]).ok_or_else(|| at(&self.certificate, "is not an X.509 certificate"))?;
+        let names = Names::of(&chain[0])
+            .ok_or_else(|| at(&self.certificate, "the first entry is not an X.509 certificate"))?;
         let own = CertifiedKey::new(chain, key);
-        // Peers validate the certificate itself, but with a mismatched key no handshake could succeed.
+        // Check only that the key matches the certificate, since otherwise no handshake could succeed.
+        // Validating the certificate is left to the remote side.
         if is_mismatch(&own) {
             let is_behind = own.cert.iter().skip(1).any(|certificate| {
                 !is_mismatch(&CertifiedKey::new(vec![certificate.clone()], own.key.clone()))
@@ -184,11 +185,12 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     if bytes > FILE_BYTES_MAX {
         return Err(at(
             path,
-            format!("has {bytes} bytes, but the limit is {FILE_BYTES_MAX}; is it the right file?"),
+            format!("the file has {bytes} bytes, but the limit is {FILE_BYTES_MAX}; is it the right file?"),
         ));
     }
     let contents = std::fs::read(path).map_err(read_error)?;
-    // Binary contents are passed on unchanged. The PEM parser's error then identifies the format.
+    // If the file is not text, return it unchanged, so that the error from PEM parsing can name its binary
+    // format.
     Ok(decode(&contents).map_or(contents, String::into_bytes))
 }
 

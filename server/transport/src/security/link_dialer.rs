@@ -1,5 +1,5 @@
-//! Dials linked clusters. With TLS, this member presents its own certificate as a client certificate, and
-//! trusts the link's CAs, or else its own.
+//! Dials linked clusters. With TLS, this member presents its own certificate as a client certificate. It
+//! trusts the CAs that are configured for the link or, if there are none, its own CAs.
 
 use std::io;
 use std::sync::Arc;
@@ -27,8 +27,8 @@ impl LinkDialer {
         LinkDialer { certificates }
     }
 
-    /// Prepares connections to a member of a linked cluster. A non-empty `server_name` replaces the address's
-    /// host in certificate verification.
+    /// Returns the settings for connecting to a member of a linked cluster. If `server_name` is not empty,
+    /// the server's certificate is verified against it instead of against the host in `address`.
     ///
     /// # Errors
     /// The address requires TLS, but no CA is configured or the TLS configuration is invalid.
@@ -76,7 +76,7 @@ pub struct LinkTarget {
     port: u16,
     /// The name that the server's certificate must contain.
     name: String,
-    /// `None` for plaintext.
+    /// The TLS configuration, or `None` for plaintext.
     configuration: Option<Arc<ClientConfig>>,
 }
 

@@ -125,8 +125,8 @@ impl ClientCertVerifier for MemberClientVerifier {
     }
 }
 
-/// A server certificate verifier that accepts only members. It checks the member name instead of the address,
-/// because addresses change.
+/// A server certificate verifier that accepts only members. It matches the certificate against the member
+/// name patterns instead of the dialed address, because members' addresses can change.
 #[derive(Debug)]
 pub(super) struct MemberServerVerifier {
     pub names: MemberNames,
@@ -202,6 +202,6 @@ mod tests {
         for text in ["*", "", "a,*", "*.*"] {
             MemberNames::parse(text).expect_err(text);
         }
-        MemberNames::parse("*.quorate.svc, quorate-0").expect("names");
+        MemberNames::parse("*.quorate.svc, quorate-0").expect("both patterns are valid");
     }
 }

@@ -11,7 +11,7 @@ pub enum RejectionReason {
     PlainText,
     /// The client used TLS on a plaintext port.
     NoTls,
-    /// The handshake failed: a wrong certificate, or none.
+    /// The TLS handshake failed, for example because the client's certificate was invalid or missing.
     Handshake,
 }
 
@@ -45,8 +45,8 @@ impl RejectedConnections {
     }
 }
 
-/// Certificate metrics. A member without a certificate does not register them, so that no alert mistakes it
-/// for expired.
+/// Certificate metrics. A member without a certificate does not register them, because alerts would read an
+/// expiry time of 0 as an expired certificate.
 #[derive(Clone, Debug)]
 pub struct CertificateMetrics {
     /// When the member's certificate expires, in seconds since the Unix epoch.

@@ -14,8 +14,8 @@ use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 /// The names and validity period of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Names {
-    /// The subject in Java's RFC 2253 format. `None` if it cannot be parsed completely, so that two different
-    /// subjects never get the same name.
+    /// The subject in Java's RFC 2253 format, or `None` if it cannot be parsed completely. A partial result
+    /// is not used, because two different subjects could then get the same name.
     pub subject: Option<String>,
     /// The URI subject alternative names.
     pub uris: Vec<String>,
@@ -23,7 +23,7 @@ pub struct Names {
     pub hosts: Vec<String>,
     /// The `notBefore` and `notAfter` times, in seconds since the Unix epoch.
     pub valid: (i64, i64),
-    /// The time until expiry, as of parsing.
+    /// The time from when the certificate was parsed until it expires.
     pub left: Option<Duration>,
 }
 
@@ -51,9 +51,9 @@ impl Names {
         })
     }
 
-    /// Returns the identities that the certificate authenticates: `x509` with its subject, and `spiffe` with
-    /// its URI. SPIFFE requires exactly one URI in such a certificate
-    /// (<https://spiffe.io/docs/latest/spiffe-specs/x509-svid/>, section 2).
+    /// Returns the identities that the certificate authenticates: an `x509` identity for its subject, and a
+    /// `spiffe` identity for its SPIFFE URI. The URI counts only if it is the certificate's only one, as
+    /// SPIFFE requires (<https://spiffe.io/docs/latest/spiffe-specs/x509-svid/>, section 2).
     pub fn identities(&self) -> Vec<Identity> {
         let subject = self.subject.iter().map(|subject| ("x509", subject));
         let spiffe = match &self.uris[..] {
@@ -83,7 +83,8 @@ fn subject(name: &X509Name<'_>) -> Option<String> {
     (wrapped(read) == name.as_raw().len()).then(|| parts.join(","))
 }
 
-/// Returns the DER size of `contents` bytes, including the tag and length fields.
+/// Returns the size of a DER element whose contents have `contents` bytes, including its tag and length
+/// fields.
 fn wrapped(contents: usize) -> usize {
     let of_length = if contents < 0x80 { 0 } else { contents.ilog2() as usize / 8 + 1 };
     contents + 2 + of_length
@@ -103,7 +104,7 @@ fn part(pair: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-/// Returns the short name for an OID: those in RFC 2253, including UID.
+/// Returns the short name that RFC 2253 defines for an attribute's OID, such as `CN` or `UID`.
 fn short_name(identifier: &str) -> Option<&'static str> {
     Some(match identifier {
         "2.5.4.3" => "CN",
@@ -119,7 +120,8 @@ fn short_name(identifier: &str) -> Option<&'static str> {
     })
 }
 
-/// Returns whether Java treats the value as text. It does not for UniversalString.
+/// Returns whether Java formats a value of this ASN.1 type as text. Java does not treat UniversalString as
+/// text.
 fn is_text(value: &Any<'_>) -> bool {
     let tags = [
         Tag::Utf8String,
@@ -232,18 +234,18 @@ mod tests {
         );
         let corrupted = |mut der: Vec<u8>, from: &[u8], to: &[u8]| {
             let places: Vec<usize> = (0..der.len()).filter(|at| der[*at..].starts_with(from)).collect();
-            assert_eq!(places.len(), 2, "issuer and subject");
+            assert_eq!(places.len(), 2, "the name occurs in both the issuer and the subject");
             for at in places {
                 der[at..at + to.len()].copy_from_slice(to);
             }
             subject_of_der(&der)
         };
         let half = corrupted(of_bmp, &[0, b'Z', 0, b'o', 0, 0xeb], &[0xd8, 0, 0, b'o', 0, 0xeb]);
-        assert_eq!(half, None, "an unpaired surrogate");
+        assert_eq!(half, None, "a subject with an unpaired surrogate is rejected");
         let latin = named(DnValue::TeletexString(TeletexString::try_from("Zoe~").expect("ASCII")));
         assert_eq!(corrupted(latin, b"Zoe~", b"Zo\xeb~").as_deref(), Some("CN=Zo\u{eb}~"));
         let of_utf8 = named("Zoe~".into());
-        assert_eq!(corrupted(of_utf8, b"Zoe~", b"Zo\xeb~"), None, "not UTF-8");
+        assert_eq!(corrupted(of_utf8, b"Zoe~", b"Zo\xeb~"), None, "a subject with invalid UTF-8 is rejected");
     }
 
     #[test]

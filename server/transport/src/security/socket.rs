@@ -36,7 +36,7 @@ pub struct Socket {
     pub lacks_tls: bool,
     /// The client's permit from the connection limit, released on drop.
     pub permit: Option<OwnedSemaphorePermit>,
-    /// Fails reads once the remote end's certificate has expired.
+    /// A timer that fires when the remote end's certificate expires. After that, every read fails.
     end: Option<Pin<Box<Sleep>>>,
     /// Bytes that were already read and are returned again by the next read.
     put_back: Bytes,
@@ -98,7 +98,8 @@ impl Socket {
         matches!(self.stream, Stream::Tls(_))
     }
 
-    /// Makes the next read return `bytes` first, after protocol detection has consumed them.
+    /// Makes the next read return `bytes` first. Used to restore the bytes that protocol detection has
+    /// consumed.
     pub fn put_back(&mut self, bytes: &[u8]) {
         self.put_back = Bytes::copy_from_slice(bytes);
     }
@@ -126,7 +127,10 @@ impl AsyncRead for Socket {
         if let Some(end) = &mut self.end
             && end.as_mut().poll(context).is_ready()
         {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the certificate has expired")));
+            return Poll::Ready(Err(io::Error::new(
+                io::ErrorKind::TimedOut,
+                "the remote end's certificate has expired",
+            )));
         }
         if !self.put_back.is_empty() {
             let length = self.put_back.len().min(buffer.remaining());
