@@ -27,7 +27,7 @@ const ROOT: &str = "/quorate/backups";
 const BACKUPS_MAX: usize = 100;
 /// Maximum length of a backup's location, in bytes.
 const LOCATION_BYTES_MAX: usize = 1024;
-/// How long to wait for further entries, so that they are sent in one batch.
+/// How long to wait for further log entries, so that several are sent to the backup in one batch.
 const BATCH_DELAY: Duration = Duration::from_millis(200);
 
 /// A batch of consecutive log entries.
@@ -44,7 +44,7 @@ pub struct LogPart {
 /// A summary of the state at one log index.
 #[derive(Clone, Copy, Debug)]
 pub struct LogMark {
-    /// The last transaction.
+    /// The zxid of the last transaction.
     pub zxid: Zxid,
     /// The time of the last transaction.
     pub time: Timestamp,
@@ -59,7 +59,7 @@ pub struct LogMark {
 pub struct BackupProgress {
     /// The backup contains all changes up to this time, in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    /// The last transaction in the backup.
+    /// The zxid of the last transaction in the backup.
     pub zxid: u64,
     /// Where the backup is stored. For display only.
     pub place: String,
@@ -115,8 +115,10 @@ impl Backups {
     pub async fn report_backup(&self, name: &str, progress: &BackupProgress) -> Result<(), Error> {
         check_label("backup.name", name)?;
         if progress.place.len() > LOCATION_BYTES_MAX {
-            let detail =
-                format!("backup.place: {} bytes, at most {LOCATION_BYTES_MAX}", progress.place.len());
+            let detail = format!(
+                "backup.place: the location has {} bytes, but at most {LOCATION_BYTES_MAX} are allowed",
+                progress.place.len()
+            );
             return Err(Error::new(ErrorKind::BadArguments, detail));
         }
         let known = self.list();

@@ -16,14 +16,14 @@ use crate::ClusterAdmin;
 pub use quorate_consensus::MemberDigest;
 use quorate_runtime::metrics::Metrics;
 
-/// All members' digests at one mark.
+/// The state digests that all members recorded when they applied one `DigestMark` command.
 #[derive(Clone, Debug)]
 pub struct Comparison {
     /// This member's applied index when the comparison finished.
     pub applied_index: u64,
-    /// The last transaction at the mark.
+    /// The zxid of the last transaction when the digests were recorded.
     pub zxid: Zxid,
-    /// The ticket of the call that set the mark.
+    /// The ticket (call id) that identifies the `DigestMark` command.
     pub mark: u64,
     /// Each member's digest, or the reason why it sent none, in id order.
     pub members: Vec<(MemberId, Result<MemberDigest, String>)>,
@@ -105,9 +105,9 @@ impl Comparison {
 
 /// How often the leader compares digests.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
-/// Response timeout that leaves a member time to recompute its digest or to catch up.
+/// The timeout of a digest request that must leave a member time to recompute its digest or to catch up.
 pub const RECOMPUTE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Response timeout for interactive requests, in which members return their stored digest.
+/// The timeout of an interactive digest request, to which members respond with their stored digest.
 pub const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ClusterAdmin {

@@ -23,7 +23,7 @@ pub use self::health::Monitor;
 
 /// Carries out administrative operations and periodic maintenance. Cheap to clone.
 ///
-/// It checks no permissions: frontends authorise the caller first.
+/// `ClusterAdmin` checks no permissions: frontends authorize the caller first.
 #[derive(Clone, Debug)]
 pub struct ClusterAdmin {
     coordinator: Coordinator,
@@ -39,7 +39,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Returns a handle that writes through `leader`, which is fenced by its term.
+    /// Returns a handle whose writes go through `leader`, and therefore take effect only in that leader's
+    /// term.
     fn fenced(&self, leader: Coordinator) -> ClusterAdmin {
         ClusterAdmin { coordinator: leader, comparisons: self.comparisons.clone() }
     }

@@ -13,7 +13,8 @@ use tokio::time::timeout;
 
 use crate::ClusterAdmin;
 
-/// A new membership becomes visible shortly before or after its entry applies, so waiters also poll.
+/// How often a task that waits for a membership change polls. Polling is needed because a new membership may
+/// become visible shortly after its log entry is applied.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 impl ClusterAdmin {
@@ -27,7 +28,7 @@ impl ClusterAdmin {
         self.coordinator.replica().leadership().borrow().leader
     }
 
-    /// Returns the members that are in sync with this one. Empty unless it is the leader.
+    /// Returns the followers that are in sync with this member. Empty unless this member is the leader.
     pub fn synced_members(&self) -> BTreeSet<MemberId> {
         self.coordinator.replica().healthy_followers()
     }
@@ -37,7 +38,8 @@ impl ClusterAdmin {
         self.coordinator.replica().unreachable_members().await
     }
 
-    /// Returns whether a server with this id responds at a peer address, even if it has not been added yet.
+    /// Returns whether a server with id `member` responds at the peer `address`. It need not have been added
+    /// to the cluster yet.
     pub async fn responds_at(&self, member: u64, address: &str) -> bool {
         self.coordinator.replica().responds_at(member, address).await
     }
@@ -50,7 +52,7 @@ impl ClusterAdmin {
         self.coordinator.replica().change_membership(change).await
     }
 
-    /// Replaces member `old` by `new`, even if it is healthy.
+    /// Replaces member `old` with member `new`, even if `old` is healthy.
     ///
     /// # Errors
     /// The same as [`ClusterAdmin::change_membership`].

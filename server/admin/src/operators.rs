@@ -38,7 +38,7 @@ impl ClusterAdmin {
         Ok((to, term))
     }
 
-    /// Collects from all members the details of these sessions that are not part of the replicated state.
+    /// Collects the unreplicated details of `sessions`, such as the clients' identities, from all members.
     pub async fn session_details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
         self.coordinator.replica().fetch_session_details(sessions).await
     }

@@ -53,7 +53,8 @@ impl ClusterAdmin {
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
     pub async fn publish_members(&self, clients: &BTreeMap<u64, String>) -> Result<(), Error> {
         loop {
-            // The new text builds on the previous one, which a new leader may not have applied yet.
+            // The new text is derived from the published one. A new leader may not have applied that yet, so
+            // catch up first.
             self.coordinator.replica().read_barrier().await?;
             let published = self.published();
             let desired_config = self.desired_config(&published, clients);
@@ -81,8 +82,8 @@ impl ClusterAdmin {
         for member in members {
             let role = if member.is_voter { "participant" } else { "observer" };
             let (id, address) = (member.id.0, &member.address);
-            // A line has one host field. If the gRPC host differs from the peer host, write the full gRPC
-            // address.
+            // ZooKeeper's format has only one host per line. If the gRPC host differs from the peer host,
+            // write the full gRPC address instead of only its port.
             let client = match (address.peer.rsplit_once(':'), address.client.rsplit_once(':')) {
                 (Some((host, _)), Some((other, port))) if host == other => port,
                 _ => &address.client,
@@ -90,7 +91,8 @@ impl ClusterAdmin {
             text.push_str(&format!("server.{id}={}:{client}:{role}", address.peer));
             let known = clients.get(&id).map(String::as_str).or(clients_of(published, id));
             let reported = reported.get(&id).map(String::as_str);
-            // Keep the address as the operator wrote it, unless the member reports a different port.
+            // Keep the ZooKeeper client address as the operator wrote it, unless the member reports a
+            // different port.
             let port = |address: &str| address.rsplit(':').next().map(str::to_owned);
             let is_right = reported.is_none_or(|reported| known.and_then(port) == port(reported));
             if let Some(clients) = if is_right { known } else { reported } {

@@ -1,12 +1,12 @@
-//! Keeps a reserve of disk space and memory. Below the reserve, the leader tries to transfer leadership, and
-//! rejects writes that grow the tree for as long as it remains leader.
+//! Keeps a reserve of disk space and memory. If either falls below its reserve on the leader, the leader
+//! tries to transfer leadership. While it remains leader, it rejects writes that grow the tree.
 //!
-//! A tree that outgrows the memory would get every member OOM-killed, again after each restart.
+//! If the tree outgrew the available memory, every member would be OOM-killed, and again after each restart.
 //!
 //! On a full disk a log append fails, which stops the member. Writes that grow the tree are therefore
-//! rejected earlier, with a typed error. Reads, deletes and session closes continue. A rejection takes a few
-//! dozen bytes of log, which checkpoints purge. If free space still falls to a quarter of the reserve, all
-//! writes are rejected.
+//! rejected before the disk is full. Reads, deletes and session closes continue. A rejected write still takes
+//! a few dozen bytes of log, which are purged after a checkpoint. If free space still falls to a quarter of
+//! the reserve, all writes are rejected.
 
 use std::path::PathBuf;
 use std::time::Duration;

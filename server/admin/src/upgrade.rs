@@ -14,7 +14,8 @@ use tokio::time::sleep;
 use crate::ClusterAdmin;
 use quorate_consensus::MemberVersion;
 
-/// Every member of a cluster with its own id supports this version, because release 0.1.0 cannot join such a cluster.
+/// The oldest cluster version that every member supports if the cluster has a unique id. Only release 0.1.0
+/// lacks it, and that release cannot join such a cluster.
 const OWN_ID_SINCE: ClusterVersion = ClusterVersion(2);
 /// The retry interval of a new cluster's first upgrade.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -65,8 +66,9 @@ impl ClusterAdmin {
         self.coordinator.while_leader(|leader| self.fenced(leader).upgrade_new_cluster()).await;
     }
 
-    /// Retries the first upgrade until it succeeds. Does not wait for unreachable members: boot counters are
-    /// recorded only after this upgrade, and without them a rolled-back data directory cannot be detected.
+    /// Retries a new cluster's first upgrade until it succeeds. It does not wait for unreachable members,
+    /// because the upgrade is urgent: boot counters, which detect a rolled-back data directory, are recorded
+    /// only after it.
     async fn upgrade_new_cluster(self) {
         while self.coordinator.awaits_first_upgrade() {
             let members = self.coordinator.replica().member_versions().await;

@@ -17,13 +17,13 @@
 //! ```
 //!
 //! An *incarnation id* is a random number generated when an empty directory is first used. Bootstrap needs
-//! all initial members running at once; afterwards a majority is enough. The cluster id is derived from their
-//! incarnation ids, so until a member knows it, it uses an id derived from the cluster name ([`cluster_id`]).
-//! A rejection is persisted in the directory, so that several members that lost their disks cannot bootstrap
-//! a new cluster together.
+//! all initial members running at once; afterwards a majority is enough. The cluster id is derived from the
+//! initial members' incarnation ids. Until a member knows the cluster id, it uses one derived from the
+//! cluster name ([`cluster_id`]). A rejection is persisted in the directory, so that several members that
+//! lost their disks cannot bootstrap a new cluster together.
 //!
-//! A copy of a directory has the same incarnation id as the original, so it passes this check.
-//! [`crate::peer_table`] rejects it.
+//! A copy of a directory has the same incarnation id as the original, so bootstrap cannot tell them apart.
+//! [`crate::peer_table`] detects and rejects an outdated copy.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -58,7 +58,7 @@ use quorate_transport::rejection::Rejection;
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout of one `Hello` request.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// A waiting member logs its status once in this many rounds.
+/// A member that is waiting for its peers logs the reason once per this many rounds of `Hello` requests.
 const ROUNDS_PER_LOG_LINE: u32 = 50;
 
 /// A member's response to a `Hello` request, which is sent before Raft starts.
@@ -103,7 +103,7 @@ pub enum BootstrapError {
     },
     /// The target directory of a restore is not empty.
     #[error(
-        "{directory}: not empty, and a backup is restored into an empty directory: choose another directory, or move this one away"
+        "{directory}: cannot restore, because this directory is not empty and a backup is restored into an empty directory only; choose another directory, or move this one away"
     )]
     NotEmpty {
         /// The data directory.
@@ -184,7 +184,7 @@ pub enum BootstrapError {
     },
 }
 
-/// The result of a successful bootstrap or join, from which the member starts.
+/// The result of a successful bootstrap or join: what the member needs to start Raft.
 #[derive(Clone, Debug)]
 pub struct Bootstrapped {
     /// The cluster's id.
@@ -193,11 +193,11 @@ pub struct Bootstrapped {
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// Whether the disk has no Raft state yet.
     pub is_new: bool,
-    /// Whether the directory cannot be an old copy of a voter's: this process created it, or a quorum has just confirmed
-    /// that the member is a learner.
+    /// Whether the data directory is known not to be an old copy of a voter's directory. That holds if this
+    /// process created it, or if a quorum has just confirmed that the member is a learner.
     pub is_verified: bool,
-    /// For a member that has just joined: the latest boot that the cluster has recorded for its id, on an
-    /// earlier disk.
+    /// The latest boot that the cluster recorded for this member id while it used an earlier disk. Set only
+    /// for a member that has just joined.
     pub earlier_boot: Option<Boot>,
 }
 
@@ -266,10 +266,10 @@ pub async fn bootstrap_or_join(
     }
 }
 
-/// Reads the boot counter from disk, after initializing it on a new disk.
+/// Reads the boot counter from disk. On a new disk, initializes the counter first.
 ///
 /// # Errors
-/// A peer has reported earlier that this disk was rolled back.
+/// A peer reported during an earlier boot that this disk had been rolled back to an older copy.
 pub fn read_boot_counter(
     file: &BootCounterFile,
     member: u64,
@@ -310,7 +310,8 @@ fn never_took_part(record: &BootstrapRecord, cluster: u128) -> bool {
     !record.is_member && record.cluster == cluster
 }
 
-/// Returns whether the cluster knows this member under another incarnation id.
+/// Returns whether `record` holds an earlier rejection: the cluster knows this member under another
+/// incarnation id.
 fn was_rejected(record: &BootstrapRecord) -> bool {
     record
         .incarnation_ids
@@ -318,7 +319,8 @@ fn was_rejected(record: &BootstrapRecord) -> bool {
         .is_some_and(|incarnation_id| *incarnation_id != record.incarnation_id)
 }
 
-/// Records that this member takes part in the cluster. From now on an empty log means data loss.
+/// Records that this member takes part in the cluster. From then on, an empty Raft log is treated as data
+/// loss.
 pub fn mark_as_member(
     files: &dyn Files,
     directory: &Path,
@@ -349,8 +351,8 @@ fn check_owner(config: &ReplicaConfig, record: &BootstrapRecord) -> Result<(), B
     })
 }
 
-/// Returns whether a directory with this entry still counts as empty: a temporary file, the lock file or
-/// `lost+found`.
+/// Returns whether the directory entry `name` is ignored when checking that a directory is empty: a temporary
+/// file, the lock file or `lost+found`.
 fn is_ignorable(name: &str) -> bool {
     name.ends_with(TEMPORARY_ENDING) || [LOCK, LOST_AND_FOUND].contains(&name)
 }
@@ -360,7 +362,7 @@ pub(super) fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), Boo
     match files.list(directory) {
         Ok(names) if names.iter().all(|name| is_ignorable(name)) => Ok(()),
         Ok(_) => Err(BootstrapError::Foreign { directory: directory.display().to_string() }),
-        Err(_) => Ok(()), // a missing directory is created later, which reports any error
+        Err(_) => Ok(()), // a missing directory is created later, and any I/O error is reported then
     }
 }
 
@@ -370,8 +372,8 @@ pub struct Bootstrap {
     member: u64,
     cluster: u128,
     directory: String,
-    /// Whether this member joins. A configured initial member switches to joining if the cluster already runs
-    /// without it.
+    /// Whether this member joins a running cluster instead of bootstrapping one. A configured initial member
+    /// switches to joining if the cluster already runs without it.
     join: AtomicBool,
     others: BTreeMap<u64, MemberAddress>,
     transport: Arc<dyn PeerTransport>,
@@ -479,13 +481,13 @@ impl Bootstrap {
                         .lock()
                         .unwrap_or_else(PoisonError::into_inner)
                         .insert(*peer, incarnation_id);
-                    // The peer must record this member's incarnation id first, or it would reject this member
-                    // later.
+                    // Bootstrap is complete only when the peer has recorded this member's incarnation id.
+                    // Otherwise the peer would later reject this member as having lost its disk.
                     complete &= incarnation_ids.get(&self.member) == Some(&self.incarnation_id)
                         && incarnation_ids.len() == self.others.len() + 1;
                 }
-                // This member is new, but its configuration lists all members, as is usual in ZooKeeper. The
-                // cluster already runs, so join it.
+                // The cluster already runs without this member, so join it. This happens when a new member's
+                // configuration lists all members, as is usual in ZooKeeper.
                 Ok(Hello::Member { incarnation_ids, .. }) if !incarnation_ids.contains_key(&self.member) => {
                     self.join.store(true, Ordering::Relaxed);
                     return self.join_round().await;
@@ -540,9 +542,9 @@ impl Bootstrap {
                             self.earlier_boot.get_or_init(|| start);
                             Ok(None)
                         }
-                        Some(false) => Ok(Some(format!("member {peer} is starting"))),
+                        Some(false) => Ok(Some(format!("waiting to join: member {peer} is starting"))),
                         None => Ok(Some(format!(
-                            "not in the cluster yet; run: quorate cluster add {} --peer HOST:PORT --client HOST:PORT",
+                            "this member is not in the cluster yet; run: quorate cluster add {} --peer HOST:PORT --client HOST:PORT",
                             self.member
                         ))),
                     };
@@ -556,8 +558,10 @@ impl Bootstrap {
             }
         }
         let waits = match has_quorum {
-            true => "no member named in initial_cluster responds; to join, it must list running members",
-            false => "the cluster has no quorum now; waiting for it",
+            true => {
+                "no member named in initial_cluster responds; to join, list running members in initial_cluster"
+            }
+            false => "waiting to join: the cluster has no quorum now",
         };
         Ok(Some(waits.into()))
     }
@@ -570,14 +574,16 @@ impl Bootstrap {
         if let HandshakeResponse::Greeting(theirs) = &response
             && theirs.member == self.member
         {
-            // The configuration still names this machine under the id of the member that it replaces.
+            // This member replaces `peer` on the same machine, and the configuration still lists this address
+            // under the old id.
             return Err(PeerError::Unreachable(format!("{address} is this member's own address")));
         }
         self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, response);
         let hello =
             PeerRequest::Hello { incarnation_id: self.incarnation_id, is_initial_member: !self.joins() };
         let response = match self.transport.call(address, encode(&envelope, &hello), TIMEOUT).await {
-            // The peer has restarted since the handshake, so it takes this member for an old release. Retry.
+            // The peer has restarted and forgotten the handshake, so it assumes that this member runs an old
+            // release. Report it as unreachable, so that the caller retries.
             Err(PeerError::Rejected(reason @ Rejection::ReleaseTooOld(_))) => {
                 return Err(PeerError::Unreachable(reason.to_string()));
             }
@@ -589,7 +595,7 @@ impl Bootstrap {
         }
     }
 
-    /// Returns the latest boot that a member of `cluster` has recorded for this member's id.
+    /// Asks `peer` for the latest boot that the cluster has recorded for this member's id.
     async fn recorded_boot(&self, peer: u64, address: &str, cluster: u128) -> Result<Boot, PeerError> {
         let envelope = Envelope { cluster, from: self.member, to: peer };
         let own = Greeting { cluster: handshake::id_bytes(cluster), ..handshake::base_message(self.member) };
@@ -599,8 +605,8 @@ impl Bootstrap {
         })
     }
 
-    /// Returns whether a peer has reported its cluster id. Release 0.1.0 always uses the id derived from the
-    /// name.
+    /// Returns whether a peer's cluster id is known from its handshake. Always true for release 0.1.0, which
+    /// derives the id from the cluster name.
     fn has_reported_id(&self, member: u64) -> bool {
         match self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).get(&member) {
             Some(HandshakeResponse::Greeting(theirs)) => !theirs.cluster.is_empty(),
@@ -625,7 +631,7 @@ impl Bootstrap {
             Some((peer, reported)) => Err(BootstrapError::Disagreement {
                 peer,
                 reason: format!(
-                    "it belongs to cluster {reported:032x}, which has a different name or different initial members"
+                    "the peer belongs to cluster {reported:032x}, which has a different name or different initial members"
                 ),
             }),
             None if handshakes.values().any(|response| *response == HandshakeResponse::Old) => {
@@ -674,7 +680,7 @@ impl PeerHandler for BootstrapHandler {
             }
             if envelope.cluster != self.cluster || envelope.to != self.member {
                 return Err(PeerError::rejected(format!(
-                    "the request reached member {}, which has a different cluster name or member id",
+                    "the request reached member {}, but was meant for a different cluster name or member id",
                     self.member
                 )));
             }

@@ -7,8 +7,9 @@
 //!   clocks of the voters, in order     10:00   10:01        next day        the median is a correct clock
 //!   one voter is unreachable           10:00        …       next day        the median is within these bounds
 //! ```
-//! If cluster time is behind these bounds, it jumps forward. If it is ahead, it runs at half speed until they
-//! catch up. It never stops, because retained data must still expire.
+//! Cluster time is kept within the bounds of that median. If it is behind them, it jumps forward. If it is
+//! ahead, it runs at half speed until the clocks catch up. It never stops, because retained data must still
+//! expire.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -23,9 +24,9 @@ use quorate_state::local_state::LocalState;
 
 /// How long a sample of a peer's clock stays valid. Handshakes refresh it more often than this.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
-/// How often the leader recomputes the bounds from the voters' clocks.
+/// How often the leader recomputes the bounds for cluster time from the voters' clocks.
 const BOUNDS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the first leader of a new cluster waits for the clocks of the others.
+/// How long the first leader of a new cluster waits for clock samples from the other voters.
 const FIRST_SAMPLES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Computes cluster time. Times are in microseconds. An *offset* is how far a clock is ahead of this
@@ -48,7 +49,8 @@ struct ClockState {
 /// A sample of a peer's wall clock.
 #[derive(Clone, Copy, Debug)]
 struct ClockSample {
-    /// `None` if the peer runs release 0.1.0, which does not report its clock.
+    /// How far the peer's wall clock is ahead of the local monotonic clock, in microseconds. `None` if the
+    /// peer runs release 0.1.0, which does not report its clock.
     offset: Option<i64>,
     received: Instant,
 }
@@ -76,20 +78,21 @@ struct Bounds {
 impl Bounds {
     const NONE: Bounds = Bounds { low: i64::MIN, high: i64::MAX };
 
-    /// Computes the bounds from the known clock offsets of `voters` voters. Without a majority of them, there
-    /// are no bounds.
+    /// Computes the bounds of the median from the known offsets in `clocks`. `voters` is the total number of
+    /// voters. Returns [`Bounds::NONE`] unless the clocks of a majority are known.
     fn of(mut clocks: Vec<i64>, voters: usize) -> Bounds {
         let majority = voters / 2 + 1;
         if voters == 0 || clocks.len() < majority {
             return Bounds::NONE;
         }
         clocks.sort_unstable();
-        // An unknown clock may be earlier or later than all known ones.
+        // An unknown clock may be earlier or later than all known ones, so each one widens the bounds.
         let unknown = voters.saturating_sub(clocks.len());
         Bounds { low: clocks[(voters - majority).saturating_sub(unknown)], high: clocks[majority - 1] }
     }
 
-    /// Returns `offset` corrected towards the bounds, after `elapsed` microseconds.
+    /// Moves `offset` towards the bounds. An offset below them jumps to the lower bound. An offset above them
+    /// decreases by half of the `elapsed` microseconds.
     fn correct(self, offset: i64, elapsed: i64) -> i64 {
         if offset > self.high { (offset - elapsed / 2).max(self.high) } else { offset.max(self.low) }
     }
@@ -112,8 +115,8 @@ impl ClusterClock {
         self.environment.wall_clock()
     }
 
-    /// Records a peer's wall clock, read between `sent` and `received`. `wall_ms` is `None` if its release
-    /// does not report it.
+    /// Records a peer's wall clock, which the peer read between `sent` and `received`. `wall_ms` is `None` if
+    /// the peer's release does not report its clock.
     pub fn record_sample(&self, member: u64, wall_ms: Option<i64>, sent: Instant, received: Instant) {
         let at = self.monotonic(sent + (received - sent) / 2);
         let offset = wall_ms.map(|wall_ms| wall_ms.saturating_mul(1000).saturating_sub(at));
@@ -140,12 +143,13 @@ impl ClusterClock {
         };
         if timeout(FIRST_SAMPLES_TIMEOUT, settled).await.is_err() {
             tracing::warn!(
-                "the clocks of a majority are unknown; cluster time starts from this member's clock"
+                "could not read the clocks of a majority of the voters in time; cluster time starts from this member's clock"
             );
         }
     }
 
-    /// Returns the timestamp for the leader's next entry. Calls `voters` about once per second.
+    /// Returns the timestamp for the leader's next log entry. The `voters` callback is invoked only about
+    /// once per second.
     pub fn next_timestamp(&self, term: u64, voters: impl Fn() -> Vec<u64>) -> Timestamp {
         let now = Instant::now();
         let mut known = self.lock();
@@ -175,8 +179,8 @@ impl ClusterClock {
         Timestamp((self.monotonic(now) + self.offset(voters, now)) / 1000)
     }
 
-    /// Returns the offset of cluster time. It is corrected here because the applied time lags after a pause
-    /// or shutdown, until the next write.
+    /// Returns how far cluster time is ahead of the monotonic clock. After a pause or shutdown, the last
+    /// applied timestamp lags until the next write, so the result is corrected using the voters' clocks.
     fn offset(&self, voters: &[u64], now: Instant) -> i64 {
         self.bounds(&self.lock(), voters, now).correct(self.applied_offset().0, 0)
     }
@@ -192,8 +196,8 @@ impl ClusterClock {
         clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
     }
 
-    /// Returns the offset and the value of the last applied time. A new state uses the offset of this
-    /// member's wall clock.
+    /// Returns the timestamp of the last applied entry, preceded by its offset from the monotonic clock. If
+    /// no entry has been applied, the offset is that of this member's wall clock.
     fn applied_offset(&self) -> (i64, Timestamp) {
         let (time, applied) = self.local.time();
         match time {
@@ -210,8 +214,8 @@ impl ClusterClock {
             .collect();
         let own = self.own(now);
         match Bounds::of(fresh.iter().flatten().copied().chain([own]).collect(), voters.len()) {
-            // Release 0.1.0 does not report its clock and uses its own when it leads. Do the same among such
-            // peers.
+            // Peers on release 0.1.0 do not report their clocks, so a majority may stay unknown. In that case
+            // follow this member's own clock, as a leader on that release does.
             Bounds::NONE if fresh.contains(&None) => Bounds { low: own, ..Bounds::NONE },
             bounds => bounds,
         }

@@ -1,4 +1,4 @@
-//! Cluster ids, by which members reject messages from other clusters.
+//! Cluster ids, which let members reject messages from other clusters.
 //!
 //! The id is a hash of the cluster name and the initial members' incarnation ids, so it is unique. If an
 //! initial member ran release 0.1.0, the id is permanently a hash of the name alone.

@@ -16,31 +16,32 @@ pub struct ReplicaConfig {
     pub member: MemberId,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// The initial members, including this one. Empty for a member that joins.
+    /// The members listed in `initial_cluster`. A joining member contacts them to find the cluster.
     pub initial_members: BTreeMap<u64, MemberAddress>,
     /// Whether a member with an empty data directory joins a running cluster instead of bootstrapping one.
     pub join: bool,
     /// The cluster's name.
     pub cluster_name: String,
-    /// The addresses at which others reach this member.
+    /// The addresses at which peers and clients reach this member.
     pub advertise: MemberAddress,
-    /// The addresses that the settings state explicitly, which this member announces to its peers.
+    /// The addresses from the configuration that this member announces to its peers in handshakes.
     pub announced: AdvertisedAddress,
-    /// Raft's timing.
+    /// Raft's heartbeat interval and election timeouts.
     pub timing: Timing,
     /// When checkpoints are written.
     pub checkpoints: Checkpoints,
 }
 
-/// Raft's timing. docs/decisions/0003-timeouts.md explains the defaults.
+/// Raft's heartbeat interval and election timeouts. docs/decisions/0003-timeouts.md explains the defaults.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// The interval between a leader's heartbeats.
     pub heartbeat: Duration,
-    /// The shortest random time that a follower waits before an election, after the lease.
+    /// The minimum election timeout. After the leader's lease has expired, a follower waits at least this
+    /// long before it starts an election.
     pub election_min: Duration,
-    /// The maximum of that random time. It is also the leader lease: how long followers reject other
-    /// candidates after a heartbeat.
+    /// The maximum election timeout. It is also the length of the leader lease: how long followers reject
+    /// other candidates after a heartbeat.
     pub election_max: Duration,
 }
 

@@ -15,14 +15,15 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// One member's digests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberDigest {
-    /// The incrementally maintained digest at the mark.
+    /// The member's incrementally maintained state digest at the `DigestMark` command.
     pub digest: u128,
     /// The digest recomputed from all records. It differs from `digest` if the state is corrupt.
     pub recomputed: Option<u128>,
 }
 
 impl Replica {
-    /// Returns every member's digest at a mark, or the error from that member, in id order.
+    /// Returns, in member id order, each member's digest at the `DigestMark` command `mark`, or the error
+    /// from that member.
     pub async fn digests_at(
         &self,
         mark: u64,
@@ -61,8 +62,9 @@ impl Replica {
 }
 
 impl Inner {
-    /// Returns this member's digest at a mark. With `recompute`, also returns a digest computed from all
-    /// current records and adjusted for the changes since the mark.
+    /// Returns this member's digest at the `DigestMark` command `mark`. With `recompute`, also returns a
+    /// second digest, which is computed from all current records and adjusted for the changes since that
+    /// command.
     pub(crate) async fn digest_at(&self, mark: u64, recompute: bool) -> Result<(u128, Option<u128>), String> {
         let mut progress = self.local.progress();
         let applied = progress.wait_for(|_| self.local.digest_at_mark(mark).is_some());
@@ -72,7 +74,7 @@ impl Inner {
         };
         let Some(digest) = digest else {
             return Err(
-                "has not applied the digest mark (it lags, or has since installed a snapshot); retry".into(),
+                "the member has no digest for this comparison, because it lags or has installed a snapshot since; retry".into(),
             );
         };
         let again = recompute.then(|| {

@@ -13,16 +13,18 @@ use quorate_core::command::{Command, Origin};
 use quorate_core::id::SessionId;
 use quorate_core::tenants::{Tenants, deepest};
 
-/// The bytes that one queue may send per round. The last command may exceed this.
+/// The number of bytes that one queue may send per round. The queue's last command in a round may exceed the
+/// limit.
 const QUANTUM: usize = 16 << 10;
-/// Commands above this size in bytes count as large: one takes as long as hundreds of small ones.
+/// Commands above this size in bytes count as large. Replicating one takes as long as hundreds of small
+/// commands.
 const LARGE_COMMAND_BYTES: usize = 64 << 10;
 
 /// Waiting commands, by tenant and size.
 #[derive(Debug, Default)]
 pub(super) struct FairQueue {
     queues: BTreeMap<QueueKey, Queue>,
-    /// For each session, the queue that holds its commands and their number.
+    /// For each session, the queue that holds its waiting commands, and how many are waiting.
     session_queues: HashMap<SessionId, (QueueKey, usize)>,
     /// The queue that was served last.
     last: Option<QueueKey>,
@@ -101,9 +103,9 @@ impl FairQueue {
     }
 }
 
-/// Returns the deepest path with a quota that a command writes below.
+/// Returns a command's tenant: the deepest ancestor of the written path that has a quota.
 fn tenant_of<'a>(tenants: &'a Tenants, command: &[u8]) -> Option<&'a str> {
-    // Avoid decoding if possible, because it copies the command's values.
+    // Without quotas, skip decoding, which would copy the command's values.
     if tenants.is_empty() {
         return None;
     }

@@ -1,10 +1,11 @@
 //! Fast failover: starts an election as soon as the lease of a crashed leader expires.
 //!
-//! Raft's own timer waits for the lease and then for a random election timeout. A killed leader, however,
-//! closes its connections at once. That does not prove that it is down, so the lease is never shortened. But
-//! once the lease expires, a pre-vote is harmless: voters that still hear from the leader reject it, and the
-//! term does not increase. Followers campaign in order of rank to avoid a split vote. A leader that hangs is
-//! left to Raft's timer; see docs/decisions/0003.
+//! Raft's own timer waits for the lease to expire and then for a random election timeout. A killed leader can
+//! be noticed sooner, because its connections close at once. A closed connection does not prove that the
+//! leader is down, so the lease is never shortened. But once the lease expires, a pre-vote is harmless:
+//! voters that still hear from the leader reject it, and the term does not increase. Followers campaign one
+//! after another, in id order, to avoid a split vote. A leader that hangs is left to Raft's timer; see
+//! docs/decisions/0003.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +17,14 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::Inner;
 use crate::lease::Lease;
 
-/// The time that Raft needs to process a heartbeat after this member has received it.
+/// The margin added to the leader's lease, because Raft processes a heartbeat slightly after this member
+/// receives it.
 const SLACK: Duration = Duration::from_millis(5);
-/// The delay between the campaigns of successive followers, and the base delay between one follower's
-/// attempts.
+/// The delay between the election attempts of successive followers. One follower's repeated attempts are a
+/// multiple of this apart.
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(30);
-/// The number of attempts per follower. After these, Raft's own election timer is due anyway.
+/// The maximum number of early election attempts per follower. After these, Raft's own election timer is due
+/// anyway.
 const ATTEMPTS: u32 = 4;
 
 /// Tracks the leader's lease and the end of its append stream.
@@ -67,7 +70,10 @@ pub(super) async fn run(inner: Arc<Inner>) {
                 break;
             }
             if attempt == 0 {
-                tracing::info!(leader = from, "the leader's connection has closed and its lease has ended");
+                tracing::info!(
+                    leader = from,
+                    "the leader's connection has closed and its lease has ended; starting an election"
+                );
             }
             if inner.raft.trigger().elect(true).await.is_err() {
                 return;

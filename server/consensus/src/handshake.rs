@@ -1,9 +1,9 @@
 //! The peer handshake, in which members exchange release, cluster version, cluster id, boot counters and
 //! addresses.
 //!
-//! It must work in every phase of startup and across clusters and releases, so it is protobuf and is exempt
-//! from the cluster id check. Release 0.1.0 rejects it as malformed. [`crate::peer_table`] and
-//! [`crate::bootstrap`] act on the result.
+//! The handshake must work in every phase of startup, and across clusters and releases. It therefore uses
+//! protobuf and is exempt from the cluster id check. Release 0.1.0 rejects it as malformed.
+//! [`crate::peer_table`] and [`crate::bootstrap`] act on the result.
 
 use std::time::Duration;
 

@@ -28,9 +28,9 @@ pub trait HealthReporter: Send + Sync {
 /// Another member's response to a request for its report.
 #[derive(Clone, Debug)]
 pub enum PeerReport {
-    /// The report.
+    /// The member's complete health report.
     Full(Box<StatusResponse>),
-    /// The member runs a release before 0.3.0, or is still starting.
+    /// Only the basic status, because the member runs a release before 0.3.0 or is still starting.
     Partial(Box<MemberStatus>),
 }
 
@@ -90,7 +90,8 @@ impl Replica {
         }
     }
 
-    /// Sends `size` bytes to a member and receives them back. A release before 0.3.0 only receives them.
+    /// Sends `size` bytes to a member and waits for it to echo them. A release before 0.3.0 reads the bytes
+    /// but does not echo them, which also counts as success.
     ///
     /// # Errors
     /// The exchange did not complete within `timeout`.

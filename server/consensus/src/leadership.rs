@@ -44,8 +44,12 @@ impl Replica {
                 best = Some((last, member.id));
             }
         }
-        best.map(|(_, member)| member)
-            .ok_or_else(|| Error::new(ErrorKind::Unavailable, "no other voter responds"))
+        best.map(|(_, member)| member).ok_or_else(|| {
+            Error::new(
+                ErrorKind::Unavailable,
+                "cannot transfer leadership: no voter other than the leader responds",
+            )
+        })
     }
 
     /// If this member is the leader, transfers leadership to the most up-to-date reachable voter.
@@ -77,7 +81,7 @@ pub(crate) async fn follow_leadership(raft: QuorateRaft, sender: watch::Sender<L
             if let Some(leader) = now.leader
                 && is_new
             {
-                tracing::info!(%leader, term = now.term, "there is a leader");
+                tracing::info!(%leader, term = now.term, "a leader was elected");
             }
             *known = now;
             is_new

@@ -10,7 +10,8 @@
 //! does not support this request. If such members are needed for a majority, the leader commits an empty
 //! entry instead, which only a leader can do.
 //!
-//! One task per voter keeps at most one request in flight. A slow voter skips to the newest round.
+//! One task per voter keeps at most one request in flight. If a voter is slow, its task skips the missed
+//! rounds and sends only the newest request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,8 +33,8 @@ use quorate_transport::rejection::Rejection;
 
 /// The timeout of one request to a voter.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// If some voters do not support the request, how long to wait for a majority of the rest before committing
-/// an empty entry instead.
+/// How long to wait for a majority to confirm leadership if some voters run a release without this check.
+/// After that, the leader commits an empty entry instead.
 const MIXED_RELEASE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The pause before retrying an unreachable voter.
 const RETRY: Duration = Duration::from_millis(50);
@@ -61,7 +62,7 @@ struct Request {
 struct Response {
     round: u64,
     voter: u64,
-    /// `None` if the voter did not respond.
+    /// Whether the voter still accepts this leader. `None` if the voter did not respond.
     agrees: Option<bool>,
 }
 
@@ -70,7 +71,7 @@ struct Response {
 struct Claim {
     vote: Vote,
     index: u64,
-    /// One set of voters, or two during a membership change.
+    /// The voters of the membership: one set, or two during joint consensus.
     voters: Vec<BTreeSet<u64>>,
 }
 
@@ -82,8 +83,8 @@ impl Claim {
         }
         let term = vote.leader_id().to_committed();
         let committed = state.cluster_committed().filter(|log_id| *log_id.committed_leader_id() == term);
-        // Until it has committed an entry of its own term, a leader does not know what earlier leaders
-        // committed.
+        // Until a leader has committed an entry of its own term, it does not know what earlier leaders
+        // committed. It then uses its last log index instead.
         let index = committed.or(state.log_ids.last())?.index();
         Some(Claim { vote, index, voters: state.membership_state.effective().get_joint_config().clone() })
     }
@@ -128,7 +129,8 @@ impl LeadershipCheck {
         Some(committed.log_id().index())
     }
 
-    /// Queries the voters that support the request, until a majority agrees or no longer can.
+    /// Asks the `supporting` voters to confirm this member's leadership. Returns `true` once a majority has
+    /// agreed, and `false` once a majority is no longer possible.
     async fn majority_agrees(&mut self, claim: &Claim, supporting: BTreeSet<u64>) -> bool {
         self.start_round(&supporting, claim.vote);
         let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), supporting);
@@ -178,7 +180,7 @@ async fn query_voter(
         let agrees = match inner.call_member(voter, &PeerRequest::Confirm(vote), TIMEOUT).await {
             Ok(PeerResponse::Confirmed(agrees)) => Some(agrees),
             Err(PeerError::Rejected(Rejection::Malformed(_))) => {
-                // The voter was downgraded to release 0.1.0.
+                // Only release 0.1.0 cannot decode this request, so the voter was downgraded to it.
                 inner.peer_table.forget_handshake(voter);
                 None
             }
@@ -194,7 +196,8 @@ async fn query_voter(
 }
 
 impl Inner {
-    /// Returns whether this member has no vote higher than the leader's `vote`.
+    /// Returns whether this member still accepts the leader: it has not stored a Raft vote higher than the
+    /// leader's `vote`.
     pub(super) async fn confirms(&self, vote: Vote) -> Result<bool, Fatal<TypeConfig>> {
         self.raft.with_raft_state(move |state| *state.vote_ref() <= vote).await
     }

@@ -68,7 +68,7 @@ pub use session_touches::SessionTouches;
 use replica::Inner;
 use status::STATUS_TIMEOUT;
 
-/// The log filter for openraft: only fatal errors. Otherwise it would log an unreachable member several times
-/// per second, and an error on every clean shutdown. [`quorate_runtime::log_throttle`] reports persistent
-/// conditions instead.
+/// The log filter for openraft, which lets only fatal errors through. Without it, openraft would log an
+/// unreachable member several times per second, and an error on every clean shutdown.
+/// [`quorate_runtime::log_throttle`] reports persistent conditions instead.
 pub const LOG_FILTER: &str = "openraft=error,openraft::raft=off,openraft::core::heartbeat=off";

@@ -1,5 +1,5 @@
-//! The replication lag behind each linked cluster. Only the leader tracks it: replicating it would cost a
-//! write per second.
+//! The replication lag behind each linked cluster. Only the leader tracks the lag, in memory, because storing
+//! it in the Raft log would cost a write per second.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The maximum time that the log is retained during one transfer. A peer that stalls for longer needs a new
-/// snapshot.
+/// The maximum time for which the log is retained during one snapshot transfer. A peer that takes longer
+/// needs a new snapshot.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long a peer may take to install a received snapshot and catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(60);
@@ -33,7 +33,7 @@ struct Holds {
 
 #[derive(Debug)]
 struct Hold {
-    /// The number of the transfer that created this hold.
+    /// The sequence number of the snapshot transfer that created this hold.
     transfer: u64,
     index: u64,
     /// The total bytes appended to the log when the hold was created.
@@ -45,7 +45,7 @@ struct Hold {
 /// The state of the log and of replication at the time of a purge.
 #[derive(Clone, Copy, Debug)]
 pub struct Log<'a> {
-    /// The index up to which the log could be purged without holds.
+    /// The index up to which the log could be purged if no entries were retained for snapshot transfers.
     pub purgeable: u64,
     /// The total bytes ever appended to the log.
     pub appended: u64,
@@ -53,10 +53,10 @@ pub struct Log<'a> {
     pub matched: &'a BTreeMap<u64, Option<u64>>,
 }
 
-/// A snapshot transfer in progress. Dropping it releases its hold. A newer transfer to the same peer takes
-/// over the hold.
+/// A guard that retains the log for a snapshot transfer in progress. Dropping it before the snapshot has
+/// arrived releases the retained entries. A newer transfer to the same peer takes them over.
 #[derive(Debug)]
-#[must_use = "dropping it ends the hold"]
+#[must_use = "dropping the guard allows the retained log entries to be purged"]
 pub struct Transfer {
     holds: Arc<LogHolds>,
     peer: u64,
@@ -64,14 +64,14 @@ pub struct Transfer {
 }
 
 impl LogHolds {
-    /// Creates an empty set of holds. A hold is released once the log has grown by more than `growth_max`
-    /// bytes.
+    /// Creates a set of log holds that retains nothing yet. A hold is released once the log has grown by more
+    /// than `growth_max` bytes since its creation.
     pub fn new(growth_max: u64) -> LogHolds {
         LogHolds { holds: Mutex::default(), growth_max }
     }
 
-    /// Creates a hold for sending the snapshot at `index` to `peer`. `appended` is the total bytes appended
-    /// to the log so far.
+    /// Retains the log after `index` while the snapshot at that index is sent to `peer`. `appended` is the
+    /// total number of bytes appended to the log so far.
     pub fn begin(self: &Arc<Self>, peer: u64, index: u64, appended: u64) -> Transfer {
         let mut holds = self.lock();
         holds.last_transfer += 1;
@@ -103,7 +103,7 @@ impl LogHolds {
         holds.by_peer.values().map(|hold| hold.index).fold(log.purgeable, u64::min)
     }
 
-    /// Releases all holds. Called when disk space is low.
+    /// Stops retaining log entries for snapshot transfers. Called when disk space is low.
     pub fn clear(&self) {
         self.lock().by_peer.clear();
     }
@@ -114,7 +114,8 @@ impl LogHolds {
 }
 
 impl Transfer {
-    /// Records that the peer has received the whole snapshot. The hold remains while it catches up.
+    /// Records that the peer has received the whole snapshot. The log remains retained while the peer catches
+    /// up.
     pub fn arrived(self) {
         if let Some(hold) = self.own(&mut self.holds.lock()) {
             hold.has_arrived = true;

@@ -24,20 +24,22 @@ use quorate_transport::rejection::Rejection;
 pub(super) const PROMOTE_LAG_MAX: u64 = 1_000;
 /// How long a promotion waits for its learner to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long a forwarded change may take.
+/// The timeout of a membership change that is forwarded to the leader.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(150);
 /// How long a membership change waits for a quorum.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// A member that does not respond within this time may be replaced as lost.
+/// The timeout of the liveness check before a replacement. A member that does not respond in time counts as
+/// lost and may be replaced.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the leader may take to reset a learner's replication progress.
 const RESET_LEARNER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a removal waits until the member's id is published. The leader publishes changes twice a second.
+/// How long the removal of a member waits for its id to appear in [`PUBLISHED`]. The leader updates that
+/// znode twice per second.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The interval at which a removal polls for the published id.
+/// How often the removal of a member checks whether its id has appeared in [`PUBLISHED`].
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The path of the znode in which the leader publishes the membership.
@@ -52,7 +54,7 @@ pub fn used_ids(published: &str) -> BTreeSet<u64> {
 /// A change of the membership.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum MembershipChange {
-    // The order is part of the wire format: append only.
+    // The order of the variants is part of the wire format: add new ones only at the end.
     /// Adds a learner, which receives the log but does not vote.
     AddLearner {
         /// The new member's id, which must never have been used.
@@ -60,14 +62,14 @@ pub enum MembershipChange {
         /// The new member's addresses.
         address: MemberAddress,
     },
-    /// Make a learner a voter, once it has caught up.
+    /// Makes a learner a voter, once it has caught up.
     Promote {
-        /// The learner.
+        /// The id of the learner to promote.
         member: u64,
     },
-    /// Remove a voter or learner.
+    /// Removes a voter or learner.
     Remove {
-        /// The member.
+        /// The id of the member to remove.
         member: u64,
     },
     /// Replaces a member that lost its disk: adds `member`, waits for it to catch up, and swaps it for
@@ -82,7 +84,7 @@ pub enum MembershipChange {
     },
     /// Transfers leadership to a voter.
     Transfer {
-        /// The voter.
+        /// The id of the voter that becomes the leader.
         to: u64,
     },
 }
@@ -149,7 +151,10 @@ impl Replica {
         })??;
         let leader = self.inner.leadership.borrow().leader;
         match leader {
-            None => Err(Error::new(ErrorKind::Unavailable, "no leader: is there a quorum?")),
+            None => Err(Error::new(
+                ErrorKind::Unavailable,
+                "no leader is known; check that a majority of the voters are running",
+            )),
             Some(leader) if leader == self.inner.member => {
                 self.inner.change_membership_on_leader(change, healthy).await
             }
@@ -232,7 +237,7 @@ impl Inner {
                 }
                 if lost == self.member.0 {
                     return Err(bad_arguments(format!(
-                        "member {lost} is the leader, so its disk is not lost"
+                        "cannot replace member {lost}: it is the running leader, so its disk is not lost"
                     )));
                 }
                 if known.contains_key(&lost) && healthy == IfHealthy::Reject {
@@ -249,9 +254,11 @@ impl Inner {
             }
             MembershipChange::Transfer { to } => {
                 if !voters.contains(&to) {
-                    return Err(bad_arguments(format!("member {to} is not a voter")));
+                    return Err(bad_arguments(format!(
+                        "cannot transfer leadership: member {to} is not a voter"
+                    )));
                 }
-                // On a transfer to the leader itself, Raft would elect another member.
+                // The target already leads. Do not pass this to Raft, which would elect another member.
                 if to == self.member.0 {
                     return Ok(());
                 }
@@ -263,14 +270,16 @@ impl Inner {
                     Ok(Ok(_)) => Ok(()),
                     _ => Err(Error::new(
                         ErrorKind::OutcomeUnknown,
-                        format!("member {to} did not take over within 5 s; see the status"),
+                        format!(
+                            "member {to} did not become the leader within 5 s; run: quorate cluster status"
+                        ),
                     )),
                 }
             }
         }
     }
 
-    /// Fails if `member` responds, because it is then not lost.
+    /// Fails if `member` responds, because only an unreachable member may be replaced as lost.
     async fn check_unreachable(&self, member: u64) -> Result<(), Error> {
         match self.call_member(member, &PeerRequest::Status, PROBE_TIMEOUT).await {
             Ok(_) => Err(bad_arguments(format!(
@@ -335,8 +344,8 @@ impl Inner {
         }
     }
 
-    /// Waits until a member's id is published. If the member were removed earlier, no record would prevent
-    /// reuse of its id.
+    /// Waits until a member's id is listed as used in [`PUBLISHED`]. If the member were removed before that,
+    /// nothing would prevent the reuse of its id.
     async fn wait_published(&self, member: u64) -> Result<(), Error> {
         let published = async {
             while !self.ids_used().contains(&member) {
@@ -344,7 +353,9 @@ impl Inner {
             }
         };
         timeout(PUBLISH_TIMEOUT, published).await.map_err(|_| {
-            unavailable(format!("member {member} is not published in {PUBLISHED} yet; try again"))
+            unavailable(format!(
+                "cannot remove member {member} until its id is recorded in {PUBLISHED}; try again"
+            ))
         })
     }
 
@@ -358,7 +369,10 @@ impl Inner {
         let leader = self.leadership.borrow().leader;
         match leader {
             _ if !is_learner => Ok(()),
-            None => Err(Error::new(ErrorKind::Unavailable, "no leader: is there a quorum?")),
+            None => Err(Error::new(
+                ErrorKind::Unavailable,
+                "no leader is known; check that a majority of the voters are running",
+            )),
             Some(leader) if leader == self.member => self.reset_learner_on_leader(member).await,
             Some(MemberId(leader)) => {
                 let pending =
@@ -368,7 +382,8 @@ impl Inner {
         }
     }
 
-    /// The leader's part of [`Inner::reset_learner`].
+    /// Resets the replication progress of a learner that restarted with an empty disk. This member must be
+    /// the leader.
     pub(super) async fn reset_learner_on_leader(&self, learner: u64) -> Result<(), Error> {
         if self.matched().get(&learner).is_some_and(Option::is_some) {
             tracing::info!(
@@ -411,7 +426,7 @@ impl Inner {
             Err(Error::new(
                 ErrorKind::Unavailable,
                 format!(
-                    "learner {member} did not catch up within {} s: is it running?",
+                    "learner {member} did not catch up within {} s; check that it is running",
                     CATCH_UP_TIMEOUT.as_secs()
                 ),
             ))

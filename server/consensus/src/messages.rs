@@ -36,7 +36,7 @@ pub struct Envelope {
 /// A request to a peer.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
-    // The order is part of the wire format: append only.
+    // The order of the variants is part of the wire format: add new ones only at the end.
     /// Raft's AppendEntries outside a stream, used for heartbeats.
     Append(AppendEntriesRequest<TypeConfig>),
     /// Raft's RequestVote.
@@ -51,20 +51,21 @@ pub enum PeerRequest {
     Touch(Vec<(SessionId, AttachEpoch)>),
     /// Requests the recipient's [`MemberStatus`].
     Status,
-    /// Requests the recipient's digest at a mark.
+    /// Requests the state digest that the recipient recorded when it applied a `DigestMark` command.
     Digest {
-        /// The ticket of the call that set the mark.
+        /// The ticket (call id) that identifies the `DigestMark` command.
         mark: u64,
         /// Whether to also recompute the digest from all records.
         recompute: bool,
     },
     /// Asks the leader to change the membership.
     Membership(crate::membership::MembershipChange),
-    /// Orders the recipient to stop if its digest at the mark differs from the majority's.
+    /// Orders the recipient to stop if its state digest at a `DigestMark` command differs from the
+    /// majority's.
     StopIfDiverged {
-        /// The ticket of the call that set the mark.
+        /// The ticket (call id) that identifies the `DigestMark` command.
         mark: u64,
-        /// The majority's digest at the mark.
+        /// The state digest that the majority recorded at the `DigestMark` command.
         majority: u128,
     },
     /// Asks whether the sender, whose disk is empty, may bootstrap or join.
@@ -87,22 +88,22 @@ pub enum PeerRequest {
         /// The new member's addresses.
         address: MemberAddress,
     },
-    /// Asks a voter to confirm that it has no vote higher than the leader's.
+    /// Asks a voter to confirm the sender's leadership: the voter must not have stored a higher Raft vote.
     Confirm(Vote),
     /// Requests the leader's lag behind each linked cluster.
     LinkLags,
-    /// Requests the recipient's local details of these sessions.
+    /// Requests the unreplicated details that the recipient has about the listed sessions.
     Sessions(Vec<SessionId>),
     /// Requests a health report: a protobuf `ReportRequest`.
     Report(Bytes),
-    /// Requests these bytes back, to test the network path.
+    /// Asks the recipient to echo the payload, to test the network path.
     Echo(Bytes),
 }
 
 /// The response to a [`PeerRequest`].
 #[derive(Debug, Serialize, Deserialize)]
 pub enum PeerResponse {
-    // The order is part of the wire format: append only.
+    // The order of the variants is part of the wire format: add new ones only at the end.
     /// The result of an append.
     Append(openraft::raft::AppendEntriesResponse<TypeConfig>),
     /// The result of a vote or pre-vote.
@@ -115,7 +116,7 @@ pub enum PeerResponse {
     Done,
     /// The responder's status.
     Status(Box<MemberStatus>),
-    /// The digest at the mark, and the recomputed digest if requested.
+    /// The state digest at the requested `DigestMark` command, and the recomputed digest if requested.
     Digest(u128, Option<u128>),
     /// The responder's bootstrap state or membership.
     Hello(crate::bootstrap::Hello),
@@ -125,15 +126,15 @@ pub enum PeerResponse {
     Touch(TouchResponse),
     /// The responder's handshake message.
     Handshake(Bytes),
-    /// Whether the responder has no vote higher than the leader's.
+    /// Whether the responder confirms the sender's leadership, because it has stored no higher Raft vote.
     Confirmed(bool),
-    /// The lag of each link, in milliseconds.
+    /// The replication lag behind each linked cluster, in milliseconds.
     LinkLags(BTreeMap<String, u64>),
     /// The responder's local details of the requested sessions.
     Sessions(BTreeMap<SessionId, SessionDetails>),
     /// A health report: a protobuf `StatusResponse`.
     Report(Bytes),
-    /// The bytes of the request.
+    /// The payload of an `Echo` request, unchanged.
     Echo(Bytes),
     /// Rejects a read index request because the sender is not in the membership.
     NotMember,
@@ -144,7 +145,8 @@ pub enum PeerResponse {
 pub struct TouchResponse {
     /// The index to apply before acknowledging the heartbeats to clients.
     pub index: u64,
-    /// The sessions that are being expired regardless of these heartbeats, in order.
+    /// The sessions that the leader is already expiring, and whose heartbeats it has therefore ignored, in
+    /// request order.
     pub ending: Vec<(SessionId, AttachEpoch)>,
 }
 

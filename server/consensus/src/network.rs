@@ -36,7 +36,8 @@ const APPEND_STALL: Duration = Duration::from_secs(5);
 /// The stall timeout of a snapshot stream. It is longer because the peer installs the snapshot before it
 /// responds.
 const SNAPSHOT_STALL: Duration = Duration::from_secs(30);
-/// The minimum timeout of a heartbeat, although openraft waits for only one heartbeat interval.
+/// The minimum timeout of a heartbeat request. openraft itself waits for only one heartbeat interval, after
+/// which the request continues in the background.
 const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
 /// The maximum number of heartbeats per peer that stay in flight after openraft has stopped waiting for them.
 const LATE_HEARTBEATS_MAX: usize = 8;
@@ -163,8 +164,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             return stream_append_sequential(self, input, option);
         }
         Box::pin(async move {
-            // openraft applies its backoff when the first request is polled, so poll it before connecting.
-            // Otherwise a failed connection would be retried tens of thousands of times per second.
+            // openraft delays the first request of the stream by its retry backoff, so wait for that request
+            // before connecting. Otherwise a failed connection would be retried tens of thousands of times
+            // per second.
             let mut input = input;
             let Some(first) = input.next().await else {
                 let nothing: BoxStream<'s, _> = Box::pin(futures_util::stream::empty());
@@ -211,8 +213,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                     }
                 }
             });
-            // End the stream on suspension: entries would renew the follower's lease, while closing the
-            // stream triggers an early election.
+            // End the stream when this member is suspended. Further entries would renew this leader's lease
+            // on the follower, whereas a closed stream triggers an early election.
             let mut suspension = self.suspension.subscribe();
             let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
             let responses: BoxStream<'s, _> = Box::pin(responses.take_until(suspended));
@@ -249,7 +251,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        drop(snapshot); // only a marker; the file that is sent may be newer, never older
+        drop(snapshot); // openraft's handle holds no data; the latest checkpoint is sent, which may be newer
         let send = async {
             let address = self.address().await?;
             let opened = self.snapshots.open_for_peer(self.envelope.to).await;
@@ -263,7 +265,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let outbound = futures_util::stream::once(async move { offer }).chain(chunks);
             let mut inbound =
                 self.transport.stream(&address, StreamKind::Snapshot, Box::pin(outbound)).await?;
-            // Older releases do not acknowledge bytes, so consumed chunks also count as progress.
+            // Older releases do not acknowledge bytes, so chunks that the transport has taken also count as
+            // progress.
             let position = || {
                 let acknowledged = self.transport.progress(&address, StreamKind::Snapshot).acknowledged;
                 Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
@@ -306,8 +309,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
 
 /// A heartbeat that continues in the background if openraft stops waiting for it.
 ///
-/// Cancelling the call would close its connection. Where connecting takes longer than a heartbeat interval, no
-/// later heartbeat would ever be delivered.
+/// Cancelling the call would close its connection. If connecting takes longer than a heartbeat interval,
+/// every attempt would then be cancelled, and no heartbeat would ever be delivered.
 struct Heartbeat<'a> {
     call: Option<BoxFuture<'static, Result<Bytes, PeerError>>>,
     late: &'a mut Vec<TaskGuard>,
@@ -327,7 +330,7 @@ impl Future for Heartbeat<'_> {
 impl Drop for Heartbeat<'_> {
     fn drop(&mut self) {
         self.late.retain(|task| !task.is_finished());
-        // There is no runtime if the worker is dropped because the runtime shuts down.
+        // Spawning needs a runtime, which is gone if this heartbeat is dropped during runtime shutdown.
         if let Some(call) = self.call.take()
             && self.late.len() < LATE_HEARTBEATS_MAX
             && tokio::runtime::Handle::try_current().is_ok()
@@ -337,8 +340,8 @@ impl Drop for Heartbeat<'_> {
     }
 }
 
-/// Returns the next response, or a timeout once `position` has stayed the same for a whole `stall` period.
-/// `position` is `None` while no response is due.
+/// Returns the next response, or a timeout error if the peer makes no progress for a whole `stall` period.
+/// `position` returns a progress counter, or `None` while no response is expected.
 async fn next_response(
     inbound: &mut Inbound,
     stall: Duration,

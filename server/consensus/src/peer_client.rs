@@ -1,4 +1,4 @@
-//! Sends requests to other members, and reports what their handshakes say about them.
+//! Sends requests to other members, and reports the versions and addresses from their handshakes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,7 +40,8 @@ impl Replica {
     /// Attempts one handshake with every peer. Call this before serving clients.
     ///
     /// # Errors
-    /// This member must not take part in the cluster.
+    /// A handshake showed that this member must not take part in the cluster, for example because its disk
+    /// was rolled back.
     pub async fn handshake_with_all(&self) -> Result<(), BootstrapError> {
         self.inner.handshake_with_all().await
     }

@@ -74,7 +74,7 @@ impl PeerService {
         }
         if envelope.to != here.member.0 {
             return Err(PeerError::rejected(format!(
-                "this is member {}, the message is for member {}: is an address out of date?",
+                "this is member {}, but the message is for member {}; the sender may have an outdated address",
                 here.member, envelope.to
             )));
         }
@@ -118,9 +118,9 @@ impl PeerService {
             PeerRequest::Vote(request) => {
                 inner.raft.vote(request).await.map(PeerResponse::Vote).map_err(rejected)
             }
-            PeerRequest::PreVote(_) if inner.append_arriving.is_valid() => {
-                Err(rejected("entries from the leader are arriving"))
-            }
+            PeerRequest::PreVote(_) if inner.append_arriving.is_valid() => Err(rejected(
+                "pre-vote rejected: this member is still receiving entries from the current leader",
+            )),
             PeerRequest::PreVote(request) => {
                 inner.raft.pre_vote(request).await.map(PeerResponse::Vote).map_err(rejected)
             }
@@ -163,8 +163,8 @@ impl PeerService {
             }
             PeerRequest::Hello { is_initial_member, .. } => {
                 inner.check_release(from)?;
-                // A former learner may have become a voter, so a joining member must get the current,
-                // committed membership. Without a quorum its request times out, and it retries.
+                // A joining member may already have been promoted to voter, so it must get the current,
+                // committed membership. If that cannot be confirmed with a quorum, the member retries.
                 if !is_initial_member && !self.prepare_join(from).await {
                     return Ok(PeerResponse::Hello(Hello::NoQuorum));
                 }
@@ -244,8 +244,8 @@ impl PeerService {
                     }
                 }
             };
-            // If the leader closes its side, respond to the remaining requests. Any other end closes both
-            // sides, and the leader opens a new stream.
+            // If the leader closes its side of the stream, respond to the remaining requests. If the stream
+            // ends in any other way, close both sides; the leader then opens a new stream.
             futures_util::pin_mut!(feed, respond);
             tokio::select! {
                 fed = &mut feed => match fed {
@@ -293,8 +293,8 @@ impl PeerService {
                             Ok(group) => group,
                             Err(error) => { let _ = responses.send(Err(error)).await; return }
                         };
-                        // The queue may stay full after this member loses leadership. The group is then
-                        // dropped with the stream, and the sender proposes it again.
+                        // The queue may stay full after this member loses leadership, so stop waiting then.
+                        // The commands are dropped with the stream, and the sender proposes them again.
                         tokio::select! {
                             biased;
                             _ = lost.changed() => return,
@@ -313,7 +313,10 @@ impl PeerService {
         let (responses, outbound) = mpsc::channel(1);
         let reader = async move {
             let installed = async {
-                let first = input.next().await.ok_or_else(|| rejected("empty snapshot stream"))??;
+                let first = input
+                    .next()
+                    .await
+                    .ok_or_else(|| rejected("the snapshot stream ended before its first message"))??;
                 let (envelope, offer) = decode::<SnapshotOffer>(&first)?;
                 service.check(&envelope)?;
                 service.inner.check_sender(envelope.from).await?;
@@ -339,7 +342,7 @@ fn is_raft_request(request: &PeerRequest) -> bool {
     matches!(request, Append(_) | Vote(_) | PreVote(_) | TransferLeader(_) | Confirm(_))
 }
 
-/// Reports the end of an append stream on drop, so that it also works if the task is aborted.
+/// A drop guard that reports the end of an append stream, even if the stream's task is aborted.
 struct StreamEnd {
     inner: Arc<Inner>,
     from: Option<u64>,

@@ -12,12 +12,12 @@
 //! log. A rollback goes undetected if the copy was made since the latest boot, or if the peers have not
 //! learned of that boot; see docs/operations.md.
 //!
-//! A directory with no recorded boot is either an interrupted bootstrap or a copy from that time. Unless this
-//! process created it, it exchanges no Raft messages until enough peers have responded to include one from
-//! every quorum.
+//! A directory with no recorded boot comes from an interrupted bootstrap, or is a copy made during bootstrap.
+//! Unless this process created the directory, the member exchanges no Raft messages until enough peers have
+//! responded that every possible quorum contains one of them.
 //!
-//! An address that a member announces is used once a peer has reached it there. The leader then writes it
-//! into the membership.
+//! An address that a member announces is used only after a peer has reached the member at that address. The
+//! leader then writes the address into the membership.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -46,13 +46,13 @@ use quorate_transport::rejection::Rejection;
 
 /// The initial delay before a failed handshake is retried. It doubles up to [`REFRESH`].
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
-/// The delay before a handshake with a peer whose state has changed.
+/// The delay between a change in the peer table and the handshake that it triggers.
 const CHANGE_DELAY: Duration = Duration::from_millis(10);
 /// How often a successful handshake is repeated, because addresses and releases change.
 const REFRESH: Duration = Duration::from_secs(10);
 /// How long a Raft message waits for the handshake with its peer.
 const HANDSHAKE_WAIT: Duration = Duration::from_millis(50);
-/// The interval at which the boot record is proposed until it has been applied locally.
+/// How often the record of this member's boot is proposed again until it has been applied locally.
 const BOOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum pause before rechecking whether the cluster version supports boot records.
 const VERSION_POLL_DELAY: Duration = Duration::from_millis(20);
@@ -66,7 +66,8 @@ pub struct LocalMember {
     pub cluster: u128,
     /// The boot counter found on disk.
     pub boot_counter: BootCounter,
-    /// See [`Bootstrapped::is_verified`](crate::bootstrap::Bootstrapped::is_verified).
+    /// Whether the data directory is known not to be an old copy of a voter's; see
+    /// [`Bootstrapped::is_verified`](crate::bootstrap::Bootstrapped::is_verified).
     pub is_verified: bool,
     /// A random value that identifies this boot.
     pub mark: u64,
@@ -84,7 +85,8 @@ impl LocalMember {
         known.mark != self.mark && known != found && known.number >= found.number
     }
 
-    /// Returns the latest boot on disk. A boot is written there before it is proposed.
+    /// Returns the latest boot recorded on this member's disk. A boot is written to disk before it is
+    /// proposed to the cluster.
     fn latest_boot(&self) -> Boot {
         match self.boot_counter {
             BootCounter::Latest(found) => found,
@@ -92,12 +94,14 @@ impl LocalMember {
         }
     }
 
-    /// Returns how many peers must accept this disk before it exchanges Raft messages with any of them.
+    /// Returns how many peers must accept this member's handshake before it exchanges Raft messages with any
+    /// peer.
     fn peers_required(&self) -> usize {
         if self.is_verified || self.boot_counter != BootCounter::Bootstrapped {
             return 0;
         }
-        // A quorum that committed this member's first boot consists of this member and `members / 2` peers.
+        // If this member's first boot was committed, at least `members / 2` peers know of it. Require enough
+        // responses that one of those peers must be among them.
         let members = self.initial_members.len();
         (members - members / 2).min(members.saturating_sub(1))
     }
@@ -196,7 +200,7 @@ impl PeerTable {
         self.own.is_verified || self.of(member).has_accepted && self.peers_missing() == 0
     }
 
-    /// Returns how many more peers must accept this disk; see [`LocalMember::peers_required`].
+    /// Returns how many more peers must accept this member's handshake; see [`LocalMember::peers_required`].
     fn peers_missing(&self) -> usize {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         self.own.peers_required().saturating_sub(others.values().filter(|other| other.has_accepted).count())
@@ -262,7 +266,8 @@ impl Inner {
             response.reached_you_at = known.reached_at.unwrap_or_default();
             let announced = theirs.address.map(handshake::address_from_wire);
             if !known.has_accepted || known.announced != announced {
-                // This triggers an immediate handshake in return, which also tries the announced address.
+                // The update wakes the handshake task, which then contacts this peer and also tries its
+                // announced address.
                 self.peer_table.update(from, |other| other.announced = announced);
             }
         }
@@ -404,7 +409,7 @@ impl Inner {
                     member,
                     address,
                     answered = theirs.member,
-                    "the handshake reached a different or still starting member"
+                    "handshake ignored: the address belongs to a different member, or the member is still starting"
                 );
                 continue;
             }
@@ -435,7 +440,8 @@ impl Inner {
         Ok(HandshakeOutcome::Accepted)
     }
 
-    /// Permanently marks this member's disk as rolled back if it lacks the boot `known`.
+    /// Checks that this member's disk contains the boot `known`, which the cluster has recorded. If not,
+    /// permanently marks the disk as rolled back and fails.
     fn check_rollback(&self, known: Boot) -> Result<(), BootstrapError> {
         if !self.peer_table.own.is_rolled_back(known) {
             return Ok(());
@@ -510,8 +516,9 @@ impl Inner {
         trusting * 2 > voters.len() || voters.is_empty()
     }
 
-    /// Checks that Raft messages from `member` may be accepted. A sender whose address is unknown cannot get
-    /// a handshake, so it is accepted once a majority of the known voters has completed one.
+    /// Checks that Raft messages from `member` may be accepted, which normally requires a handshake with it.
+    /// That is impossible if its address is unknown. Such a sender is accepted once a majority of the known
+    /// voters has completed a handshake.
     pub(super) async fn check_sender(&self, member: u64) -> Result<(), PeerError> {
         match self.peer_table.check(member).await {
             Err(_) if self.is_accepted_by_majority() && !self.others().contains_key(&member) => Ok(()),
@@ -601,7 +608,7 @@ pub(super) async fn run(inner: Arc<Inner>) {
                 let succeeded = match outcome {
                     Ok(outcome) => outcome == HandshakeOutcome::Accepted,
                     Err(error @ BootstrapError::ClusterRestored { .. }) => {
-                        // A member that is already running only logs this error.
+                        // This error prevents startup, but a member that is already running only logs it.
                         inner.peer_table.warn_once(member, error.to_string());
                         true
                     }
@@ -650,7 +657,8 @@ pub(super) async fn record_boot(inner: Arc<Inner>) {
     }
     let own = &inner.peer_table.own;
     if own.is_verified || own.boot_counter == BootCounter::Bootstrapped {
-        // Record the first boot only after catching up, so that every copy from before then is detected.
+        // Catch up with the log before recording the first boot. If this disk is a copy from before an
+        // earlier boot, that boot is then in the applied state, and the rollback is detected.
         while inner.read_barrier().await.is_err() {
             sleep(BOOT_RETRY_INTERVAL).await;
         }
@@ -679,7 +687,7 @@ pub(super) async fn record_boot(inner: Arc<Inner>) {
         if let Some(known) = known
             && known.number >= number
         {
-            // The applied state may contain a boot that no peer has reported.
+            // The applied state may contain a boot that no peer has reported, so check for a rollback again.
             if let Err(error) = inner.check_rollback(known) {
                 inner.fatal.send_replace(Some(error.to_string()));
             }
@@ -691,8 +699,8 @@ pub(super) async fn record_boot(inner: Arc<Inner>) {
         if keeps {
             sleep(BOOT_RETRY_INTERVAL).await;
         } else {
-            // The next entry may raise the cluster version, because the log is still being replayed after a
-            // restart.
+            // The cluster version does not support boot records yet. Any entry may raise it, for example
+            // during log replay after a restart, so check again after the next one.
             sleep(VERSION_POLL_DELAY).await;
             if progress.changed().await.is_err() {
                 return;

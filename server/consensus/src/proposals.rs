@@ -52,8 +52,8 @@ impl Replica {
         self.inner.write_rejection.borrow().clone()
     }
 
-    /// Sets the remaining disk and memory capacity, which determines the writes that this member rejects as
-    /// leader.
+    /// Records whether this machine is low on disk space or memory. That determines which writes this member
+    /// rejects while it is the leader.
     pub fn set_capacity(&self, capacity: Capacity) {
         self.inner.capacity.send_if_modified(|known| std::mem::replace(known, capacity) != capacity);
     }

@@ -41,32 +41,37 @@ use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConf
 use quorate_transport::peer::{PeerError, PeerTransport, StreamKind};
 use quorate_transport::rejection::Rejection;
 
-/// The maximum number of queued groups. Beyond this, session writes wait and sessionless calls are rejected.
+/// The maximum number of command groups in the proposal queue. When it is full, session writes wait and
+/// writes without a session are rejected.
 const QUEUE_GROUPS: usize = 8192;
-/// The maximum bytes of queued groups. Beyond this, session writes wait and sessionless calls are rejected.
+/// The maximum total size of the proposal queue, in bytes. When it is full, session writes wait and writes
+/// without a session are rejected.
 const QUEUE_BYTES: usize = 64 << 20;
 /// The maximum number of queued leader-only commands. Beyond this, the caller retries later.
 const QUEUE_LEADER_ONLY: usize = 8192;
-/// The maximum number of groups dequeued at once.
+/// The maximum number of command groups dequeued at once.
 const TAKE_GROUPS: usize = 1024;
-/// The number of groups dequeued between size checks.
+/// The number of command groups dequeued between two checks of the batch size.
 const TAKE_STEP: usize = 16;
 /// The maximum number of leader-only commands dequeued at once. Each may delete a session with all its
 /// ephemeral nodes.
 const TAKE_LEADER_ONLY: usize = 256;
-/// An entry is closed when it holds this many bytes.
+/// The maximum size of the commands batched into one log entry, in bytes. A larger command gets an entry of
+/// its own.
 const ENTRY_BYTES: usize = 512 << 10;
-/// The maximum number of entries in flight: one being synced and one being sent, while new commands
-/// accumulate. More entries would be smaller, and each has a fixed cost on every member.
+/// The maximum number of log entries in flight: one being synced and one being sent, while new commands
+/// accumulate. A higher limit would produce more and smaller entries, and each entry has a fixed cost on
+/// every member.
 const ENTRIES_IN_FLIGHT: usize = 2;
-/// Dequeuing stops at this many bytes, so that the remainder stays subject to the queue's limit.
+/// The maximum number of bytes dequeued at once. Further commands stay in the queue, where they count towards
+/// its size limit.
 const TAKE_BYTES: usize = ENTRIES_IN_FLIGHT * ENTRY_BYTES;
 /// The number of messages buffered for the leader before forwarding blocks.
 const FORWARD_DEPTH: usize = 16;
 /// The pause before retrying after the leader rejected proposals or was unreachable.
 const RETRY: Duration = Duration::from_millis(10);
-/// The pause after the leader reports a full disk. A new stream that is not rejected within this time clears
-/// that condition.
+/// The pause before forwarding resumes after the leader has reported a full disk. If the leader then does not
+/// reject the new stream within the same time, its disk is no longer considered full.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
 
 /// Commands that are proposed together, in order.
@@ -75,7 +80,7 @@ pub type Group = Vec<Bytes>;
 /// The disk space and memory left on a member's machine. On the leader it limits writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Capacity {
-    /// Both are above their reserves.
+    /// Free disk space and memory are both above their reserves.
     Sufficient,
     /// Memory is low: writes that grow the tree are rejected.
     LowMemory,
@@ -104,7 +109,8 @@ pub struct ProposalReceiver {
     held: usize,
     in_fair_queue: Arc<AtomicUsize>,
     tenants: watch::Receiver<Arc<Tenants>>,
-    /// The free queue capacity in bytes. Dequeuing a group returns its permits.
+    /// The free capacity of the proposal queue, as one permit per byte. Dequeuing commands releases their
+    /// permits.
     permits: Arc<Semaphore>,
     leader_only: mpsc::Receiver<LeaderCommand>,
 }
@@ -171,7 +177,8 @@ impl ProposalQueue {
 }
 
 impl ProposalReceiver {
-    /// Dequeues more groups into `taken`, up to the limits, and releases the queue capacity of all of them.
+    /// Dequeues more command groups into `taken`, up to the batch limits. Releases the queue capacity of
+    /// every group in `taken`.
     fn take_more(&mut self, taken: &mut Vec<Group>) {
         let tenants = self.tenants.borrow_and_update().clone();
         if !tenants.is_empty() || self.queues.count() > 0 {
@@ -233,7 +240,8 @@ async fn next(
     }
 }
 
-/// Returns the queue bytes that a group occupies, capped at the queue's capacity.
+/// Returns how many bytes of queue capacity a command group needs. The result is capped at the total
+/// capacity, so that any group fits an empty queue.
 fn queue_bytes(group: &[Bytes]) -> u32 {
     group.iter().map(Bytes::len).sum::<usize>().min(QUEUE_BYTES) as u32
 }
@@ -443,7 +451,8 @@ impl Proposer {
         Some(())
     }
 
-    /// Appends an entry in `term`, or not at all: Raft may be in a later term than `leadership` shows.
+    /// Appends an entry only if this member is still the leader of `term`. The check is needed because Raft
+    /// may already be in a later term than `leadership` shows.
     async fn propose(&self, term: u64, payload: Payload) -> Option<InFlight> {
         let (responder, response) = ProgressResponder::complete_only();
         let leader = CommittedLeaderId { term, node_id: self.envelope.from };
@@ -451,8 +460,8 @@ impl Proposer {
         Some(response.map(move |result| (payload, result.ok())).boxed())
     }
 
-    /// Proposes again, in order, the entries that Raft rejected for lack of a recent quorum. Returns `None`
-    /// if this member is no longer the leader.
+    /// Proposes again, in order, the entries that Raft rejected because the leader had not heard from a
+    /// quorum recently. Returns `None` if this member is no longer the leader.
     async fn propose_again(
         &mut self,
         leadership: Leadership,

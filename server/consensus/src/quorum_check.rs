@@ -1,9 +1,10 @@
-//! Checks that members replicate now, before the cluster comes to depend on them.
+//! Checks that members are currently replicating the log, before a membership change or leadership transfer
+//! makes the cluster depend on them.
 //!
 //! A membership takes effect when it is appended, and only a quorum of the new voters can commit or undo it.
-//! Without that quorum the cluster stops. Heartbeats do not prove that it exists: a member may have crashed
-//! since the last one, or may respond while its disk hangs. So the leader appends an empty entry and waits
-//! for the acknowledgements.
+//! Without that quorum the cluster stops. Heartbeats do not prove that the quorum is available: a member may
+//! have crashed since the last one, or may respond while its disk hangs. So the leader appends an empty entry
+//! and waits for the acknowledgements.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,7 +33,7 @@ pub fn check_quorum(voters: &BTreeSet<u64>, reachable: &BTreeSet<u64>) -> Result
     let (noun, verb, pronoun) =
         if unreachable.len() == 1 { ("member", "is", "it") } else { ("members", "are", "them") };
     let detail = format!(
-        "writes would need {needed} of the voters {}, and {noun} {} {verb} unreachable or not replicating. Nothing was \
+        "after this change, writes would need {needed} of the voters {}, and {noun} {} {verb} unreachable or not replicating. Nothing was \
          changed. First start {pronoun}, or remove or replace {pronoun} (quorate cluster remove, quorate cluster replace)",
         list(voters),
         list(&unreachable),
@@ -45,7 +46,8 @@ fn list(members: &BTreeSet<u64>) -> String {
 }
 
 impl Inner {
-    /// Checks that both halves of the joint configuration have a quorum that replicates, and that every new voter does.
+    /// Checks that a change from the `old` to the `new` voters is safe: a quorum of each set, and every added
+    /// voter, must be replicating the log.
     ///
     /// # Errors
     /// `NewConfigNoQuorum`; `Unavailable` if the current voters cannot commit an entry.
@@ -57,7 +59,7 @@ impl Inner {
         let unavailable = |detail| Error::new(ErrorKind::Unavailable, detail);
         let committed = timeout(PROGRESS_TIMEOUT, self.raft.write_blank()).await;
         let committed = committed
-            .map_err(|_| unavailable("the current voters cannot commit; run quorate cluster check".into()))?
+            .map_err(|_| unavailable("the membership was not changed, because the current voters cannot commit a log entry; run quorate cluster check".into()))?
             .map_err(|error| unavailable(error.to_string()))?;
         let check = |replicating: &BTreeSet<u64>| {
             if let Some(member) = new.difference(old).find(|member| !replicating.contains(member)) {
@@ -92,8 +94,9 @@ impl Inner {
         self.wait_replicated(last, &BTreeSet::from([target]), check).await
     }
 
-    /// Waits until `check` accepts those of `members` that have acknowledged `index`. Returns its error once the others
-    /// make no progress.
+    /// Waits until enough of `members` have acknowledged log index `index`. `check` receives the members that
+    /// have done so, and decides whether they suffice. Returns its error once the remaining members stop
+    /// making progress.
     async fn wait_replicated(
         &self,
         index: u64,
@@ -107,7 +110,7 @@ impl Inner {
             let matched = self.matched();
             // Entries after `index` do not count as progress.
             let position = |member: &u64| matched.get(member).copied().flatten().map(|at| at.min(index));
-            // A large append on a slow link is progress before it completes.
+            // Received bytes also count as progress, because a large append may take long on a slow link.
             let received = |member: &u64| {
                 (position(member) != Some(index))
                     .then(|| self.bytes_acknowledged(*member) / PROGRESS_BYTES_MIN)
@@ -119,7 +122,8 @@ impl Inner {
             if positions != progress {
                 (progress, deadline) = (positions, Instant::now() + PROGRESS_TIMEOUT);
             }
-            // Arriving bytes do not change the metrics, so the deadline is followed by one more check.
+            // Bytes that a member receives do not wake this loop. So when the deadline expires, check for
+            // progress once more before failing.
             if Instant::now() >= deadline
                 || matches!(timeout_at(deadline, metrics.changed()).await, Ok(Err(_)))
             {

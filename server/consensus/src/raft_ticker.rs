@@ -17,7 +17,8 @@ use crate::lease::Lease;
 #[derive(Debug)]
 pub struct RaftTicker {
     heartbeat: Duration,
-    /// Renewed only by heartbeats that Raft has accepted, because a deposed leader may keep sending.
+    /// The leader's lease. Only heartbeats that Raft has accepted renew it, because a deposed leader may keep
+    /// sending heartbeats.
     lease: Lease,
 }
 

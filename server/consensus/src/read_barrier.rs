@@ -17,13 +17,13 @@ use crate::leadership_check::LeadershipCheck;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{Inner, Leadership, Replica};
 
-/// The maximum number of reads that wait for a round. Further reads are rejected.
+/// The maximum number of reads that wait for a read index round. Further reads are rejected.
 const WAITING_MAX: usize = 200_000;
-/// Pause after a failed round.
+/// The pause after a failed read index round.
 const RETRY: Duration = Duration::from_millis(10);
-/// Pause after the leader has responded that this member was removed.
+/// The pause before the next read index round, after the leader has responded that this member was removed.
 const REMOVED_RETRY: Duration = Duration::from_secs(1);
-/// How long a round may take.
+/// The timeout of one read index round.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The queue of reads that wait for the next read index round.
@@ -113,7 +113,8 @@ impl Replica {
     /// Returns once this member has applied everything committed anywhere before the call.
     ///
     /// # Errors
-    /// `Overloaded`, or `Unavailable` when the member stops; without a quorum it waits.
+    /// `Overloaded` if too many reads are waiting; `Unavailable` if the member is stopping. Without a quorum,
+    /// the call keeps waiting instead of failing.
     pub async fn read_barrier(&self) -> Result<(), Error> {
         self.inner.read_barrier().await
     }

@@ -23,10 +23,10 @@ use tokio::time::sleep;
 use crate::Inner;
 use quorate_storage::types::MemberAddress;
 
-/// The maximum number of queued steps. Further callers wait.
+/// The maximum number of queued membership steps. Further callers wait.
 const WAITING_MAX: usize = 16;
-/// The pause before a new leader retries completing an interrupted change. It may need a moment to reach a
-/// quorum.
+/// The pause between a new leader's attempts to complete an interrupted membership change. The first attempts
+/// may fail until the leader has reached a quorum.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A membership change. It is resolved against the membership at execution time, so concurrent changes cannot
@@ -90,7 +90,8 @@ impl Steps {
 /// Executes queued steps until shutdown.
 pub(super) async fn run(inner: Arc<Inner>, mut steps: mpsc::Receiver<Step>) {
     let mut leadership = inner.leadership.clone();
-    // A joint configuration while no step is running here means that a change was interrupted.
+    // Whether no interrupted change is left to complete. A change was interrupted if the membership is a
+    // joint configuration while this task executes no step.
     let mut is_settled = false;
     loop {
         tokio::select! {
@@ -125,7 +126,7 @@ async fn take(inner: &Inner, change: Option<Change>) -> Result<(), Error> {
         }
         Some(Change::Members { promote, remove }) => change_members(inner, promote, remove).await,
         Some(Change::Addresses { term, mut moved }) => {
-            // `SetNodes` would add a member again that has been removed meanwhile.
+            // Skip members that have been removed meanwhile, because `SetNodes` would add them again.
             let stored = inner.membership();
             moved.retain(|member, _| stored.membership().get_node(member).is_some());
             if moved.is_empty() || inner.leadership.borrow().term != term {
@@ -146,7 +147,7 @@ async fn change_members(inner: &Inner, promote: Option<u64>, remove: Option<u64>
     }
     if new != old {
         inner.check_new_voters(&old, &new).await?;
-        // This also removes the nodes of former voters.
+        // openraft also removes the former voters from the membership, instead of keeping them as learners.
         commit(inner, ChangeMembers::ReplaceAllVoters(new)).await?;
     }
     match remove.filter(|member| !old.contains(member)) {
@@ -155,8 +156,8 @@ async fn change_members(inner: &Inner, promote: Option<u64>, remove: Option<u64>
     }
 }
 
-/// Waits until the effective membership is committed. Until then, one inherited from an earlier leader may be
-/// reverted.
+/// Waits until the effective membership is committed. An uncommitted membership that was inherited from an
+/// earlier leader may still be reverted.
 async fn wait_committed(inner: &Inner) -> Result<(), Error> {
     let mut metrics = inner.raft.server_metrics();
     loop {
@@ -177,7 +178,7 @@ async fn wait_committed(inner: &Inner) -> Result<(), Error> {
 
 async fn settle(inner: &Inner) -> Result<(), Error> {
     tracing::info!("completing a membership change that was interrupted in joint consensus");
-    // Adding no voters makes openraft leave the joint configuration for the newer set.
+    // An empty change makes openraft leave joint consensus and switch to the new set of voters.
     commit(inner, ChangeMembers::AddVoterIds(BTreeSet::new())).await
 }
 

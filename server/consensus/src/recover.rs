@@ -61,7 +61,7 @@ pub struct LogEnd {
 pub fn survivor(config: &ReplicaConfig) -> Result<Survivor, StorageError> {
     let directory = &config.data_dir;
     let missing = || StorageError::NoMember { directory: directory.clone() };
-    // Read this first, because taking the lock would create a missing directory.
+    // Read the bootstrap file before taking the lock, because locking would create a missing directory.
     let record = bootstrap_file::read(&DiskFiles, directory).map_err(BootstrapError::from)?;
     let record = record.filter(|record| record.is_member).ok_or_else(missing)?;
     let _lock = lock_data_dir(directory)?;

@@ -1,6 +1,6 @@
 //! [`Replica`], the handle to a member's Raft node: its shared state, startup and shutdown.
 //!
-//! Its other methods are in the module for their topic.
+//! The other methods of [`Replica`] are grouped by topic in the other modules of this crate.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -88,9 +88,9 @@ pub(crate) struct Inner {
     pub(crate) timeouts: Timeouts,
     pub(crate) serving: ServingState,
     pub(crate) suspension: Arc<Suspension>,
-    /// Valid while an incomplete append keeps arriving. On a slow link such an append delays heartbeats, but
-    /// equally shows that the leader is alive. So this member neither campaigns nor grants pre-votes
-    /// meanwhile.
+    /// A lease that is valid while parts of an incomplete append request keep arriving. On a slow link, a
+    /// large append delays the heartbeats, but it also shows that the leader is alive. While the lease is
+    /// valid, this member neither starts an election nor grants pre-votes.
     pub(crate) append_arriving: lease::Lease,
     /// How long the current log write has been stalled.
     pub(crate) disk_stall: watch::Sender<Duration>,
@@ -110,13 +110,13 @@ pub struct Wiring {
     pub touches: Arc<dyn SessionTouches>,
     /// The local state to which committed entries are applied.
     pub local: Arc<LocalState>,
-    /// The durable checkpoint.
+    /// The manager of checkpoints and snapshot transfers.
     pub snapshots: Arc<Snapshots>,
     /// The incarnation ids of the initial members.
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// The cluster id derived from the name alone.
     pub name_id: u128,
-    /// The peer table.
+    /// The handshake state and addresses of each peer.
     pub peer_table: Arc<PeerTable>,
     /// The latest boot of each member that is recorded in the unapplied log.
     pub boots_in_log: BTreeMap<u64, Boot>,
@@ -124,7 +124,7 @@ pub struct Wiring {
     pub boot_counter_file: BootCounterFile,
     /// A reader of Raft's log.
     pub log: LogReader,
-    /// Shared with Raft's network.
+    /// Whether this member is suspended from sending Raft messages. Shared with Raft's network layer.
     pub suspension: Arc<Suspension>,
     /// The length of the leader lease.
     pub lease: Duration,
@@ -254,7 +254,8 @@ impl Replica {
         self.inner.clock.ahead(self.inner.member.0, &self.inner.voters())
     }
 
-    /// Resolves when this member must stop by itself (a failed disk, a damaged state), with the reason.
+    /// Waits for a fatal error that must stop this member, such as a failed disk or a corrupt state, and
+    /// returns its description.
     pub async fn failed(&self) -> String {
         let mut fatal = self.inner.fatal.subscribe();
         tokio::select! {
@@ -270,8 +271,9 @@ impl Replica {
     }
 
     async fn raft_failed(&self) -> String {
-        // Only the full metrics contain the error, but they change with every entry, so wait on the server
-        // metrics. openraft stores the error before it closes both channels (`RaftCore::main`).
+        // Wait for the server metrics channel to close, then read the error from the full metrics. Waiting on
+        // the full metrics would wake this task for every entry. openraft stores the error before it closes
+        // both channels (`RaftCore::main`).
         let mut rare = self.inner.raft.server_metrics();
         while rare.changed().await.is_ok() {}
         let metrics = self.inner.raft.metrics();

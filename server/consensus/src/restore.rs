@@ -39,8 +39,8 @@ pub struct Restored {
 /// Creates a data directory from a snapshot file.
 ///
 /// # Errors
-/// The snapshot is corrupt; the error names the file and the offset. No member can start from the partial
-/// result.
+/// The snapshot is corrupt; the error names the file and the offset. No member can start from a partially
+/// restored directory.
 pub fn restore(
     config: &ReplicaConfig,
     snapshot: &Path,
@@ -53,7 +53,7 @@ pub fn restore(
 /// not record it.
 ///
 /// # Errors
-/// The directory is not empty, or `state` fails.
+/// The data directory is not empty, or the `state` callback fails.
 pub fn begin(
     config: &ReplicaConfig,
     environment: &Environment,
@@ -93,8 +93,8 @@ pub fn begin(
     Ok(restored)
 }
 
-/// Creates a log that is durably purged up to the checkpoint. Otherwise, if the checkpoint were corrupted
-/// later, the empty log would be mistaken for the complete history.
+/// Creates an empty log that is durably marked as purged up to the checkpoint. Without that marker, the empty
+/// log would be mistaken for the complete history if the checkpoint were later corrupted.
 fn begin_log(directory: PathBuf, applied: LogId) -> Result<(), StorageError> {
     let options = LogOptions { writer: WriterMode::Inline, ..LogOptions::new(&directory) };
     let (mut log, _) = LogStore::open(options, OpenMode::New)?;

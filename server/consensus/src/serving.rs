@@ -1,9 +1,9 @@
 //! The serving state: whether this member is current, or stale and why. All frontends, probes and metrics read it.
 //!
-//! The member runs a read index round twice a second. Once it has applied a round's index, it has everything that
-//! was committed when the round began. It is stale when the newest such moment is too long ago, or when the
-//! watchdog has found a fault. The limit is several times what an election takes, so that an election
-//! disconnects no client.
+//! The member runs a read index round twice a second. Once it has applied a round's index, it has everything
+//! that was committed when the round began. The member is stale if the last such round began too long ago, or
+//! if the watchdog has found a fault. The age limit is several times the duration of an election, so that an
+//! election disconnects no client.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -16,9 +16,10 @@ use tokio::time::Instant;
 
 use crate::{Inner, Replica};
 
-/// The period of read index rounds.
+/// The interval between the read index rounds that check whether this member is up to date.
 const ROUND_PERIOD: Duration = Duration::from_millis(500);
-/// The maximum number of rounds that wait for their index to be applied. Beyond this the oldest is dropped.
+/// The maximum number of completed read index rounds whose index has not been applied yet. Beyond this, the
+/// oldest round is dropped.
 const ROUNDS_MAX: usize = 64;
 /// A write to the log is reported as stalled after this time.
 const DISK_STALL_REPORTED: Duration = Duration::from_secs(1);
@@ -28,39 +29,44 @@ const DISK_STALL_REPORTED: Duration = Duration::from_secs(1);
 pub enum Serving {
     /// The member has recently confirmed with a quorum that it has applied all committed entries.
     Current,
-    /// The member serves only what is documented to work without a quorum.
+    /// The member may be out of date. It serves only the requests that are documented to work without a
+    /// quorum.
     Stale(StaleReason),
 }
 
-/// Why a member does not serve.
+/// Why a member is stale and has stopped serving clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StaleReason {
     /// The first read index round has not completed yet.
-    #[error("it is starting")]
+    #[error("the member is starting")]
     Starting,
     /// Read index rounds do not complete.
-    #[error("it reaches no quorum; check that a majority of the members are up and connected")]
+    #[error("no quorum is reachable; check that a majority of the members are up and connected")]
     NoQuorum,
     /// The member is not in the membership.
-    #[error("it has been removed from the cluster")]
+    #[error("the member has been removed from the cluster")]
     Removed,
     /// Read index rounds complete, but the member does not apply their index in time.
-    #[error("it lags behind the leader; check its network link and its load")]
+    #[error("the member lags behind the leader; check its network link and its load")]
     Behind,
     /// A write to the log does not complete.
-    #[error("its disk has stalled")]
+    #[error("the member's disk has stalled")]
     DiskStalled,
-    /// As the leader, its heartbeats reached a quorum but its entries did not.
-    #[error("it could not replicate to a majority although heartbeats passed; check its network's MTU")]
+    /// While this member was the leader, its heartbeats reached a quorum but its log entries did not.
+    #[error(
+        "the member's heartbeats reached a majority, but its log entries did not; check the network's MTU"
+    )]
     CannotReplicate,
-    /// As a follower, its small requests reach the leader but large ones do not.
-    #[error("it cannot forward writes to the leader although small requests pass; check its network's MTU")]
+    /// This member is a follower whose small requests reach the leader, but whose large ones do not.
+    #[error(
+        "the member cannot forward writes to the leader, although small requests arrive; check the network's MTU"
+    )]
     CannotForward,
-    /// As the leader, it reached its followers but they could not connect to it.
-    #[error("the other members cannot connect to its peer port; check its firewall")]
+    /// While this member was the leader, it could connect to its followers, but they could not connect to it.
+    #[error("the other members cannot connect to this member's peer port; check its firewall")]
     Unreachable,
     /// The member is shutting down.
-    #[error("it is stopping")]
+    #[error("the member is stopping")]
     Stopping,
 }
 
@@ -70,7 +76,7 @@ impl From<StaleReason> for Error {
     }
 }
 
-/// The timeouts that follow from Raft's timing.
+/// The staleness and stall timeouts, which are derived from Raft's election timeout.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Timeouts {
     /// A member whose data is this old is stale.
@@ -80,8 +86,8 @@ pub(super) struct Timeouts {
 }
 
 impl Timeouts {
-    /// Derives the timeouts from the maximum election timeout. An election takes twice that, plus once more
-    /// for each split vote.
+    /// Derives the timeouts from the maximum election timeout. Both exceed the duration of an election, which
+    /// is up to twice `election_max`, plus one `election_max` for each split vote.
     pub(super) fn new(election_max: Duration) -> Timeouts {
         Timeouts {
             stale: (5 * election_max).max(Duration::from_secs(3)),
@@ -90,13 +96,14 @@ impl Timeouts {
     }
 }
 
-/// The published state.
+/// The serving state and its inputs, in channels that other tasks can watch.
 #[derive(Debug)]
 pub(super) struct ServingState {
     state: watch::Sender<Serving>,
-    /// This member has applied everything that was committed at this moment.
+    /// The latest instant for which this member is known to have applied everything that was committed by
+    /// then.
     current_at: watch::Sender<Option<Instant>>,
-    /// Whether the leader's last response to a round said that this member is not in the membership.
+    /// Whether the leader's last read index response said that this member is not in the membership.
     pub is_removed: watch::Sender<bool>,
 }
 
@@ -134,19 +141,20 @@ impl Replica {
         self.inner.serving.publish(Serving::Stale(StaleReason::Stopping));
     }
 
-    /// Returns how old this member's data may be; `None` if it has not been current since it started.
+    /// Returns an upper bound on the age of this member's data, or `None` if the member has not been up to
+    /// date since it started.
     pub fn data_age(&self) -> Option<Duration> {
         self.inner.serving.current_at.borrow().map(|at| at.elapsed())
     }
 
-    /// Returns whether this member is the leader and is current. A partitioned leader may not know that it
-    /// was replaced.
+    /// Returns whether this member is the leader and has recently confirmed that with a quorum. A partitioned
+    /// leader may not know that it was replaced.
     pub fn is_leader(&self) -> bool {
         self.inner.leadership.borrow().leader == Some(self.inner.member)
             && self.serving_now() == Serving::Current
     }
 
-    /// Returns for how long a write to the log has been in progress, once that is a second or more.
+    /// Returns how long the current log write has been in progress, or `None` if that is less than a second.
     pub fn disk_stalled_for(&self) -> Option<Duration> {
         Some(*self.inner.disk_stall.borrow()).filter(|duration| *duration >= DISK_STALL_REPORTED)
     }
@@ -155,11 +163,11 @@ impl Replica {
 /// The start times of the read index rounds so far.
 #[derive(Debug, Default)]
 struct Rounds {
-    /// The start of the last completed round.
+    /// When the last completed read index round started.
     quorum_at: Option<Instant>,
-    /// The start and the index of completed rounds whose index has not been applied.
+    /// The start time and read index of each completed round whose index has not been applied yet.
     unapplied: VecDeque<(Instant, u64)>,
-    /// The start of the last round whose index has been applied.
+    /// The start time of the last round whose read index has been applied.
     current_at: Option<Instant>,
 }
 
@@ -178,9 +186,10 @@ impl Rounds {
         }
     }
 
-    /// Returns the state that follows from the rounds alone.
+    /// Returns the serving state based on the read index rounds only, ignoring faults such as a stalled disk.
     fn state(&self, previous: Serving, uptime: Duration, stale_after: Duration) -> Serving {
-        // A stale member needs fresher data than a current one, so that one near the limit does not flap.
+        // Apply hysteresis: a stale member must meet a stricter age limit to become current again, so that
+        // its state does not flap.
         let limit = if previous == Serving::Current { stale_after } else { stale_after * 2 / 3 };
         let is_within = |at: Option<Instant>, limit| at.is_some_and(|at| at.elapsed() < limit);
         if is_within(self.current_at, limit) {
@@ -202,7 +211,8 @@ pub(super) async fn run(inner: Arc<Inner>) {
     let mut completed = std::pin::pin!(futures_util::stream::unfold(None, |previous: Option<Instant>| {
         let inner = &inner;
         async move {
-            // The result of a slow round is already old, so the next round starts at once.
+            // Pause only after a fast round. The result of a slow round is already old, so the next round
+            // then starts at once.
             if previous.is_some_and(|previous| previous.elapsed() < ROUND_PERIOD) {
                 inner.ticker.next(ROUND_PERIOD).await;
             }
@@ -228,7 +238,8 @@ pub(super) async fn run(inner: Arc<Inner>) {
         rounds.apply(inner.local.progress_now().index);
         inner.serving.current_at.send_replace(rounds.current_at);
         let now = Instant::now();
-        // After this process was paused, a new round gets one period before clients are disconnected.
+        // A late wakeup means that this process was paused. Give a new round one period to complete before
+        // the member becomes stale and disconnects its clients.
         if now - std::mem::replace(&mut last_wakeup, now) > 3 * ROUND_PERIOD {
             paused_until = now + ROUND_PERIOD;
         }
@@ -243,10 +254,11 @@ pub(super) async fn run(inner: Arc<Inner>) {
     }
 }
 
-/// Returns a reason to be stale that does not depend on the rounds.
+/// Returns the fault that makes this member stale regardless of its read index rounds, if there is one.
 fn fault(inner: &Inner) -> Option<StaleReason> {
     let was_member = inner.serving.current_at.borrow().is_some();
-    // A joining member replays memberships from before it was added.
+    // A joining member replays memberships from before it was added. Its absence therefore means removal only
+    // after it has been up to date once.
     let is_absent = was_member && inner.membership().membership().get_node(&inner.member.0).is_none();
     if is_absent || *inner.serving.is_removed.borrow() {
         Some(StaleReason::Removed)
@@ -294,7 +306,11 @@ mod tests {
         rounds.apply(2);
         assert_eq!(state(&rounds, Serving::Current), behind);
         rounds.apply(3);
-        assert_eq!(state(&rounds, behind), behind, "just within the limit is not enough to return");
+        assert_eq!(
+            state(&rounds, behind),
+            behind,
+            "a stale member must meet a stricter age limit to become current again"
+        );
         rounds.apply(4);
         assert_eq!(state(&rounds, behind), Serving::Current);
     }

@@ -24,9 +24,9 @@ pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
 }
 
 impl Replica {
-    /// Sends session heartbeats to the leader, and returns once the leader has then confirmed its leadership
-    /// with a quorum. A session is alive if it is not listed as ending, and is still attached after this
-    /// member has applied the returned index.
+    /// Sends session heartbeats to the leader. Returns after the leader has recorded them and then confirmed
+    /// its leadership with a quorum. A session is alive if the response does not list it as `ending`, and it
+    /// is still attached after this member has applied the returned index.
     ///
     /// # Errors
     /// `Unavailable` if there is no leader or quorum, or the leader changed. The caller may retry.
@@ -35,7 +35,7 @@ impl Replica {
         let leader = leadership.borrow_and_update().leader;
         tokio::select! {
             biased;
-            // A deposed leader may never respond.
+            // A deposed leader may never respond, so fail as soon as the leader changes.
             Ok(()) = leadership.changed() => {
                 Err(Error::new(ErrorKind::Unavailable, "the leader changed during the request; retry"))
             }
@@ -51,7 +51,9 @@ impl Inner {
         sessions: Vec<(SessionId, AttachEpoch)>,
     ) -> Result<TouchResponse, Error> {
         match leader {
-            None => Err(Error::new(ErrorKind::Unavailable, "no leader")),
+            None => {
+                Err(Error::new(ErrorKind::Unavailable, "cannot renew sessions: no leader is known; retry"))
+            }
             Some(leader) if leader == self.member => {
                 let touched = tokio::time::timeout(TOUCH_TIMEOUT, self.touch_on_leader(&sessions)).await;
                 touched
@@ -86,7 +88,8 @@ impl Inner {
         }
         // The heartbeats count only if this member is still the leader *after* recording them.
         let index = self.barrier.index().await?;
-        // If another leader confirmed the round, that leader has not seen these heartbeats.
+        // If leadership changed meanwhile, the new leader may have confirmed the read index without having
+        // seen these heartbeats.
         if *self.leadership.borrow() != leading {
             return Err(unavailable("the leader changed during the request; retry"));
         }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::{Replica, snapshots};
 
-/// How long a checkpoint for a snapshot may take.
+/// How long a snapshot export waits for a new checkpoint to become durable.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How long a snapshot of a new cluster waits for the cluster id to be stored in the state.
@@ -31,7 +31,7 @@ impl Replica {
         while self.inner.snapshots.durable_index() < applied {
             if Instant::now() >= deadline {
                 return Err(unavailable(format!(
-                    "no checkpoint completed within {} s",
+                    "cannot export a snapshot: no checkpoint completed within {} s",
                     SNAPSHOT_TIMEOUT.as_secs()
                 )));
             }

@@ -41,14 +41,14 @@ use quorate_transport::peer::{Inbound, PeerError};
 
 /// How often to check whether a checkpoint is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// A checkpoint that is still running is logged as a warning at this interval.
+/// How often a warning is logged while a checkpoint is still being written.
 const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
 
 /// The approximate number of log bytes read at once.
 const ENTRIES_BYTES: usize = 1 << 20;
 
-/// The log retained for a peer that installs a snapshot may grow by at most this multiple of
-/// [`Checkpoints::log_bytes`].
+/// Limits the log that is retained for a peer that is installing a snapshot. The log may grow by at most this
+/// multiple of [`Checkpoints::log_bytes`].
 const HELD_MAX: u64 = 16;
 
 /// The snapshot data type that openraft passes around.
@@ -94,7 +94,7 @@ pub struct Snapshots {
     local: Arc<LocalState>,
     policy: Checkpoints,
     holds: Arc<LogHolds>,
-    /// The metadata of the frozen view, while it is being written.
+    /// The metadata of the checkpoint that is being written from a frozen view of the state, if there is one.
     frozen: Mutex<Option<CheckpointMeta>>,
     /// The metadata of the durable checkpoint.
     durable: Mutex<Option<CheckpointMeta>>,
@@ -146,7 +146,7 @@ impl Snapshots {
         true
     }
 
-    /// Writes the frozen view; returns once it is durable.
+    /// Writes the frozen view of the state as a checkpoint, and returns once it is durable.
     pub async fn write_frozen(self: &Arc<Self>) -> io::Result<()> {
         let done = match self.checkpointer.checkpoint(self.clone()).await {
             Ok(done) => done,
@@ -169,7 +169,9 @@ impl Snapshots {
     /// local state with it before anything is applied or frozen.
     pub async fn install(&self, snapshot: SnapshotHandle) -> io::Result<State> {
         let SnapshotHandle::ReceivedSnapshot(received) = snapshot else {
-            return Err(io::Error::other("a snapshot to install was not received from a peer"));
+            return Err(io::Error::other(
+                "cannot install the snapshot: it is this member's own checkpoint, not one received from a peer",
+            ));
         };
         // Discard the frozen view first, so that old state is not written into the new checkpoint.
         *lock(&self.frozen) = None;
@@ -210,8 +212,10 @@ impl Snapshots {
         let entries = self.log.read(first..last + 1, ENTRIES_BYTES);
         let entries = entries.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
         if entries.first().is_none_or(|entry| entry.log_id.index != first) {
-            let detail =
-                format!("from_index: the log begins at {}; take a new snapshot", self.purged_index() + 1);
+            let detail = format!(
+                "from_index: the requested entry has been purged, and the log begins at {}; take a new snapshot",
+                self.purged_index() + 1
+            );
             return Err(Error::new(ErrorKind::WatchGap, detail));
         }
         Ok(entries)
@@ -253,8 +257,9 @@ impl Snapshots {
         Ok((meta, Box::pin(pieces)))
     }
 
-    /// Receives a whole snapshot and stores it durably next to the current checkpoint, which it replaces only
-    /// when installed. It is deleted if Raft ignores it, as with an outdated snapshot from a former leader.
+    /// Receives a whole snapshot and stores it durably next to the current checkpoint. The snapshot replaces
+    /// that checkpoint only when it is installed. It is deleted if Raft ignores it, for example because it is
+    /// outdated and comes from a former leader.
     pub async fn receive(&self, offered: SnapshotMeta, input: &mut Inbound) -> Result<Snapshot, String> {
         let header = next_piece(input).await?.ok_or("the snapshot stream ended before its header")?;
         let seed = self.local.with_state(State::index_seed);
@@ -270,7 +275,7 @@ impl Snapshots {
         let received = finished.await.and_then(|received| received).map_err(|error| error.to_string())?;
         let meta = received.meta.snapshot_meta();
         if meta.last_log_id < offered.last_log_id {
-            return Err("the snapshot received is older than the one offered".into());
+            return Err("snapshot rejected: its last log entry is older than the leader announced".into());
         }
         tracing::info!(index = received.meta.applied.index, "received a snapshot from the leader");
         Ok(Snapshot { meta, snapshot: SnapshotHandle::ReceivedSnapshot(Box::new(received)) })
@@ -315,8 +320,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
     let snapshots = inner.snapshots.clone();
     let mut written = (snapshots.log.stats().bytes_written, Instant::now());
-    // Purge only up to the previous checkpoint, so that the log still covers the latest one if it turns out
-    // to be corrupt.
+    // Purge only up to the previous checkpoint, so that the latest checkpoint can be rebuilt from the log if
+    // it turns out to be corrupt.
     let (mut before, mut last) = (snapshots.purged_index(), snapshots.durable_index());
     let mut purged = before;
     let mut warned_at = Duration::ZERO;
@@ -331,9 +336,9 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
         }
         let appended = snapshots.log.stats().bytes_written;
         let limit = snapshots.holds.limit(Log { purgeable: before, appended, matched: &inner.matched() });
-        // Raft defers a purge while it is sending the affected entries to a follower. Wait for the previous
-        // purge to finish: a target that kept advancing would always overlap a lagging follower's entries,
-        // and nothing would be purged.
+        // Raft defers a purge while it is sending the affected entries to a follower. So request a new purge
+        // only after the previous one has finished. Otherwise the purge index would keep advancing into the
+        // entries that a lagging follower is receiving, and nothing would ever be purged.
         if limit > purged && snapshots.purged_index() >= purged {
             if inner.raft.trigger().purge_log(limit).await.is_err() {
                 return;
@@ -356,7 +361,7 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
             warned_at = took;
             tracing::warn!(
                 seconds = took.as_secs(),
-                "a checkpoint is still being written, and the log is kept until it is durable: is the disk slow?"
+                "a checkpoint is still being written, and the log cannot be purged until it completes; check whether the disk is slow"
             );
         }
         if inner.raft.metrics().borrow_watched().running_state.is_err() {

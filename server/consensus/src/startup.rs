@@ -65,7 +65,7 @@ pub enum StorageError {
     /// The stored state is invalid.
     #[error("{0}")]
     State(String),
-    /// There is nothing to recover.
+    /// The directory holds no member's data, so there is nothing to recover.
     #[error("{}: not the data directory of a cluster member", directory.display())]
     NoMember {
         /// The data directory.
@@ -76,7 +76,7 @@ pub enum StorageError {
 /// Sizes of log segments.
 #[derive(Clone, Copy, Debug)]
 pub struct SegmentSizes {
-    /// A segment is closed at this size.
+    /// A new log segment is started when the current one reaches this size, in bytes.
     pub segment_bytes: u64,
     /// A segment is preallocated in steps of this size.
     pub growth_bytes: u64,
@@ -133,13 +133,13 @@ pub struct Stores {
 pub struct Started {
     /// The running Raft node.
     pub raft: QuorateRaft,
-    /// The durable checkpoint.
+    /// The manager of checkpoints and snapshot transfers.
     pub snapshots: Arc<Snapshots>,
     /// The latest boot of each member that is recorded in the unapplied log.
     pub boots_in_log: BTreeMap<u64, Boot>,
     /// A reader of Raft's log.
     pub log: LogReader,
-    /// Shared with Raft's network.
+    /// Whether this member is suspended from sending Raft messages. Shared with Raft's network layer.
     pub suspension: Arc<Suspension>,
 }
 
@@ -275,15 +275,16 @@ fn raft_config(config: &ReplicaConfig) -> Result<openraft::Config, StorageError>
         heartbeat_interval: millis(config.timing.heartbeat),
         election_timeout_min: millis(config.timing.election_min),
         election_timeout_max: millis(config.timing.election_max),
-        // openraft does not know what is durable, so snapshots.rs triggers checkpoints and purges.
+        // openraft does not know which state is durable, so its snapshot policy is disabled. snapshots.rs
+        // triggers checkpoints and log purges instead.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         install_snapshot_timeout: 600_000,
         max_payload_entries: 256,
         enable_pre_vote: Some(true),
         // A leader sends entries before its own write is durable, so after a crash it may lack entries that
-        // followers have. If it resumed its term, it would write different entries under the same log ids. So
-        // it must win a new election.
+        // followers have. If it resumed its term, it would write different entries under the same log ids. A
+        // restarted leader must therefore win a new election.
         enable_leader_restore: Some(is_injected(InjectedBug::RestartedLeaderKeepsTerm)),
         backoff: "20ms 40ms 80ms ..500ms".into(),
         ..openraft::Config::default()

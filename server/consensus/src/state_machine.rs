@@ -1,7 +1,8 @@
 //! Applies committed entries to the local state, in log order.
 //!
-//! openraft calls this from one task, so applying entries and freezing a checkpoint never race. After a
-//! restart it reports the durable checkpoint's index as applied, and later entries are replayed from the log.
+//! openraft calls the state machine from one task, so applying entries and freezing a checkpoint never race.
+//! After a restart, the state machine reports the durable checkpoint's index as applied, and later entries
+//! are replayed from the log.
 
 use std::io;
 use std::sync::Arc;
@@ -63,7 +64,7 @@ impl StateMachine {
         })?;
         self.local.apply(index, &header, &commands);
         let took = Duration::from_secs_f64(timer.stop_and_record());
-        self.slow.note(took, "applying one log entry took long: is the machine overloaded?");
+        self.slow.note(took, "applying one log entry was slow; check whether the machine is overloaded");
         Ok(())
     }
 }
@@ -128,7 +129,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     }
 }
 
-/// Writes the view that was frozen when this builder was created, and waits until it is durable.
+/// Writes a checkpoint of the state as it was when this builder was created, and waits until it is durable.
 #[derive(Debug)]
 pub struct CheckpointBuilder {
     snapshots: Arc<Snapshots>,

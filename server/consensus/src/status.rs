@@ -12,7 +12,7 @@ use crate::messages::MemberStatus;
 use crate::proposer::Capacity;
 use crate::{Inner, Replica, membership};
 
-/// A member that has not responded to the leader for this long does not count as following it.
+/// A follower that has not responded to the leader for this long no longer counts as healthy.
 const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The timeout of a status request to a peer.
@@ -118,7 +118,8 @@ impl Inner {
         peers.map(|(id, matched)| (*id, matched.as_ref().map(|log_id| log_id.index()))).collect()
     }
 
-    /// Returns a counter that grows while entries or a snapshot arrive at a follower, also within one message.
+    /// Returns the number of bytes of log entries and snapshots that `member` has acknowledged. The count
+    /// also grows while a single large message is being received.
     pub(crate) fn bytes_acknowledged(&self, member: u64) -> u64 {
         let kinds = [StreamKind::Append, StreamKind::Snapshot];
         kinds.into_iter().map(|kind| self.stream_progress(member, kind).acknowledged).sum()

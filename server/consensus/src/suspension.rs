@@ -8,7 +8,7 @@ use tokio::sync::watch;
 
 use crate::serving::StaleReason;
 
-/// The maximum number of peers whose requests are recorded in one period.
+/// The maximum number of peers whose requests are recorded between two polls of the watchdog.
 const PEERS_MAX: usize = 1024;
 
 /// Suspends this member's outgoing appends, heartbeats and vote requests, so that the others elect a new leader.
@@ -19,7 +19,7 @@ pub struct Suspension {
     contacts: Mutex<Contacts>,
 }
 
-/// The peers that were in contact during one period of the watchdog.
+/// The peers that were in contact with this member since the watchdog's last poll.
 #[derive(Debug, Default)]
 pub(super) struct Contacts {
     /// Peers that responded to a heartbeat. A follower responds only after syncing the entries it has received.
@@ -48,13 +48,14 @@ impl Suspension {
 
     pub(super) fn record_request(&self, peer: u64) {
         let mut contacts = self.contacts();
-        // Bound the set: only a leader drains it, and handshakes may come from any id.
+        // Limit the size of the set, because it is emptied only on a leader, and handshakes may come from any
+        // member id.
         if contacts.requested.len() < PEERS_MAX {
             contacts.requested.insert(peer);
         }
     }
 
-    /// Returns the contacts since the last call.
+    /// Returns the peers that were in contact since the last call, and clears the record.
     pub(super) fn take_contacts(&self) -> Contacts {
         std::mem::take(&mut self.contacts())
     }

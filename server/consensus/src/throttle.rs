@@ -44,8 +44,8 @@ impl Throttle {
         if command.origin == Origin::Internal {
             return encoded;
         }
-        // A transaction takes one token from each quota that it writes under, or none if any quota rejects
-        // it.
+        // A transaction takes one token from the bucket of each quota that covers one of its paths. If any of
+        // those buckets is empty, it is rejected and takes no tokens.
         let limited: BTreeMap<&str, _> = command
             .operation
             .paths()

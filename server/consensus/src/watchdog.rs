@@ -1,4 +1,4 @@
-//! Detects that this member is the reason why writes make no progress, although its heartbeats pass.
+//! Detects when this member blocks the cluster's writes even though its heartbeats still get through.
 //!
 //! | symptom | on | recovered when |
 //! |---|---|---|
@@ -30,20 +30,20 @@ use crate::serving::StaleReason;
 use quorate_storage::log_store::LogReader;
 use quorate_transport::peer::{PeerError, StreamKind, StreamProgress};
 
-/// The period of all checks.
+/// The interval between the watchdog's checks.
 const POLL: Duration = Duration::from_millis(500);
 /// A follower that has not responded to a heartbeat for this long counts as unresponsive, so its lag is not
 /// blamed on the leader.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
-/// Fewer acknowledged bytes do not count as progress: empty appends still pass a link that drops large
-/// packets.
+/// The minimum number of newly acknowledged bytes that counts as replication progress. Smaller amounts are
+/// ignored, because empty appends still get through a link that drops large packets.
 pub(super) const PROGRESS_BYTES_MIN: u64 = 4 << 10;
 /// A follower probes its leader when forwarded writes have not been acknowledged for this long.
 const FORWARDING_STALL: Duration = Duration::from_secs(1);
-/// The payload of a probe: larger than a jumbo frame.
+/// The payload of a large network probe. It exceeds a jumbo frame, so it needs at least one full-size packet.
 static PROBE: [u8; 12 << 10] = [0; 12 << 10];
 
-/// Measures for how long a pending operation has stayed at the same position.
+/// Measures how long a pending operation has made no progress.
 #[derive(Clone, Copy, Debug, Default)]
 struct Stall {
     position: Option<u64>,
@@ -51,7 +51,8 @@ struct Stall {
 }
 
 impl Stall {
-    /// Records one poll. `position` is `None` while nothing is pending.
+    /// Records one poll, and returns how long the progress counter `position` has been unchanged. `position`
+    /// is `None` while nothing is pending.
     fn observe(&mut self, position: Option<u64>) -> Duration {
         let is_stalled = position.is_some() && position == self.position;
         *self = Stall { position, duration: if is_stalled { self.duration + POLL } else { Duration::ZERO } };
@@ -65,7 +66,7 @@ struct Follower {
     since_response: Duration,
     since_request: Duration,
     matched: Stall,
-    /// The acknowledged bytes when progress was last recorded.
+    /// The number of bytes that the follower had acknowledged when it last made progress.
     acknowledged: u64,
 }
 
@@ -129,8 +130,8 @@ fn diagnose(
     } else if lacks_quorum(&|follower| follower.matched.duration < timeout) {
         Some(StaleReason::CannotReplicate)
     } else if lacks_quorum(&|follower| follower.since_request + POLL < timeout) {
-        // Trigger one poll earlier than the other checks, before the followers, which complete no read index
-        // rounds, become stale.
+        // Followers that cannot connect to the leader complete no read index rounds. This check triggers one
+        // poll earlier than the others, so that the leader is suspended before those followers become stale.
         Some(StaleReason::Unreachable)
     } else {
         None
@@ -153,7 +154,8 @@ pub(super) async fn run(inner: Arc<Inner>) {
         let reason = detect(&inner).await;
         tracing::warn!("this member will not lead until it recovers: {reason}");
         inner.suspension.set(Some(reason));
-        // The others need time to elect a leader, even if the symptom is gone at once.
+        // Stay suspended long enough for the other members to elect a leader, even if the fault clears at
+        // once.
         sleep(inner.timeouts.stall).await;
         while !has_recovered(&inner, reason).await {
             sleep(POLL).await;
@@ -196,7 +198,8 @@ async fn monitor_leading(inner: &Inner) -> StaleReason {
             let matched = matched.get(&voter).copied().flatten();
             followers.entry(voter).or_default().observe(Sample {
                 has_responded: contacts.responded.contains(&voter),
-                // Release 0.1.0, which has no handshake, sends no periodic requests either.
+                // A peer without a handshake runs release 0.1.0. That release sends no periodic requests, so
+                // their absence is not a fault.
                 has_requested: contacts.requested.contains(&voter) || !inner.peer_table.has_handshake(voter),
                 behind_at: (matched < last).then(|| matched.unwrap_or(0)),
                 acknowledged: inner.bytes_acknowledged(voter),
@@ -218,9 +221,10 @@ async fn monitor_forwarding(inner: &Inner, leader: u64) -> StaleReason {
         if stall.observe((in_flight > 0).then_some(acknowledged)) < FORWARDING_STALL {
             continue;
         }
-        // With a dropped connection or backpressure from the leader, the large probe passes. With an
-        // unreachable leader, the small request fails too. It is sent first, so that a link that has just
-        // healed is not misdiagnosed.
+        // Report a fault only if small requests reach the leader and large ones do not. After a dropped
+        // connection or under backpressure, the large probe succeeds. If the leader is unreachable, the small
+        // request fails too. The small request goes first, so that a link that has just recovered is not
+        // misdiagnosed.
         if delivers(inner, leader, &[]).await
             && !delivers(inner, leader, &PROBE).await
             && !quorum_receives_probe(inner, POLL).await
@@ -251,7 +255,8 @@ async fn quorum_receives_probe(inner: &Inner, timeout: Duration) -> bool {
     true
 }
 
-/// Returns whether a request with this payload reaches a peer. Older releases reject it, but only after reading it.
+/// Returns whether an echo request with `payload` reaches a peer. A rejection also counts as delivered,
+/// because older releases read the whole request before they reject it.
 async fn delivers(inner: &Inner, peer: u64, payload: &'static [u8]) -> bool {
     let request = PeerRequest::Echo(Bytes::from_static(payload));
     matches!(
@@ -270,7 +275,8 @@ mod tests {
     const STUCK: Sample = Sample { behind_at: Some(7), ..IN_SYNC };
     const DOWN: Sample = Sample { has_responded: false, has_requested: false, ..STUCK };
 
-    /// Diagnoses leader 1 of three voters after a minute. `sample` gets the follower and the number of the poll.
+    /// Simulates a minute of polls on leader 1 of three voters, and returns the diagnosis. `sample` receives
+    /// the follower's id and the poll number.
     fn after_a_minute(disk_stall: Duration, sample: impl Fn(u64, u64) -> Sample) -> Option<StaleReason> {
         let mut followers = BTreeMap::from([(2, Follower::default()), (3, Follower::default())]);
         for poll in 0..120 {

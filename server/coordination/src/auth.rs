@@ -21,7 +21,8 @@ impl std::fmt::Debug for SecretDigest {
     }
 }
 
-/// Maximum identities per caller. Every write of the caller carries all of them in its log entry.
+/// Maximum number of identities per caller. It is limited because each write stores all of the caller's
+/// identities in the log.
 const IDENTITIES_MAX: usize = 64;
 /// Maximum size of a credential, in bytes.
 const CREDENTIAL_BYTES_MAX: usize = 64 << 10;
@@ -64,7 +65,7 @@ impl Authenticator {
         }
         if credential.len() > CREDENTIAL_BYTES_MAX {
             return failed(format!(
-                "bytes of credential: {}, at most {CREDENTIAL_BYTES_MAX}",
+                "the credential has {} bytes, but at most {CREDENTIAL_BYTES_MAX} are allowed",
                 credential.len()
             ));
         }
@@ -72,7 +73,10 @@ impl Authenticator {
             return failed("credential: must be user:password in UTF-8".into());
         };
         if id.len() > ID_BYTES_MAX {
-            return failed(format!("bytes of authenticated identity: {}, at most {ID_BYTES_MAX}", id.len()));
+            return failed(format!(
+                "the authenticated identity has {} bytes, but at most {ID_BYTES_MAX} are allowed",
+                id.len()
+            ));
         }
         let mut identities = Vec::new();
         if self.super_digest.as_ref().is_some_and(|digest| digest.0 == id) {
@@ -95,9 +99,10 @@ pub fn merge_identities(known: &mut Vec<Identity>, authenticated: &[Identity]) -
 }
 
 /// Rejects a number of credentials or identities that exceeds the per-caller limit.
-pub fn check_count(what: &str, count: usize) -> Result<(), Error> {
+pub fn check_count(item_kind: &str, count: usize) -> Result<(), Error> {
     if count > IDENTITIES_MAX {
-        let detail = format!("{what} of a caller: {count}, at most {IDENTITIES_MAX}");
+        let detail =
+            format!("too many {item_kind} of a caller: {count}, at most {IDENTITIES_MAX} are allowed");
         return Err(Error::new(ErrorKind::TooLarge, detail));
     }
     Ok(())
@@ -121,7 +126,7 @@ mod tests {
     #[test]
     fn an_authenticated_identity_fits_in_an_acl() {
         let user = |bytes| "u".repeat(bytes);
-        // The id adds a colon and the 28 characters of the digest.
+        // The identity's id is the user name, a colon and a 28-character digest.
         let longest = user(ID_BYTES_MAX - 29);
         let authenticated =
             Authenticator::default().authenticate("digest", longest.as_bytes()).expect("authenticated");

@@ -26,7 +26,8 @@ pub enum CheckTargets {
     /// The default: every address except loopback, link-local, unspecified, multicast and broadcast
     /// addresses.
     Standard {
-        /// Also allows loopback. Set when only clients on this host can register instances.
+        /// Whether loopback addresses are allowed too. Set when only clients on this host can register
+        /// instances.
         with_loopback: bool,
     },
 }
@@ -107,8 +108,8 @@ impl CheckTargets {
         if instance.check.is_none() {
             return Ok(());
         }
-        let rejected = |field: &str, why: &str| {
-            Err(Error::new(ErrorKind::BadArguments, format!("instance.{field}: {why}")))
+        let rejected = |field: &str, reason: &str| {
+            Err(Error::new(ErrorKind::BadArguments, format!("instance.{field}: {reason}")))
         };
         match instance.address.parse::<IpAddr>() {
             _ if self.is_none() => rejected("check", "this cluster's check_targets allow no checks"),

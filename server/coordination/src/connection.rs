@@ -66,8 +66,8 @@ pub struct Connection {
     pub inbox: InboxSender,
     /// The queue from which the frontend receives replies and watch events.
     pub outbox: OutboxReader,
-    /// The leader keeps the session alive for at least its timeout after this instant. The channel closes
-    /// when the session detaches.
+    /// The time of the last heartbeat that the leader has confirmed. The session stays alive for at least its
+    /// timeout after this instant. The channel closes when the session detaches.
     pub confirmed_at: watch::Receiver<Instant>,
     /// A handle to the outbox, with which the frontend can close the connection.
     pub closer: Outbox,
@@ -107,8 +107,8 @@ impl Coordinator {
         };
         let (outbox, outbox_reader) = outbox(Some(&self.shared.metrics.slow_clients_disconnected));
         let progress = Arc::new(Notify::new());
-        // This instant is a safe lower bound: the leader starts the session's timer later, when it applies
-        // the attach.
+        // Count the session's timeout from now. That is safe, because the leader starts its own timer later,
+        // when it applies the attach.
         let (confirmations, confirmed_at) = watch::channel(Instant::now());
         let attaching = AttachParams {
             confirmed_at: confirmations,
@@ -174,7 +174,7 @@ impl Coordinator {
     }
 
     /// Proposes to close a session without waiting for the result. If the proposal is lost, the session
-    /// expires.
+    /// expires after its timeout instead.
     pub fn abandon_session(&self, session: SessionId, password: [u8; 16]) {
         let reason = CloseReason::ByPassword(password);
         if let Err(error) = self.propose_without_waiting(Operation::CloseSession { session, reason }) {
@@ -187,8 +187,8 @@ impl Coordinator {
         self.shared.heartbeats.touch(session, epoch);
     }
 
-    /// Queues a client's heartbeat. The response is sent once the leader has received the heartbeat, after
-    /// all watch events queued until then. It does not wait for pending requests.
+    /// Queues a client's heartbeat. The response is sent once the leader has received the heartbeat. It
+    /// follows all watch events queued until then, but does not wait for the session's pending requests.
     pub fn heartbeat(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
         self.shared.heartbeats.queue_heartbeat(session, epoch, sequence);
     }
@@ -250,8 +250,8 @@ impl SessionLoop {
                 return Err(Detached);
             }
             coordinator.touch(session, epoch);
-            // The client's heartbeats may be queued after this batch, so keep touching the session until the
-            // batch has been served.
+            // The client's heartbeats may be stuck in the inbox behind this batch, so keep renewing the
+            // session until the batch has been served.
             let mut serving = std::pin::pin!(self.serve_batch(&mut taken));
             loop {
                 match timeout(touch_interval, &mut serving).await {
@@ -317,7 +317,10 @@ impl SessionLoop {
         if number != self.submitted.next() {
             self.outbox.close(Error::new(
                 ErrorKind::BadArguments,
-                format!("write_number: {} follows {}; numbers must grow by 1", number.0, self.submitted.0),
+                format!(
+                    "write_number: received {} after {}, but write numbers must increase by exactly 1",
+                    number.0, self.submitted.0
+                ),
             ));
             return Err(Detached);
         }
@@ -430,8 +433,8 @@ impl SessionLoop {
         self.outbox.push(Outgoing::Read { xid, reply: ReadReply { zxid, result } });
     }
 
-    /// Waits until the session's in-flight writes number at most `count_max` and weigh at most `weight_max`
-    /// bytes.
+    /// Waits until the session has at most `count_max` writes in flight, with a total size of at most
+    /// `weight_max` bytes.
     async fn wait_in_flight(&self, count_max: usize, weight_max: usize) -> Result<(), Detached> {
         let (session, epoch) = self.id;
         loop {

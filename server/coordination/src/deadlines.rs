@@ -1,6 +1,8 @@
-//! The leader's session timers: when each session was last touched, and which sessions have timed out.
+//! The leader's session timers: when each session's last heartbeat arrived, and which sessions have timed
+//! out.
 //!
-//! [`crate::heartbeat`] delivers the touches, and [`crate::expiry`] closes the sessions that have timed out.
+//! [`crate::heartbeat`] delivers the heartbeats, and [`crate::expiry`] closes the sessions that have timed
+//! out.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,7 +16,8 @@ use tokio::time::Instant;
 use crate::next_due::NextDue;
 use quorate_consensus::SessionTouches;
 
-/// An expiry that has not been applied after this time, for example without a quorum, is proposed again.
+/// The delay before a session expiry is proposed again if it has not been applied, for example because there
+/// was no quorum.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The expiry deadline of every session. Only the leader's copy is meaningful.
@@ -26,7 +29,8 @@ pub struct Deadlines {
 #[derive(Debug, Default)]
 struct Timers {
     by_session: BTreeMap<SessionId, Timer>,
-    /// Heartbeats do not invalidate this, because they only postpone deadlines.
+    /// The earliest deadline found by the last scan. Heartbeats do not invalidate it, because they only
+    /// postpone deadlines.
     next_due: NextDue,
 }
 

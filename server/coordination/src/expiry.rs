@@ -21,14 +21,15 @@ use crate::Coordinator;
 use crate::deadlines::Expiry;
 use crate::next_due::NextDue;
 
-/// How often sessions are checked. An expiry is at most this late.
+/// How often the leader checks for timed-out sessions.
 const SESSION_TICK: Duration = Duration::from_millis(200);
 /// A leader that gets no response from a quorum within this time assumes that it has lost the quorum, and
 /// expires nothing.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often TTL nodes are checked.
 const TTL_TICK: Duration = Duration::from_secs(1);
-/// How often followers scan nodes. A node that changed just before a leader change may live this much longer.
+/// How often followers update the ages of TTL and container nodes. A node that changed just before a leader
+/// change may therefore expire this much later.
 const FOLLOWER_TICK: Duration = Duration::from_secs(10);
 /// How often containers are checked.
 const CONTAINER_TICK: Duration = Duration::from_secs(60);
@@ -117,7 +118,8 @@ impl Coordinator {
             if !leads {
                 term_served = None;
             } else if term_served != Some(current.term) {
-                // After a read barrier in this term, every acknowledged heartbeat goes through this member.
+                // Start the timers only after a read barrier has confirmed this leader. From then on, no
+                // earlier leader can acknowledge a heartbeat.
                 if self.shared.replica.read_barrier().await.is_err() {
                     continue;
                 }
@@ -155,13 +157,15 @@ impl Coordinator {
             return;
         }
         if !self.has_quorum().await {
-            // Heartbeats could not reach this leader, so all sessions get their full timeout again.
+            // Without a quorum, clients could not renew their sessions. Once the quorum is back, give every
+            // session its full timeout again.
             if self.shared.replica.read_barrier().await.is_ok() {
                 deadlines.restart();
             }
             return;
         }
-        // Let heartbeats that were waiting for the same quorum arrive first; they may be a few batches later.
+        // Heartbeats may have been waiting for the quorum too, and may arrive a few batches later. Wait for
+        // them before expiring any session.
         sleep(SESSION_TICK).await;
         let expiries =
             local.with_applied_state(|index, state| deadlines.mark_timed_out(index, state.sessions()));
@@ -172,7 +176,7 @@ impl Coordinator {
         for Expiry { session, epoch, .. } in expiries {
             let reason = CloseReason::Expired { epoch };
             if self.propose_internal(term, Operation::CloseSession { session, reason }).is_err() {
-                return; // overloaded: a later scan retries
+                return; // the proposal queue is full; a later scan retries
             }
         }
     }
@@ -203,7 +207,7 @@ impl Coordinator {
             let ExpirableNode { path, czxid, mzxid, pzxid, .. } = node;
             let operation = Operation::ExpireNode { path, czxid, mzxid, pzxid };
             if self.propose_internal(term, operation).is_err() {
-                return false; // overloaded: a later scan retries
+                return false; // the proposal queue is full; a later scan retries
             }
         }
         is_all

@@ -13,8 +13,8 @@ use crate::Coordinator;
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Coordinator {
-    /// Authorizes a write to roles or links at cluster version 1, where the state machine lets every client
-    /// write there.
+    /// Authorizes a write to roles or links. This check is needed at cluster version 1, whose state machine
+    /// lets every client write those nodes.
     ///
     /// In a new cluster the write waits for the first upgrade, so that a role is enforced by the time its
     /// write returns.

@@ -1,9 +1,9 @@
 //! Session heartbeats. Each member batches them and forwards them to the leader. It responds to the client
 //! only after the leader has received the batch *and then* completed a quorum round.
 //!
-//! A heartbeat response therefore proves that the member that times the session was still the leader after it
-//! received the heartbeat. The client counts its timeout from when it *sent* its last acknowledged heartbeat,
-//! so the client's deadline always comes before the leader's.
+//! A heartbeat response therefore proves that the leader recorded the heartbeat and was still the leader
+//! afterwards. The client counts its timeout from when it *sent* its last acknowledged heartbeat, so the
+//! client's deadline always comes before the leader's.
 
 use std::collections::HashSet;
 use std::sync::{Mutex, PoisonError};
@@ -19,10 +19,11 @@ use crate::Coordinator;
 const BATCH_DELAY: Duration = Duration::from_millis(25);
 /// Backoff after a batch failed to reach a leader.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// Maximum number of heartbeats awaiting a response. Further ones get none, and their clients send new ones.
+/// Maximum number of heartbeats awaiting a response. Further heartbeats still renew their sessions but get no
+/// response, so their clients send new ones.
 const WAITING_MAX: usize = 200_000;
 
-/// The touches and heartbeats queued for the next batch.
+/// The session renewals and client heartbeats that are queued for the next batch to the leader.
 #[derive(Debug, Default)]
 pub(super) struct Heartbeats {
     waiting: Mutex<Batch>,
@@ -90,7 +91,7 @@ impl Coordinator {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "heartbeats did not reach a leader with a quorum");
+                    tracing::debug!(%error, "the leader did not confirm a batch of session heartbeats; will retry");
                     let is_attached = |session, epoch| self.shared.local.in_flight(session, epoch).is_some();
                     for (session, epoch) in sessions {
                         if is_attached(session, epoch) {

@@ -18,7 +18,8 @@ use quorate_consensus::Leadership;
 const BARRIER_RETRY: Duration = Duration::from_millis(100);
 
 impl Coordinator {
-    /// Returns a handle that is fenced by the current term, if this member is the leader.
+    /// If this member is the leader, returns a fenced handle, whose writes are appended only in the current
+    /// term.
     pub fn as_leader(&self) -> Option<Coordinator> {
         let Leadership { leader, term } = *self.shared.replica.leadership().borrow();
         (leader == Some(self.shared.member))
@@ -48,7 +49,8 @@ impl Coordinator {
         }
     }
 
-    /// Waits until this member is not the leader of `term`, and returns the error for a write that is still in flight.
+    /// Waits until this member is no longer the leader of `term`. Returns the `OutcomeUnknown` error with
+    /// which its in-flight writes fail.
     pub(super) async fn term_ended(&self, term: u64) -> Error {
         let leading = Leadership { leader: Some(self.shared.member), term };
         // The channel closes when the member stops, which also ends the term.

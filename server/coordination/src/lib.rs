@@ -63,8 +63,8 @@ struct Shared {
     is_ready: watch::Sender<bool>,
     /// Allows one long read of the tree at a time.
     long_read: Semaphore,
-    /// The last ticket issued. It starts at a random value, so that a restarted member does not mistake a
-    /// call from before the restart for a new one.
+    /// The last ticket (call id) issued. The counter starts at a random value, so that a restarted member
+    /// does not mistake a call from before the restart for a new one.
     ticket: AtomicU64,
 }
 
@@ -100,7 +100,7 @@ impl Coordinator {
         self.shared.member
     }
 
-    /// Returns the admission limits.
+    /// Returns the limits that this member checks before a request reaches the log.
     pub fn limits(&self) -> &Limits {
         &self.shared.limits
     }

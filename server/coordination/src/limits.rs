@@ -34,16 +34,16 @@ pub struct Limits {
     pub session_write_bytes: usize,
     /// The addresses that health checks may connect to.
     pub check_targets: CheckTargets,
-    /// Whether administration requires a role. If so, writes to roles, links and quotas require one at every
-    /// cluster version.
+    /// Whether administration requires a role. If so, writing roles, links and quotas requires the `admin`
+    /// role at every cluster version.
     pub requires_roles: bool,
 }
 
 /// Maximum length of a sequential node's suffix: ten digits and a sign.
 const COUNTER_BYTES: usize = 11;
 
-/// Upper bound on the node limit of a recursive delete. A transaction cannot be interrupted, so it must be
-/// short.
+/// The largest number of nodes that a client may ask one recursive delete to remove. It is limited because
+/// the delete is a single transaction, which blocks other writes while it is applied.
 const DELETE_LIMIT_MAX: u32 = 100_000;
 
 impl Default for Limits {

@@ -14,7 +14,8 @@ use crate::Coordinator;
 
 /// Maximum number of contenders described per lock. Further contenders are only counted.
 const SHOWN_MAX: usize = 20;
-/// A lock node with more children is not scanned. Clients can create any number of children below one.
+/// The maximum number of children of a lock node that are scanned. A larger lock is listed without its queue.
+/// The limit is needed because clients can create any number of children.
 const CHILDREN_MAX: i32 = 10_000;
 
 /// One lock, or one election.

@@ -2,8 +2,8 @@
 
 use tokio::time::Instant;
 
-/// The result of the last scan. It is valid until the state changes or a deadline passes. The default is
-/// never valid.
+/// The earliest deadline found by the last expiry scan. It is valid until the state changes or that deadline
+/// passes. The default value always requires a scan.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct NextDue {
     /// The log index of the scanned state.

@@ -48,7 +48,8 @@ impl Coordinator {
     /// Reads this member's local state, which may be stale. Works without a quorum.
     ///
     /// # Errors
-    /// The same as [`Coordinator::read`], and the error inside its reply.
+    /// The errors of [`Coordinator::read`]. Errors of the state machine, such as `NoNode`, are returned
+    /// directly too.
     pub async fn read_local(
         &self,
         identities: &[Identity],
@@ -65,8 +66,8 @@ impl Coordinator {
         }
     }
 
-    /// Runs long reads one at a time. After each, pauses for as long as it took, so that applies and other
-    /// reads get the state lock at least half of the time.
+    /// Runs long reads one at a time. Each is followed by a pause as long as the read itself, so that writes
+    /// and other reads get the state lock at least half of the time.
     pub(super) async fn run_long_read<T>(&self, read: impl FnOnce() -> T) -> T {
         let _permit = self.shared.long_read.acquire().await;
         let began = Instant::now();
@@ -83,8 +84,8 @@ impl Coordinator {
     /// # Errors
     /// `Overloaded` if writes are being rejected; `Unavailable` if no quorum responds in time.
     pub async fn wait_ready(&self) -> Result<(), Error> {
-        if let Some(why) = self.shared.replica.write_rejection() {
-            return Err(Error::new(ErrorKind::Overloaded, why));
+        if let Some(reason) = self.shared.replica.write_rejection() {
+            return Err(Error::new(ErrorKind::Overloaded, reason));
         }
         let confirmed = timeout(READY_TIMEOUT, self.shared.replica.read_barrier()).await;
         confirmed.unwrap_or_else(|_| {
@@ -129,7 +130,7 @@ impl Coordinator {
             Ok(Err(_)) | Err(_) => Err(Error::new(
                 ErrorKind::MemberBehind,
                 format!(
-                    "this member has applied zxid {}, not yet {zxid}",
+                    "this member is behind: it has applied zxid {}, but the request needs {zxid}",
                     self.shared.local.progress_now().zxid
                 ),
             )),
@@ -168,7 +169,7 @@ pub(super) fn check_paths(coordinator: &Coordinator, request: &ReadRequest) -> R
                 return Err(Error::new(
                     ErrorKind::TooLarge,
                     format!(
-                        "reads of a multi: {}, at most {}",
+                        "the multi request has {} reads, but at most {} are allowed",
                         requests.len(),
                         limits.transaction_operations
                     ),

@@ -11,10 +11,11 @@ use crate::Coordinator;
 pub use quorate_consensus::serving::{Serving, StaleReason};
 use quorate_runtime::log_throttle::StateLog;
 
-/// How long a stale member holds a request before rejecting it. It bridges the end of an outage, and slows down
-/// clients that retry without backoff.
+/// How long a stale member waits for its own recovery before it rejects a request. The wait lets requests
+/// succeed at the end of an outage, and slows down clients that retry without backoff.
 const RECOVERY_GRACE: Duration = Duration::from_millis(300);
-/// How often readiness is refreshed, and a stale member checks for sessions that have added a watch.
+/// How often readiness is refreshed. A stale member also disconnects, at this interval, any session that has
+/// added a watch since.
 const REFRESH: Duration = Duration::from_secs(1);
 
 impl Coordinator {
@@ -23,7 +24,8 @@ impl Coordinator {
         self.shared.replica.serving_now()
     }
 
-    /// Returns how old this member's data may be; `None` if it has not been current since it started.
+    /// Returns an upper bound on the age of this member's data, or `None` if the member has not been up to
+    /// date since it started.
     pub fn data_age(&self) -> Option<Duration> {
         self.shared.replica.data_age()
     }
@@ -37,7 +39,7 @@ impl Coordinator {
         if self.serving() == Serving::Current {
             return Ok(());
         }
-        // Boxed, because it is rare and would enlarge the future of every request.
+        // Box this rarely used future, because it would otherwise enlarge the future of every request.
         Box::pin(async {
             self.wait_serving(|state| state != Serving::Stale(StaleReason::Starting)).await;
             let _ = timeout(RECOVERY_GRACE, self.until_current()).await;
@@ -58,7 +60,9 @@ impl Coordinator {
     pub async fn until_stale(&self) -> StaleReason {
         match self.wait_serving(|state| state != Serving::Current).await {
             Serving::Stale(reason) => reason,
-            Serving::Current => unreachable!("the state was checked while it was borrowed"),
+            Serving::Current => {
+                unreachable!("`wait_serving` returns only a state that satisfies the condition")
+            }
         }
     }
 

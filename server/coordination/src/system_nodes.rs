@@ -32,8 +32,8 @@ impl Coordinator {
                 Ok(_) => forbidden = None,
                 Err(error) => match error.kind {
                     ErrorKind::NodeExists => forbidden = None,
-                    // `NoAuth` is also returned for an existing node whose parent is not writable, so
-                    // continue.
+                    // If the parent is not writable, `NoAuth` is returned even for a node that already
+                    // exists. Continue, and report the error only if the node turns out to be missing.
                     ErrorKind::NoAuth => forbidden = Some((path, error)),
                     ErrorKind::NoNode => return Err(forbidden.map_or(error, |(_, forbidden)| forbidden)),
                     _ => return Err(error),
@@ -48,9 +48,10 @@ impl Coordinator {
         }
     }
 
-    /// Sets a node that holds a client's latest report, unless another write sets it after this call began.
+    /// Writes `data` to the node that holds a client's latest report. Skips the write if another write has
+    /// set the node since this call began.
     ///
-    /// A member that is cut off forwards its queued writes when it reconnects. By then the client may have sent a
+    /// A partitioned member forwards its queued writes when it reconnects. By then the client may have sent a
     /// newer report through another member, so the write is conditional on the node's version.
     ///
     /// # Errors

@@ -9,12 +9,12 @@ use quorate_state::local_state::Sizes;
 use crate::Coordinator;
 
 impl Coordinator {
-    /// Runs `read` on the state. This blocks applies, so `read` must be short.
+    /// Runs `read` on the state. No entry can be applied meanwhile, so `read` must be short.
     pub fn with_state<T>(&self, read: impl FnOnce(&State) -> T) -> T {
         self.shared.local.with_state(read)
     }
 
-    /// Returns the last transaction that this member has applied.
+    /// Returns the zxid of the last transaction that this member has applied.
     pub fn last_zxid(&self) -> Zxid {
         self.shared.local.progress_now().zxid
     }

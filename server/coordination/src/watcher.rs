@@ -24,7 +24,7 @@ impl Watcher {
         Watcher { coordinator: coordinator.clone(), id, reader }
     }
 
-    /// Adds a watch, and returns the last transaction applied before it.
+    /// Adds a watch, and returns the zxid of the last transaction applied before the watch took effect.
     ///
     /// # Errors
     /// The same as an `AddWatch` request.
@@ -35,12 +35,14 @@ impl Watcher {
     /// Waits for events, and returns up to `limit` of them.
     ///
     /// # Errors
-    /// The reason why the member closed the watcher: it was too slow, or the member is stale or stopping.
+    /// The reason why the member closed the watcher: the caller consumed events too slowly, or the member is
+    /// stale or stopping.
     pub async fn take(&mut self, limit: usize) -> Result<Vec<Outgoing>, Error> {
         self.reader.take(limit).await
     }
 
-    /// Returns the position up to which all events have been taken, unless some are still queued.
+    /// Returns the position up to which the caller has received all events, or `None` while events are still
+    /// queued.
     pub fn delivered_through(&self) -> Option<Position> {
         self.coordinator.local().delivered_through(self.id)
     }

@@ -1,4 +1,5 @@
-//! Turns a request into a command, and proposes it until it is applied locally or can no longer be.
+//! Turns a request into a command, and proposes the command until this member has applied it or it has
+//! failed.
 //!
 //! The local state keeps a session's writes until they are applied. [`Coordinator::run_resends`] proposes
 //! them again, in order, after a leader change, a gap in the write numbers or a period without progress. This
@@ -26,9 +27,11 @@ use quorate_state::local_state::{AttachParams, CallResult};
 
 /// How long a write without a session waits for its result.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long after a leader change a call without a request id may still complete before it fails.
+/// How long a write without a request id keeps waiting for its result after a leader change. It then fails
+/// with `OutcomeUnknown`.
 const CALL_GRACE: Duration = Duration::from_secs(2);
-/// Unapplied writes are proposed again when nothing has applied or been in flight for this long.
+/// Pending writes are proposed again when no entry has been applied and no command has been in flight for
+/// this long.
 const RESEND_AFTER: Duration = Duration::from_secs(2);
 /// How often the resend conditions are checked. The check slows down once nothing has been applied for
 /// [`RESEND_AFTER`].
@@ -57,7 +60,7 @@ impl Coordinator {
     async fn admit(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
         self.shared.limits.check(operation)?;
         if roles::touches_admin_only(operation) {
-            // Boxed, as it is rare and would enlarge every write's future.
+            // Box this rarely used future, because it would otherwise enlarge the future of every write.
             Box::pin(self.authorize_role_write(identities)).await?;
         }
         if roles::touches_quotas(operation) {
@@ -67,10 +70,10 @@ impl Coordinator {
     }
 
     /// Rejects a caller without the `admin` role, if this member requires roles for administration.
-    pub(super) fn check_admin(&self, identities: &[Identity], changed: &str) -> Result<(), Error> {
+    pub(super) fn check_admin(&self, identities: &[Identity], resource: &str) -> Result<(), Error> {
         let is_admin = || self.shared.local.with_state(|state| state.has_role(identities, Role::Admin));
         if self.shared.limits.requires_roles && !is_admin() {
-            return Err(Error::new(ErrorKind::NoAuth, format!("only the role admin changes {changed}")));
+            return Err(Error::new(ErrorKind::NoAuth, format!("only the role admin may change {resource}")));
         }
         Ok(())
     }
@@ -121,9 +124,9 @@ impl Coordinator {
         }
     }
 
-    /// Proposes an internal command, such as an expiry, without waiting. The command names the state that it
-    /// is based on, so applying it late is harmless. It is fenced by `term`, because a later leader may have
-    /// newer information.
+    /// Proposes an internal command, such as an expiry, without waiting. The command includes the version of
+    /// the session or node that it is based on, so applying it late is harmless. It is appended only in
+    /// `term`, because a later leader may have newer information.
     pub(super) fn propose_internal(&self, term: u64, operation: Operation) -> Result<(), Error> {
         let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
         if is_injected(InjectedBug::ExpireByLocalClock) {
@@ -138,8 +141,9 @@ impl Coordinator {
         self.shared.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
     }
 
-    /// Proposes a session's next write. A rejected write is proposed as its error, so that the write numbers
-    /// have no gap. Returns `false` if the connection has lost the session.
+    /// Proposes a session's next write. If the write is rejected, a command that carries the error is
+    /// proposed instead, so that the session's write numbers have no gap. Returns `false` if the connection
+    /// has lost the session.
     pub(super) async fn write_for_session(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
@@ -201,8 +205,8 @@ impl Coordinator {
                 }
             }
             if may_be_lost {
-                // Each loss affects all calls with an earlier ticket, including those made since the previous
-                // loss.
+                // Any call made so far may have been lost. Tickets increase, so a new ticket separates those
+                // calls from later ones.
                 let ticket = self.next_ticket();
                 self.shared.local.fail_connects_before(ticket);
                 calls_lost.push_back((now + CALL_GRACE, ticket));

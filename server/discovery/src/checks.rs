@@ -80,7 +80,8 @@ impl ConsecutiveResults {
             ProbeResult::Healthy | ProbeResult::Degraded(_) => {
                 (self.good, self.bad) = (self.good.saturating_add(1), 0);
                 let health = if *finding == ProbeResult::Healthy { Health::Passing } else { Health::Warning };
-                // Leaving critical takes `rise` successes. One result switches between passing and warning.
+                // A critical instance needs `rise` consecutive successes to recover. A single result is
+                // enough to switch between passing and warning.
                 (current != Health::Critical || self.good >= check.rise).then_some(health)
             }
             ProbeResult::Skipped => None,
@@ -98,9 +99,10 @@ type Probed = (InstanceKey, Arc<Entry>);
 /// A pending change to an instance's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Update {
-    /// Set the health and reason, provided that the instance is still the target that was probed.
+    /// Sets the health and its reason, unless the instance's registration, address or check has changed since
+    /// the probe.
     Health(Arc<Entry>, Health, String),
-    /// Remove the instance, unless it has changed since this transaction.
+    /// Removes the instance, unless its record has changed since the given zxid.
     Removal(Zxid),
 }
 
@@ -109,14 +111,14 @@ struct TrackedInstance {
     entry: Arc<Entry>,
     results: ConsecutiveResults,
     checks: u64,
-    /// When the next check is due. Queue entries with another time belong to an earlier registration and are
-    /// ignored.
+    /// When the instance's next check is due. Entries of the scheduler's queue with a different time belong
+    /// to an earlier registration and are ignored.
     scheduled: Option<Instant>,
     /// Whether an update for this instance is queued or being written.
     has_pending_update: bool,
     critical_since: Option<Instant>,
-    /// The draining mode, including its window, and when it began. Changes of health or load do not restart
-    /// the window.
+    /// The instance's draining mode, which includes the drain window, and when draining began. Changes of
+    /// health or load do not restart the window.
     draining_since: Option<(Mode, Instant)>,
 }
 
@@ -137,7 +139,7 @@ impl Discovery {
         self.coordinator.while_leader(|leader| self.fenced(leader).check_instances(prober.clone())).await;
     }
 
-    /// Runs the checks of one term.
+    /// Runs health checks for as long as this member's current term as leader lasts.
     async fn check_instances(self, prober: Arc<dyn Prober>) {
         let mut scheduler = CheckScheduler::default();
         let mut probes = FuturesUnordered::new();
@@ -197,7 +199,7 @@ impl Discovery {
         };
         match self.change_entry(service, id, &[Identity::superuser()], change).await {
             Ok(_) => tracing::info!(%service, instance = id, ?health, reason, "instance health changed"),
-            // The next probe result triggers another attempt.
+            // No retry is needed here, because the next probe result triggers another write.
             Err(error) => tracing::debug!(%service, instance = id, %error, "failed to write instance health"),
         }
     }
@@ -213,7 +215,9 @@ impl Discovery {
             .await
             .and_then(|reply| reply.result)
         {
-            Ok(_) => tracing::info!(%service, instance = id, "removed a drained or long-critical instance"),
+            Ok(_) => {
+                tracing::info!(%service, instance = id, "removed an instance whose drain window ended or that was critical for too long")
+            }
             Err(error) => tracing::debug!(%service, instance = id, %error, "failed to remove an instance"),
         }
     }
@@ -233,8 +237,8 @@ async fn probe(
     )
 }
 
-/// Returns whether a probe result for `one` is also valid for `other`. An instance that re-registers in place
-/// keeps its registration zxid, but may have a different address.
+/// Returns whether a probe result for `one` is also valid for `other`. Comparing registration zxids is not
+/// enough: an instance that re-registers in place keeps its zxid, but may change its address.
 fn is_same_target(one: &Entry, other: &Entry) -> bool {
     let (here, there) = (&one.instance, &other.instance);
     one.registered == other.registered
@@ -280,7 +284,8 @@ impl CheckScheduler {
                 }
                 let name = (service.name().clone(), entry.instance.id.clone());
                 let mut tracked = match self.instances.remove(&name) {
-                    // The target is unchanged, so keep its consecutive results.
+                    // The instance's address and check are unchanged, so keep its counts of consecutive
+                    // results.
                     Some(known) if is_same_target(&known.entry, entry) => {
                         TrackedInstance { entry: entry.clone(), ..known }
                     }
@@ -302,8 +307,8 @@ impl CheckScheduler {
                     tracked.scheduled = Some(first);
                     self.due.insert((first, name.clone()));
                 }
-                // Time in maintenance does not count towards removal, because an operator manages the
-                // instance.
+                // A critical instance is removed after a while, but time in maintenance mode does not count,
+                // because an operator is handling the instance then.
                 let is_critical =
                     entry.instance.health == Health::Critical && entry.instance.mode != Mode::Maintenance;
                 tracked.critical_since = is_critical.then(|| tracked.critical_since.unwrap_or(now));
@@ -364,8 +369,8 @@ impl CheckScheduler {
         self.queue_update(name, update);
     }
 
-    /// Queues an update unless one is already pending for this instance. A later probe or scan repeats a
-    /// skipped update.
+    /// Queues an update unless one is already pending for this instance. If the update is skipped, a later
+    /// probe or scan generates it again.
     fn queue_update(&mut self, name: &InstanceKey, update: Update) {
         if let Some(tracked) = self.instances.get_mut(name)
             && !tracked.has_pending_update

@@ -16,7 +16,7 @@ use quorate_core::znode::CreateMode;
 use crate::Discovery;
 
 const ROOT: &str = "/quorate/demand";
-/// How long a report stays valid, in milliseconds.
+/// How long a caller's demand report stays valid, in milliseconds.
 const REPORT_TTL_MS: i64 = 60_000;
 /// An unchanged report is rewritten only after this many milliseconds.
 const REFRESH_INTERVAL_MS: i64 = 20_000;

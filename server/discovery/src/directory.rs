@@ -36,7 +36,8 @@ use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outb
 const EVENT_BATCH_MAX: usize = 4096;
 /// How often a member checks whether the registry's root node has been created.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How many times one refresh may rebuild the catalog. The next refresh continues.
+/// How many times one refresh may reload the catalog after losing its watch. Any further reload is left to
+/// the next refresh.
 const RELOADS_MAX: usize = 3;
 
 /// Capacity of the notification channel. A subscriber that lags further must rescan all services.
@@ -68,7 +69,8 @@ pub(super) struct Directory {
 struct Inner {
     /// Notifies the subscribers to the whole registry.
     notifications: broadcast::Sender<RegistryChange>,
-    /// Each service's shape at its last notification. Maintained only while `notifications` has subscribers.
+    /// Each service's policy zxid and releases at its last notification. Maintained only while
+    /// `notifications` has subscribers.
     shapes: HashMap<ServiceName, Shape>,
     registry_watch: Option<RegistryWatch>,
     catalog: Catalog,
@@ -77,7 +79,7 @@ struct Inner {
     subscriptions: HashMap<ServiceName, Subscription>,
     /// A change counter, for tasks that poll the whole catalog.
     changes: u64,
-    /// When this many services are watched, the entries without subscribers are removed.
+    /// The size of `subscriptions` at which its entries without subscribers are next removed.
     sweep_at: usize,
 }
 
@@ -202,8 +204,8 @@ impl Discovery {
         services
     }
 
-    /// Checks that roles allow the caller to read a service. This protects data that has no ACL: the
-    /// service's name, its demand and its removed instances.
+    /// Checks that roles allow the caller to read a service. This check protects data that has no ACL of its
+    /// own: the service's name, its demand reports and its removed instances.
     ///
     /// # Errors
     /// `NoAuth` if roles deny access.
@@ -224,8 +226,8 @@ impl Discovery {
         self.coordinator.local().with_state(|state| {
             let may_read = |entry: &&Arc<Entry>| {
                 let path = entry.path(name);
-                // This also omits an instance that was just removed. Its ACL is no longer known, and the next
-                // version reports the removal.
+                // The read also fails for an instance that was just removed. Omit it, because its ACL is no
+                // longer known; the service's next version reports the removal.
                 state.read(&ReadRequest::Exists { path, watch: None }, &caller).is_ok()
             };
             entries.into_iter().filter(may_read).collect()
@@ -334,7 +336,8 @@ impl Inner {
         self.settle();
     }
 
-    /// Adds the watch and then loads the whole registry. In this order no change is missed.
+    /// Reloads the whole registry. The watch is added before the load, so that no change in between is
+    /// missed.
     fn reload(&mut self, local: &LocalState) {
         let (sender, reader) = outbox(None);
         let watcher = local.add_watcher(sender, vec![Identity::superuser()]);
@@ -373,7 +376,7 @@ impl Inner {
         for outgoing in taken {
             let Outgoing::Event(event) = outgoing else { continue };
             let body = event.body;
-            // The load ran after the watch was added, so it already includes this event.
+            // Skip events up to the zxid of the last full load, which already includes their changes.
             if body.position.zxid <= self.loaded {
                 continue;
             }
@@ -399,7 +402,8 @@ impl Inner {
     /// Notifies the subscribers to the whole registry that `service` has changed.
     fn notify_subscribers(&mut self, service: &Service) {
         if self.notifications.receiver_count() == 0 {
-            // A new subscriber starts with a full scan, so the shapes are not needed.
+            // Without subscribers, there is no need to remember each service's previous shape: a new
+            // subscriber starts with a full scan.
             return self.shapes.clear();
         }
         let name = service.name();
@@ -413,7 +417,7 @@ impl Inner {
                 true
             }
         };
-        // The last subscriber may just have been dropped.
+        // Sending fails only if the last subscriber has just been dropped, which is harmless.
         let _ = self.notifications.send(RegistryChange::Service { name: name.clone(), has_new_shape });
     }
 
@@ -519,7 +523,7 @@ mod tests {
 
         fn register(&mut self, instance: &Instance) -> Zxid {
             let create = registration::register(&self.orders, instance, None, None);
-            self.apply(create.expect("a valid one"))
+            self.apply(create.expect("a valid registration"))
         }
 
         fn rewrite(&mut self, instance: &Instance) -> Zxid {

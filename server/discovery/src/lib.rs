@@ -44,7 +44,8 @@ impl Discovery {
         &self.coordinator
     }
 
-    /// Returns a handle that writes through `leader`, which is fenced by its term.
+    /// Returns a handle whose writes go through `leader`, and therefore take effect only in that leader's
+    /// term.
     fn fenced(&self, leader: Coordinator) -> Discovery {
         Discovery { coordinator: leader, shared: self.shared.clone() }
     }

@@ -1,7 +1,7 @@
 //! Registers and removes instances for callers without a session of their own.
 //!
 //! An instance with a lease is an ephemeral node, owned either by a dedicated session or by one that the
-//! caller supplies. Renewing the lease touches that session, which writes nothing to the log.
+//! caller supplies. Renewing the lease sends a heartbeat for that session, which writes nothing to the log.
 //! [`quorate_core::registry`] builds the write that registers an instance; this module retries it on
 //! conflicts.
 
@@ -89,7 +89,7 @@ impl RegistrationLimiter {
             return Err(Error::new(
                 ErrorKind::Throttled,
                 format!(
-                    "instance {id} of {service} registers more than {REGISTRATIONS_MAX} times in {seconds} s"
+                    "instance {id} of {service} tried to register more than {REGISTRATIONS_MAX} times in {seconds} s; retry later"
                 ),
             ));
         }
@@ -157,7 +157,8 @@ impl Discovery {
         self.coordinator.limits().check_targets.check(&instance)?;
         self.shared.limiter.admit(service, &instance.id)?;
         self.wait_directory(Consistency::Linearizable).await?;
-        // Detect a conflicting registration before opening a session for this one.
+        // Check for a conflicting registration first, to avoid opening a session for a registration that
+        // would fail.
         let existing = self.service(service).entry(&instance.id).cloned();
         if let (Some(existing), Lifetime::Leased { .. }, None) = (&existing, lifetime, &request) {
             registration::register(service, &instance, Some(SessionId(0)), Some(existing))?;
@@ -260,7 +261,10 @@ impl Discovery {
         lease.attachment.last_applied = number;
         let write = Incoming::Write { number, acknowledged, operation };
         if lease.inbox.send(write).await.is_err() {
-            return Err(Error::new(ErrorKind::Unavailable, "the lease's session was lost"));
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                "this member lost the lease's session before the registration was written; retry",
+            ));
         }
         loop {
             for outgoing in lease.outbox.take(16).await? {
@@ -356,7 +360,7 @@ impl Discovery {
             };
             if entry.is_imported() {
                 let detail = format!(
-                    "{id} of {service} belongs to the linked cluster {}: change it there",
+                    "instance {id} of {service} belongs to the linked cluster {} and is read-only here; change it there",
                     entry.instance.cluster
                 );
                 return Err(Error::new(ErrorKind::BadArguments, detail));
@@ -434,7 +438,10 @@ fn without_operation_index(error: Error) -> Error {
 /// Maps `NoNode` to `BadVersion`: a missing policy cannot have the expected version.
 fn policy_error(error: Error, service: &ServiceName) -> Error {
     match error.kind {
-        ErrorKind::NoNode => Error::new(ErrorKind::BadVersion, format!("{service} has no policy")),
+        ErrorKind::NoNode => Error::new(
+            ErrorKind::BadVersion,
+            format!("the expected version does not match: {service} has no policy"),
+        ),
         _ => error,
     }
 }

@@ -29,7 +29,8 @@ use crate::Discovery;
 const HEALTH_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between two writes of an instance's load.
 const LOAD_WRITE_INTERVAL: Duration = Duration::from_secs(5);
-/// A report that is written this long after it was due was held up by an outage.
+/// A report that is still unwritten this long after it was due counts as delayed. A delayed report must not
+/// overwrite a newer one.
 const DELAYED_AFTER: Duration = Duration::from_secs(1);
 /// How often due reports are written.
 const TICK: Duration = Duration::from_millis(100);
@@ -66,7 +67,7 @@ struct PendingReport {
     identities: Arc<[Identity]>,
     health_written: Option<Instant>,
     load_written: Option<Instant>,
-    /// The record when the latest report arrived.
+    /// The instance's record as it was when the latest report arrived.
     base: Option<Arc<Entry>>,
     /// When the latest report was first due.
     due_since: Option<Instant>,
@@ -79,8 +80,8 @@ impl Reports {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Returns whether a report may replace `current`, and if so records the proposal. A delayed report must not
-    /// overwrite one that another member has written meanwhile.
+    /// Returns whether the report `due` may replace the record `current`, and if so remembers `proposal`. A
+    /// delayed report must not overwrite a report that another member has written meanwhile.
     fn may_propose(&self, due: &DueReport, current: &Entry, proposal: &Instance) -> bool {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let pending = waiting.get_mut(&(due.service.clone(), due.id.clone()));
@@ -146,11 +147,15 @@ impl Discovery {
         let known: Vec<(&Arc<Entry>, Report)> = known.collect();
         for (entry, report) in &known {
             if report.health.is_some() && entry.instance.check.is_some() {
-                let detail = format!("reports.health: instance {} is checked by the cluster", report.id);
+                let detail = format!(
+                    "reports.health: instance {} is checked by the cluster, so it cannot report its own health",
+                    report.id
+                );
                 return Err(Error::new(ErrorKind::BadArguments, detail));
             }
         }
-        // The write checks permissions again, but an unauthorized report must not replace a pending one.
+        // Check permissions now, although the write checks them again. Otherwise an unauthorized report could
+        // replace a pending, authorized one.
         self.coordinator.local().with_state(|state| {
             known.iter().try_for_each(|(_, report)| {
                 let path = service.instance_path(&report.id);
@@ -309,8 +314,8 @@ struct DueReport {
     since: Instant,
 }
 
-/// Returns whether the instance may have reported between two versions of its record. Only a change of other fields,
-/// such as an operator's new weight, shows that it has not.
+/// Returns whether a report from the instance may have been written between two versions of its record. A
+/// change that affects only other fields, such as a new weight set by an operator, is not a report.
 fn may_have_reported(before: &Entry, after: &Entry) -> bool {
     let (old, new) = (&before.instance, &after.instance);
     let is_report_equal = (old.health, &old.reason, old.load) == (new.health, &new.reason, new.load);

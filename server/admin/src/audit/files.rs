@@ -44,9 +44,9 @@ pub(super) struct Writer {
 /// The position in the Raft log that the audit files have reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LogPosition {
-    /// The index of the last Raft log entry in the files.
+    /// The index of the last Raft log entry that is recorded in the audit files.
     pub index: u64,
-    /// The number of lines written for that entry.
+    /// The number of audit lines written for the Raft log entry at `index`.
     pub lines: u64,
 }
 
@@ -104,7 +104,7 @@ impl Writer {
         }
         self.waiting.bytes.fetch_add(line.len(), Ordering::Relaxed);
         if let Some(lines) = &*self.lines.lock().unwrap_or_else(PoisonError::into_inner) {
-            // The thread runs until this writer is dropped.
+            // The send cannot fail, because the writer thread runs until this `Writer` is dropped.
             let _ = lines.send(line);
         }
     }
@@ -142,7 +142,8 @@ impl Files {
             && before.exists()
             && cluster_of(&before)?.as_ref() == Some(&self.cluster)
         {
-            // The member may have stopped just after a rotation, so search the previous file too.
+            // The member may have stopped just after a rotation. The last entry is then in the previous file,
+            // so search that file too.
             tail = [self::tail(&before)?, tail].concat();
         }
         Ok(last_entry(&tail))

@@ -4,8 +4,8 @@
 //! Entries contain identities and paths, never values or secrets. Rejected requests are recorded too. `files`
 //! writes and rotates the files.
 //!
-//! Applies never wait for the audit disk. If it falls behind, entries are dropped, and a `lost` entry records
-//! how many.
+//! Applying a command never waits for the audit log's disk. If the disk falls behind, audit entries are
+//! dropped, and a `lost` entry records how many.
 
 mod files;
 
@@ -36,7 +36,7 @@ struct Entry<'a> {
     /// The transaction id. Administrative calls have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     zxid: Option<u64>,
-    /// The Raft log index. A restarted member resumes after the last index in the file.
+    /// The Raft log index of the command. After a restart, auditing resumes after the last index in the file.
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -67,9 +67,9 @@ struct Part<'a> {
 pub struct Audit {
     writer: Arc<Writer>,
     environment: Environment,
-    /// The Raft log position that the files had reached when they were opened.
+    /// The last Raft log position that was already recorded when the audit files were opened.
     written: LogPosition,
-    /// How many lines of the entry at `written.index` have been replayed since the restart.
+    /// How many commands of the Raft log entry at `written.index` have been replayed since the restart.
     repeated: Arc<AtomicU64>,
     has_reads: bool,
 }
@@ -161,9 +161,9 @@ impl ApplyObserver for Audit {
     fn command(&self, _member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied) {
         let (zxid, rejection) = match (&applied.outcome, &command.operation) {
             (CommandOutcome::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
-            // A temporary rejection, for example by a quota, has no zxid.
+            // A command that was rejected temporarily, for example by a quota, has no zxid.
             (CommandOutcome::Stale(error), Operation::Rejected(_)) => (None, Some(error)),
-            // In all other cases the command is a duplicate or has not taken effect yet.
+            // Any other command is a duplicate or has not taken effect yet, so it is not audited.
             _ => return,
         };
         if let Some(entry) = entry(command, &rejection, state.time())

@@ -75,7 +75,7 @@ impl PeerMetrics {
                 &["role"],
             )),
             is_up: metrics.add(IntGaugeVec::new(
-                Opts::new("quorate_peer_up", "1 if another member responds to this one, else 0."),
+                Opts::new("quorate_peer_up", "1 if the peer responds to this member, else 0."),
                 &["peer"],
             )),
             round_trip: metrics.add(HistogramVec::new(round_trip, &["peer"])),
@@ -97,7 +97,7 @@ impl PeerMetrics {
     }
 
     pub fn remove(&self, member: MemberId) {
-        // A member that was never polled has no series.
+        // Removal fails if the member was never polled and therefore has no series. That is harmless.
         let peer = member.to_string();
         let _ = self.is_up.remove_label_values(&[&peer]);
         let _ = self.round_trip.remove_label_values(&[&peer]);

@@ -5,7 +5,8 @@
 //! - `probes`: test writes and messages, which find faults that an idle cluster does not show;
 //! - `metrics`: cluster health and peer metrics for Prometheus; `gauges`: sizes, set at each scrape.
 //!
-//! Every wait here has a timeout, and nothing here touches the disk. An idle cluster's log is not written to.
+//! Every wait in this module has a timeout, and the monitor does not access the disk. Between health checks,
+//! it writes nothing to an idle cluster's log.
 
 mod gauges;
 mod metrics;
@@ -38,7 +39,7 @@ use quorate_transport::security::certificates::Certificates;
 
 /// How often the other members' reports are collected.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// A member that takes longer to respond is unreachable.
+/// The timeout of a report request. A member that does not respond in time counts as unreachable.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a health check waits for probes. Later results appear in the next report.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(4_500);
@@ -71,7 +72,7 @@ struct Observed {
     peers: BTreeMap<u64, Peer>,
     /// When each removed member last requested a report.
     removed_running: BTreeMap<u64, Instant>,
-    /// How far the leader is behind each linked cluster, in milliseconds.
+    /// The leader's replication lag behind each linked cluster, in milliseconds.
     link_lags: BTreeMap<String, u64>,
     progress: ProgressTracker,
 }
@@ -79,9 +80,9 @@ struct Observed {
 /// The latest observations of another member.
 #[derive(Debug, Default)]
 struct Peer {
-    /// The outcome of the last request for its report.
+    /// The outcome of the last request for this peer's health report.
     health: v1::MemberHealth,
-    /// Whether the last small request succeeded.
+    /// Whether the peer responded to the last small request. `None` before the first one.
     is_reachable: Option<bool>,
     /// The network fault that the last large probe message found, if any.
     transfer_fault: Option<v1::PeerPath>,
@@ -184,7 +185,8 @@ impl Monitor {
 
     async fn poll_members(&self, metrics: &PeerMetrics) {
         let mut checkpoint = None;
-        // A poll before the first election would show a cluster without a leader until the next one.
+        // Wait for a leader first. Otherwise the first poll would find none, and the cluster would be
+        // reported as leaderless until the next poll.
         let _ = self.coordinator.wait_ready().await;
         loop {
             let members = self.other_members();
@@ -232,7 +234,7 @@ impl Monitor {
     async fn probe_member(&self, member: MemberId) -> Option<MemberId> {
         let probed = async {
             self.collect_report(member).await?;
-            // The caller collects the result with the next report.
+            // Ignore this response: the caller requests a new report after all probes have finished.
             let _ = self
                 .coordinator
                 .replica()

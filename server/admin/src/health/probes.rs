@@ -17,21 +17,22 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Monitor;
 use super::{PROBE_TIMEOUT, REPORT_TIMEOUT};
 
-/// How often the paths to peers are probed between checks.
+/// How often the network paths to peers are probed in the background, between health checks.
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// Minimum pause between probe rounds, which limits the load that clients can cause.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// Size of the probe for dropped large packets. It fills at least two Ethernet frames.
+/// The size in bytes of the probe that detects dropped large packets. It needs at least two Ethernet frames.
 const PACKETS_BYTES: usize = 4 << 10;
 /// Size of the bandwidth probe. Below about 1 Mbit/s, echoing it takes longer than [`TRANSFER_TIMEOUT`].
 const BULK_BYTES: usize = 128 << 10;
-/// How long a large message may take on a path without latency.
+/// The timeout of a large probe message, before the allowance for network latency is added.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// TCP's slow start needs this many round trips for [`BULK_BYTES`] in both directions.
+/// The number of round trips that TCP slow start needs to send [`BULK_BYTES`] in both directions.
 const SLOW_START_ROUND_TRIPS: u32 = 8;
 /// Upper bound on the time added to [`TRANSFER_TIMEOUT`] to allow for latency.
 const SLOW_START_MAX: Duration = Duration::from_secs(1);
-/// How long to wait for a test write: long enough for a stall to count as a fault.
+/// How long to wait for a test write. It exceeds [`STALL_MS`], the time after which a stall counts as a
+/// fault.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(STALL_MS + 200);
 /// How often the progress of a test write is sampled.
 const WRITE_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
@@ -99,15 +100,15 @@ impl Monitor {
         }
     }
 
-    /// Proposes an entry that changes no data, the way a client's write is proposed.
+    /// Proposes a test write, which changes no data but takes the same path as a client's write.
     pub(super) fn send_test_write(&self) {
         if let Err(error) = self.coordinator.propose_without_waiting(Operation::DigestMark) {
             tracing::debug!(%error, "failed to queue a test write");
         }
     }
 
-    /// Sends a test write and waits until it completes or stalls. The leader also waits for its replication
-    /// to every member.
+    /// Sends a test write and waits until it completes or stalls. If this member is the leader, also waits
+    /// until the write has been replicated to every member.
     async fn probe_write(&self) {
         if !self.is_writable() {
             return;
@@ -140,7 +141,7 @@ impl Monitor {
     async fn probe_paths(&self, is_check: bool) {
         let members = self.coordinator.replica().members();
         let is_voter = members.iter().any(|member| member.id == self.coordinator.member() && member.is_voter);
-        // Observers do not replicate to each other.
+        // Learners do not replicate to each other, so a learner probes only the voters.
         let peers = members
             .iter()
             .filter(|member| member.id != self.coordinator.member() && (is_voter || member.is_voter));
@@ -166,8 +167,8 @@ impl Monitor {
             let sent = Instant::now();
             if self.coordinator.replica().echo(member, size, limit).await.is_err() {
                 if sent.elapsed() < TRANSFER_TIMEOUT / 2 {
-                    // An early failure means that the connection broke, which says nothing about the message
-                    // size.
+                    // A failure long before the timeout means that the connection broke. That is unrelated to
+                    // the message size, so record no fault.
                     return;
                 }
                 found = Some(fault);

@@ -13,14 +13,15 @@ use quorate_consensus::health_report::LeaderProgress;
 
 /// How often progress is sampled, in addition to the sample taken for each report.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Once writes have stalled for this long, each periodic sample sends a test write.
+/// Once this member's writes have stalled for this long, a test write is sent with each periodic sample to
+/// detect recovery.
 const RETEST_AFTER: Duration = Duration::from_millis(900);
 /// A backlog is reported when the proposal queue stays non-empty, or a commit is pending, for this long.
 const BACKLOG: Duration = Duration::from_millis(1_500);
-/// The resolution of replication lag.
+/// The minimum time between two recorded log positions, and therefore the resolution of the replication lag.
 const HISTORY_STEP: Duration = Duration::from_millis(500);
-/// Maximum number of log positions kept for measuring lag. The lag of a member that is further behind is
-/// understated.
+/// Maximum number of log positions kept for measuring replication lag. If a member is behind the oldest of
+/// them, its lag is underestimated.
 const HISTORY_MAX: usize = 128;
 
 /// A sample of the progress counters.
@@ -72,7 +73,8 @@ struct LeaderTracker {
     history: VecDeque<(Instant, u64)>,
 }
 
-/// When a stall began and the counter value at which it is stuck, or `None` if no work is outstanding.
+/// The time at which a stall began, and the value at which the progress counter is stuck. `None` if no work
+/// is outstanding.
 #[derive(Debug, Default)]
 struct Stall<C>(Option<(Instant, C)>);
 
@@ -80,7 +82,8 @@ impl Monitor {
     /// Samples progress for as long as the member runs.
     pub(super) async fn track_progress(&self) {
         loop {
-            // Only a completed write ends a stall, and the clients may have given up, so send a test write.
+            // A stall counts as over only when a write completes. The clients may have stopped writing, so
+            // send a test write.
             if self.sample_progress().writes >= RETEST_AFTER {
                 self.send_test_write();
             }
@@ -93,7 +96,8 @@ impl Monitor {
         self.sample_with(false)
     }
 
-    /// Takes a sample that counts the test write just proposed as pending, although no client waits for it.
+    /// Takes a sample right after a test write was proposed. That write counts as pending, although no client
+    /// waits for it.
     pub(super) fn sample_after_test_write(&self) -> Stalls {
         self.sample_with(true)
     }
@@ -155,7 +159,8 @@ impl LeaderTracker {
             (*id, Replication { matched_index, stalled, lag })
         });
         let replication = replication.collect();
-        // A large entry that is still arriving at the voters is progress towards a commit.
+        // Bytes acknowledged by voters also count as progress, because a large entry may take long to
+        // transfer before it can commit.
         let voters = members.values().filter(|member| member.is_voter);
         let transferred = voters.fold(0_u64, |sum, member| sum.wrapping_add(member.bytes_acknowledged));
         let is_outstanding = committed_index < last_index;
@@ -197,7 +202,7 @@ mod tests {
         stalls
     }
 
-    /// Returns the sample of a leader whose commits depend on member 2.
+    /// Builds the sample of a leader whose commit index equals the matched index of member 2.
     fn leading(last_index: u64, matched_index: u64, bytes_acknowledged: u64) -> Sample {
         let members = [(2, MemberProgress { is_voter: true, matched_index, bytes_acknowledged })].into();
         let leader = LeaderProgress { term: 1, last_index, committed_index: matched_index, members };

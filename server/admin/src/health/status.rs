@@ -18,7 +18,7 @@ use quorate_consensus::messages::MemberStatus;
 use quorate_consensus::serving::{Serving, StaleReason};
 use quorate_transport::security::certificates::Certificates;
 
-/// Maximum number of removed but still running members that are tracked and reported.
+/// Maximum number of members that are tracked and reported as removed from the cluster but still running.
 const REMOVED_RUNNING_MAX: usize = 16;
 
 impl Monitor {
@@ -132,8 +132,8 @@ impl Monitor {
 
     /// Records the sender of a report request if it has been removed from the cluster but is still running.
     fn record_if_removed(&self, sender: u64, sender_membership_index: u64) {
-        // A sender with a newer membership than ours may have just been added, so it does not count as
-        // removed.
+        // A sender whose membership is newer than this member's may have just been added, so it does not
+        // count as removed.
         let is_removed = (1..=self.coordinator.replica().committed_members().1)
             .contains(&sender_membership_index)
             && !self.other_members().contains(&MemberId(sender));
@@ -168,8 +168,8 @@ impl Peer {
     }
 }
 
-/// Strips the backups and addresses, which every member already has. The report then fits in one packet, so
-/// it also crosses a network path that drops large packets.
+/// Turns a status into a health report by removing the backups and addresses, which every member already has.
+/// The report then fits in one packet, so it arrives even if the network drops large packets.
 pub(super) fn into_report(mut status: v1::StatusResponse) -> v1::StatusResponse {
     status.backups.clear();
     for member in &mut status.members {

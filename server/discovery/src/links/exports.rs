@@ -29,7 +29,7 @@ impl Links {
     /// Allows the linked cluster named `to` to import `service`. With `stop`, revokes that permission.
     ///
     /// # Errors
-    /// The errors of a write made with the caller's `identities`.
+    /// The write fails, for example with `NoAuth` if `identities` lack permission.
     pub async fn export(
         &self,
         service: &ServiceName,
@@ -81,7 +81,7 @@ pub struct ExportStream {
 #[derive(Debug, Default)]
 struct SentService {
     version: Zxid,
-    /// `None` if the importer received this version before it opened this stream.
+    /// The instances last sent. `None` if the importer received this version before it opened this stream.
     instances: Option<Vec<Arc<Entry>>>,
 }
 
@@ -128,7 +128,7 @@ impl ExportStream {
         if let Some(last) = self.last {
             sleep_until(last + SEND_INTERVAL).await;
             tokio::select! {
-                // A lagged receiver also means that something has changed.
+                // Ignore the result: a `Lagged` error also means that something has changed.
                 _ = self.notifications.recv() => {}
                 () = sleep(HEARTBEAT_INTERVAL - SEND_INTERVAL) => {}
             }

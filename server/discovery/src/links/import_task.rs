@@ -25,7 +25,7 @@ const CLOCK_SKEW_PROBLEM: &str =
     "the clocks of the two clusters differ by more than ten seconds: check their time synchronization";
 /// Imported instances are marked stale when no remote member has responded for this long.
 const STALE_AFTER: Duration = Duration::from_secs(10);
-/// Pause before the next member is tried.
+/// The pause before the next endpoint of the linked cluster is tried.
 const RETRY_BACKOFF: Duration = Duration::from_millis(500);
 
 /// The leader's task that imports from one linked cluster.
@@ -50,8 +50,8 @@ impl ImportTask {
         let last_contact = watch::Sender::new(Instant::now());
         let status = status.unwrap_or_default();
         if !status.cluster.is_empty() {
-            // Start the lag from the stored status, because the link may already have been down under the
-            // previous leader.
+            // Compute the initial replication lag from the stored status, because the link may already have
+            // been down under the previous leader.
             let down_ms = match status.state {
                 State::Connected | State::New => 0,
                 State::Silent | State::Refused => links.coordinator.replica().time().0 - status.since_ms,
@@ -80,11 +80,11 @@ impl ImportTask {
         for endpoint in self.link.endpoints.clone().iter().cycle() {
             let (state, problem) = match self.follow(endpoint).await {
                 Ok(never) => match never {},
-                Err(StreamError::Unreachable(why)) => (State::Silent, format!("{endpoint}: {why}")),
-                Err(StreamError::Rejected(why)) => (State::Refused, format!("{endpoint}: {why}")),
+                Err(StreamError::Unreachable(reason)) => (State::Silent, format!("{endpoint}: {reason}")),
+                Err(StreamError::Rejected(reason)) => (State::Refused, format!("{endpoint}: {reason}")),
             };
-            // The failure of one remote member does not mean that its cluster is down, so record it only
-            // after a timeout.
+            // The failure of one remote member does not mean that its cluster is down. So record the link as
+            // unreachable only when no member has responded for `RESPONSE_TIMEOUT`.
             if state == State::Refused || self.last_contact.borrow().elapsed() > RESPONSE_TIMEOUT {
                 self.store_status(StoredStatus { state, problem, ..self.status.clone() }).await;
             }
@@ -116,8 +116,8 @@ impl ImportTask {
             known_cluster_id: known_cluster,
         };
         let mut stream = ImportStream::open(self.connector.as_ref(), endpoint, &self.link, request).await?;
-        // Collects the services of the initial sync. When it completes, any other imported service is no
-        // longer exported.
+        // Collects the services received during the initial sync. When the sync completes, any imported
+        // service not in this set is no longer exported, and is removed.
         let mut synced = Some(BTreeSet::new());
         let mut values = Mirroring::default();
         let mut too_large = BTreeMap::new();
@@ -131,7 +131,7 @@ impl ImportTask {
             let mirrored = values.apply_message(&self.links, &self.link, &mut message).await;
             let problem = mirrored.map_err(write_error)?;
             self.apply_message(message, &mut synced, &mut too_large).await?;
-            // Imported data may be stale until the initial sync has completed.
+            // Update the lag only after the initial sync, because imported data may be stale until then.
             if synced.is_none() {
                 self.links.coordinator.replica().link_lags().reached(&self.link.name, last_contact);
             }
@@ -168,7 +168,8 @@ impl ImportTask {
             )));
         }
         let links = self.links.local_links().unwrap_or_default();
-        // If two links point to the same cluster, the one that connected first wins, and then the lower name.
+        // If two links point to the same cluster, keep the one that connected first. If both have connected,
+        // keep the one whose name sorts first.
         let is_earlier =
             |link: &Link| link.name < *name || self.status.cluster.is_empty() && link.name != *name;
         let duplicate = links.iter().find(|(link, status)| {
@@ -189,8 +190,9 @@ impl ImportTask {
         synced: &mut Option<BTreeSet<ServiceName>>,
         too_large: &mut BTreeMap<ServiceName, String>,
     ) -> Result<(), StreamError> {
-        let malformed =
-            |why: String| StreamError::Rejected(format!("invalid response from the linked cluster: {why}"));
+        let malformed = |reason: String| {
+            StreamError::Rejected(format!("invalid response from the linked cluster: {reason}"))
+        };
         let cluster =
             u128::from_str_radix(&message.cluster_id, 16).map_err(|error| malformed(error.to_string()))?;
         let mut changes = BTreeMap::new();
@@ -273,7 +275,8 @@ impl ImportTask {
             mode: CreateMode::Persistent,
         };
         let set = MultiOperation::SetData { path, data, version: -1 };
-        // An operator may have pointed the link at another cluster since this task started.
+        // Write the status only if the link's record is unchanged. An operator may have pointed the link at
+        // another cluster since this task started.
         let unchanged = Guard::Modified { path: self.link.path(), zxid: self.link.changed };
         for write in [set, MultiOperation::Create(create)] {
             let operation = Operation::Multi(vec![MultiOperation::Guard(unchanged.clone()), write]);

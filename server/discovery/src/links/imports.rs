@@ -16,8 +16,9 @@ use quorate_core::znode::CreateMode;
 
 use super::{Links, create_readable, delete};
 
-/// Maximum number of services, and bytes of instance data, per transaction.
+/// Maximum number of imported services written in one transaction.
 const SERVICES_MAX: usize = 500;
+/// Maximum bytes of instance data written in one transaction.
 const BYTES_MAX: usize = 1 << 20;
 /// Maximum attempts for a transaction that conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 8;
@@ -96,7 +97,7 @@ impl Links {
             if bytes > bytes_max {
                 let count = import.instances.len();
                 let why = format!(
-                    "{name} is not imported: its {count} instances take {bytes} bytes, and at most {bytes_max} fit a node"
+                    "{name} is not imported: its {count} instances take {bytes} bytes, but a node holds at most {bytes_max} bytes"
                 );
                 too_large.insert(name.clone(), why);
             }
@@ -166,8 +167,9 @@ impl Links {
                 let data = data.clone();
                 let mut operations = Vec::new();
                 match stored {
-                    // Skip a change of the version alone. Otherwise two clusters that import from each other
-                    // would write forever.
+                    // Skip the write if only the version has changed. Each write creates a new local version,
+                    // so two clusters that import from each other would otherwise trigger each other's writes
+                    // forever.
                     Some(stored) if is_same(stored.as_deref(), import) => {}
                     Some(_) => {
                         operations.push(MultiOperation::SetData {
@@ -214,7 +216,8 @@ impl Links {
     pub(super) async fn remove_expired_imports(&self, links: &[&str]) {
         let now = self.coordinator.replica().time().0;
         let is_expired = |link: &str, state: &ImportState| {
-            // A stale mark with a time of 0 has an unknown age, so it does not count as expired.
+            // If the time of the stale marker is 0, its age is unknown, so the import does not count as
+            // expired.
             let since = state.stale_since.filter(|since| since.0 > 0);
             !links.contains(&link)
                 || since.is_some_and(|since| now - since.0 > REMOVE_AFTER.as_millis() as i64)

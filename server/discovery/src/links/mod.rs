@@ -8,7 +8,8 @@
 //! - [`exports`]: serves local services to linked clusters; [`values`]: mirrors configuration.
 //!
 //! Invariants:
-//! - Imported data goes through the log, so that all members agree on the owners of keys.
+//! - Imported data goes through the Raft log, so that all members see the same instances and map each hash
+//!   key to the same one.
 //! - Every write is fenced by the term of the leader that received the data, so an import never replaces a
 //!   newer one.
 //! - The instances of an unreachable cluster are marked stale, and removed only after a day.
@@ -48,7 +49,8 @@ const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks for added, changed and removed links.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Manages links to other clusters, and the services and configuration that cross them. Cheap to clone.
+/// Manages links to other clusters, and the services and configuration exchanged through them. Cheap to
+/// clone.
 #[derive(Clone, Debug)]
 pub struct Links {
     coordinator: Coordinator,
@@ -74,7 +76,8 @@ impl Links {
         let link = link.complete()?;
         let supports_links =
             || self.coordinator.local().with_state(|state| state.cluster_version().supports_links());
-        // A new cluster upgrades its cluster version automatically, shortly after it starts.
+        // A new cluster upgrades its cluster version automatically shortly after it starts, so wait briefly
+        // for that.
         let started = Instant::now();
         while !supports_links() && started.elapsed() < FIRST_UPGRADE_TIMEOUT {
             sleep(Duration::from_millis(100)).await;
@@ -185,7 +188,8 @@ impl Links {
         self.coordinator.while_leader(|leader| fenced(leader).follow_links(connector.clone())).await;
     }
 
-    /// Keeps one task running for each link, during one term.
+    /// Keeps one import task running for each link, for as long as this member's current term as leader
+    /// lasts.
     async fn follow_links(self, connector: Arc<dyn LinkConnector>) {
         let mut running: BTreeMap<String, (Link, TaskGuard)> = BTreeMap::new();
         loop {

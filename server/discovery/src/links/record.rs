@@ -25,7 +25,8 @@ const CA_BYTES_MAX: usize = 256 * 1024;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Link {
-    /// This cluster's name for the linked cluster. It is the node's name and not part of the JSON.
+    /// The name by which this cluster knows the linked cluster. It is stored as the name of the link's znode,
+    /// not in the JSON.
     #[serde(skip)]
     pub name: String,
     /// The zxid of the record's last write. Rewriting the record restarts the link, even with the same
@@ -58,11 +59,15 @@ impl Link {
         }
         if self.endpoints.is_empty() || self.endpoints.len() > ENDPOINTS_MAX {
             let count = self.endpoints.len();
-            return Err(bad(format!("link.endpoints: {count}, must be 1 to {ENDPOINTS_MAX}")));
+            return Err(bad(format!(
+                "link.endpoints: {count} endpoints were given, but a link needs 1 to {ENDPOINTS_MAX}"
+            )));
         }
         if self.authorities.len() > CA_BYTES_MAX {
-            let detail =
-                format!("bytes of link.authorities: {}, at most {CA_BYTES_MAX}", self.authorities.len());
+            let detail = format!(
+                "link.authorities: the CA certificates take {} bytes, but at most {CA_BYTES_MAX} are allowed",
+                self.authorities.len()
+            );
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
         self.trusted_cas()?;
@@ -107,8 +112,8 @@ impl Link {
         }
         match roots.is_empty() {
             true => {
-                let why = diagnose("FILE", self.authorities.as_bytes(), CERTIFICATE);
-                Err(bad(format!("link.authorities {why}")))
+                let diagnosis = diagnose("FILE", self.authorities.as_bytes(), CERTIFICATE);
+                Err(bad(format!("link.authorities {diagnosis}")))
             }
             false => Ok(Some(roots)),
         }

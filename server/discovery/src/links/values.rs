@@ -40,7 +40,7 @@ impl Links {
     /// With `stop`, revokes that permission.
     ///
     /// # Errors
-    /// The errors of a write made with the caller's `identities`.
+    /// The write fails, for example with `NoAuth` if `identities` lack permission.
     pub async fn export_values(
         &self,
         prefix: &str,
@@ -229,7 +229,8 @@ fn list(path: &str, with_data: bool) -> ReadRequest {
 /// The state of configuration mirroring for one stream from a linked cluster.
 #[derive(Debug, Default)]
 pub(super) struct Mirroring {
-    /// The values seen during the initial sync. When it completes, any other mirrored value is removed.
+    /// The names of the values received during the initial sync. When the sync completes, any mirrored value
+    /// not in this set is removed.
     synced: BTreeSet<String>,
     is_complete: bool,
     /// Values that have not been written yet, for example because a local value has the same name.
