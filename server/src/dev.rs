@@ -21,7 +21,7 @@ use quorate_transport::security::{AdminAccess, TlsMode};
 
 /// The `cluster_name` of a development cluster.
 const CLUSTER: &str = "dev";
-/// The offset of the console's port from the first member's client port.
+/// The console's port is the first member's client port plus this offset.
 const CONSOLE_PORT_OFFSET: u16 = 85;
 
 /// Returns the client, peer and HTTP ports of member `index`, counted from 1.
@@ -31,14 +31,14 @@ fn ports(base: u16, index: u64) -> Result<(u16, u16, u16), ServerError> {
     Ok((port(0)?, port(1)?, port(80)?))
 }
 
-/// Returns the port on which the first member serves the console. It collides with no other port of the
-/// cluster.
+/// Returns the port on which the first member serves the console. The offset is chosen so that the port
+/// differs from every member's client, peer and HTTP port.
 fn console_port(base: u16) -> Result<u16, ServerError> {
     base.checked_add(CONSOLE_PORT_OFFSET).ok_or(ServerError::DevPorts { base })
 }
 
-/// Returns member `index`'s port in the consecutive range that starts at `base`, or `None` if `base` is 0
-/// (disabled).
+/// Returns the port of member `index` (counted from 1) when members use consecutive ports from `base`.
+/// Returns `None` if `base` is 0, which disables the listener.
 fn consecutive_port(base: u16, index: u64) -> Result<Option<u16>, ServerError> {
     let port = u16::try_from(u64::from(base) + index - 1).map_err(|_| ServerError::DevPorts { base })?;
     Ok((base > 0).then_some(port))

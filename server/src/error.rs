@@ -52,7 +52,7 @@ pub enum ServerError {
         source: std::io::Error,
     },
     /// The trace exporter cannot be started.
-    #[error("otlp_endpoint: {0}")]
+    #[error("cannot export traces to otlp_endpoint: {0}")]
     Traces(String),
     /// `quorated dev --tls` cannot create its certificates.
     #[error(transparent)]

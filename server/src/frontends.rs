@@ -113,7 +113,7 @@ impl Frontends {
         let connections = match admin_socket::open(&config.replica.data_dir) {
             Ok(local) => select(self.clients.next_server(), local).boxed(),
             Err(error) => {
-                tracing::warn!(%error, "cannot open the admin socket {}", admin_socket::NAME);
+                tracing::warn!(%error, "cannot open the admin socket {}; continuing without it", admin_socket::NAME);
                 self.clients.next_server()
             }
         };

@@ -31,7 +31,7 @@ pub struct Platform {
     pub switch: PeerSwitch,
     /// Durable storage.
     pub disk: Disk,
-    /// An optional observer that is notified of every applied entry.
+    /// An optional observer that is notified of every applied log entry.
     pub observer: Option<Arc<dyn ApplyObserver>>,
 }
 
@@ -41,7 +41,7 @@ pub struct Member {
     pub backend: Backend,
     /// The Raft replica.
     pub replica: Replica,
-    /// This member's copy of the state.
+    /// This member's copy of the replicated state.
     pub local: Arc<LocalState>,
     /// The background tasks, which are aborted when dropped.
     pub tasks: Vec<TaskGuard>,
@@ -127,7 +127,8 @@ impl Member {
     }
 }
 
-/// Spawns the tasks that need nothing beyond the [`Platform`].
+/// Spawns the background tasks that also run in the simulator, because they do I/O only through the
+/// [`Platform`].
 fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>) -> [TaskGuard; 10] {
     let Backend { coordinator, discovery, admin, .. } = backend;
     [

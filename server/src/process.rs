@@ -14,7 +14,8 @@ use crate::error::ServerError;
 use crate::server::serve;
 use crate::zoo_cfg;
 
-/// How long the process waits for blocking threads at exit. A DNS lookup can outlast any stop timeout.
+/// How long the process waits for blocking threads at exit. The wait is bounded because a thread stuck in a
+/// DNS lookup could otherwise delay the exit indefinitely.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Runs one member until SIGTERM or SIGINT.
@@ -37,8 +38,8 @@ pub fn run(
     let (traces, trace_layer) = traces.unzip();
     let filter = format!("info,{}", quorate_consensus::LOG_FILTER);
     logging::install_with(trace_layer, settings.log_json.unwrap_or(false), &filter);
-    for line in ignored {
-        tracing::warn!("zoo.cfg: {line}");
+    for warning in ignored {
+        tracing::warn!("zoo.cfg: {warning}");
     }
     let config = settings.into_config()?;
     if config.admin_access == AdminAccess::Anyone {
@@ -71,8 +72,8 @@ pub fn stop_signal() -> impl Future<Output = ()> {
         match signals {
             (Ok(mut terminate), Ok(mut interrupt)) => {
                 tokio::select! {
-                    _ = terminate.recv() => tracing::info!("SIGTERM: stopping"),
-                    _ = interrupt.recv() => tracing::info!("SIGINT: stopping"),
+                    _ = terminate.recv() => tracing::info!("received SIGTERM: stopping"),
+                    _ = interrupt.recv() => tracing::info!("received SIGINT: stopping"),
                 }
             }
             (Err(error), _) | (_, Err(error)) => {

@@ -28,7 +28,8 @@ use crate::listeners::{Acceptors, Listeners};
 use crate::member::{self, Member, Platform};
 use crate::systemd;
 
-/// How long clients get to notice that this member is stopping.
+/// During shutdown, the pause between disconnecting the clients and stopping the tasks. It lets the clients
+/// receive the error that tells them to try another member.
 const DRAIN: Duration = Duration::from_millis(300);
 /// How often freed memory is returned to the operating system.
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
@@ -102,7 +103,8 @@ fn open_audit_log(
     Ok(Some(if config.audit_reads { audit.with_reads() } else { audit }))
 }
 
-/// Spawns the tasks that use the real machine, and that the simulator therefore replaces or omits.
+/// Spawns the background tasks that use the real network, disk or allocator. The simulator replaces or omits
+/// these tasks.
 fn spawn_host_tasks(
     config: &Config,
     backend: &Backend,
@@ -119,7 +121,7 @@ fn spawn_host_tasks(
         TaskGuard::spawn("links", links.run(LinkDialer::new(acceptors.certificates.clone()))),
         TaskGuard::spawn("ready", async move {
             coordinator.until_current().await;
-            // The caller may not be waiting.
+            // Ignore the error: the caller of `serve` may have dropped the receiver.
             let _ = ready.send(());
         }),
         TaskGuard::spawn("memory release", async {

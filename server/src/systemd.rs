@@ -1,7 +1,7 @@
 //! Reports the member's state to systemd, for `Type=notify` and the status line of `systemctl status`.
 //!
-//! The member is "ready" as soon as its ports are open. If readiness waited for a quorum, systemd would kill and restart the
-//! first members of a cluster while the others are still down.
+//! The member reports `READY=1` as soon as its ports are open. If it waited for a quorum instead, systemd
+//! would time out and restart the first members of a cluster while the others are still down.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Authorises and audits administrative requests, for every frontend that shows or changes the cluster.
+//! Authorises and audits administrative requests. Every frontend that inspects or changes the cluster uses
+//! this module.
 
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
@@ -26,7 +27,7 @@ impl Administration {
     /// are written to the audit log under the name `operation`.
     ///
     /// # Errors
-    /// `NoAuth` names the role that is missing.
+    /// Returns `NoAuth` if the caller lacks `role`. The message names the role.
     pub async fn authorise(
         &self,
         coordinator: &Coordinator,
@@ -74,15 +75,18 @@ impl Administration {
             return Ok(());
         }
         if role == Role::Admin {
-            // Read the latest state, so that a revoked role no longer counts. This needs a quorum, but so
-            // does any admin operation.
+            // Catch up with the leader first, so that a role that was just revoked is not honoured. Catching
+            // up needs a quorum, which admin operations need anyway.
             coordinator.wait_fresh(Consistency::Linearizable).await?;
         }
         if coordinator.with_state(|state| state.has_role(identities, role)) {
             return Ok(());
         }
-        let detail =
-            format!("this needs the role {}: quorate role grant {} SCHEME:ID", role.name(), role.name());
+        let detail = format!(
+            "this needs the role {}; to grant it, run: quorate role grant {} SCHEME:ID",
+            role.name(),
+            role.name()
+        );
         Err(Error::new(ErrorKind::NoAuth, detail))
     }
 }

@@ -52,8 +52,8 @@ impl AllowedHosts {
 /// Middleware that responds with 421 Misdirected Request if the host name is not allowed.
 pub async fn guard(State(hosts): State<AllowedHosts>, request: Request, next: Next) -> Response {
     if let Some(host) = hosts.disallowed_host(&request) {
-        let why = format!("host name {host:?} is not allowed on this port: add it to http_hosts\n");
-        return (StatusCode::MISDIRECTED_REQUEST, why).into_response();
+        let message = format!("host name {host:?} is not allowed on this port: add it to http_hosts\n");
+        return (StatusCode::MISDIRECTED_REQUEST, message).into_response();
     }
     next.run(request).await
 }

@@ -29,7 +29,7 @@ use quorate_transport::peer::PeerSwitch;
 pub struct HttpFrontend {
     /// The member's metrics registry.
     pub metrics: Metrics,
-    /// Unset until the member has joined its cluster.
+    /// The member's components. Unset until the member has joined its cluster.
     pub backend: Arc<OnceLock<Backend>>,
     /// Reports which peers the member is waiting for before it has joined.
     pub switch: PeerSwitch,

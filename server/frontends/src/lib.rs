@@ -36,11 +36,11 @@ pub struct Backend {
     pub discovery: Discovery,
     /// Links to other clusters.
     pub links: Links,
-    /// The log and snapshots for backups.
+    /// Provides log entries and snapshots to backup clients.
     pub backups: Backups,
     /// Membership changes and other administrative operations.
     pub admin: ClusterAdmin,
-    /// Status and health.
+    /// Reports this member's status and the cluster's health.
     pub monitor: Monitor,
 }
 

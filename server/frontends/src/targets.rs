@@ -38,7 +38,7 @@ pub async fn targets(
     State(frontend): State<HttpFrontend>,
     Query(query): Query<TargetQuery>,
 ) -> Result<Json<Vec<Target>>, (StatusCode, String)> {
-    let unavailable = |why: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{why}\n"));
+    let unavailable = |reason: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
     let discovery = frontend
         .backend
         .get()

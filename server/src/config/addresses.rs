@@ -65,7 +65,8 @@ pub(super) fn parse_initial_members(text: &str) -> Result<BTreeMap<u64, MemberAd
     Ok(initial_members)
 }
 
-/// Sets the empty fields of `addresses` to `peer` and `client`, unless those are wildcard addresses.
+/// Fills in `addresses.peer` from `peer` and `addresses.client` from `client`. Fields that are already set
+/// are kept, and wildcard addresses are never used.
 pub(super) fn fill_addresses(addresses: &mut AdvertisedAddress, peer: &str, client: &str) {
     for (announced, address) in [(&mut addresses.peer, peer), (&mut addresses.client, client)] {
         if announced.is_empty() && !is_wildcard(address) {

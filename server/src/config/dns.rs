@@ -33,7 +33,10 @@ impl Settings {
         };
         let zones = zones.filter(|pair| !pair.is_empty()).map(|pair| {
             zone(pair).ok_or_else(|| {
-                invalid("dns_zones", format!("{pair:?} is not NETWORK=ZONE, such as 10.1.0.0/16=a"))
+                invalid(
+                    "dns_zones",
+                    format!("invalid entry {pair:?}; expected NETWORK=ZONE, such as 10.1.0.0/16=a"),
+                )
             })
         });
         let max_stale = self.dns_max_stale_s.map(|seconds| Duration::from_secs(seconds.into()));

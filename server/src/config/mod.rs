@@ -44,7 +44,7 @@ pub struct Console {
 /// A member's validated configuration, with all defaults applied.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Identity, initial membership and timing.
+    /// The Raft replica's configuration: its identity, the initial members and the timeouts.
     pub replica: ReplicaConfig,
     /// The listen address for gRPC clients.
     pub client_listen: String,
@@ -68,7 +68,7 @@ pub struct Config {
     pub zookeeper_connections: usize,
     /// Whether ZooKeeper clients may change the membership with `reconfig`.
     pub zookeeper_reconfig: bool,
-    /// Admission limits.
+    /// Limits on client requests and sessions, such as sizes and timeouts.
     pub limits: Limits,
     /// The disk space to keep free, in bytes.
     pub disk_reserve_bytes: u64,

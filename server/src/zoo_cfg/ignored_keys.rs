@@ -41,7 +41,7 @@ pub fn warning_for(key: &str) -> String {
         );
     }
     match KNOWN.iter().find(|(begin, _)| key.starts_with(begin)) {
-        Some((_, what)) => format!("{key} is not needed: {what}"),
+        Some((_, explanation)) => format!("{key} is not needed: {explanation}"),
         None => format!("{key} is not supported and is ignored"),
     }
 }

@@ -19,17 +19,17 @@ use quorate_transport::security::ClientAuth;
 
 /// ZooKeeper's default `tickTime`, in milliseconds.
 const TICK_MS: u32 = 3_000;
-/// The member id that replaces ZooKeeper's server id 0, which Quorate reserves. It is one above ZooKeeper's
-/// highest id.
+/// The member id given to ZooKeeper's server 0, because Quorate reserves the id 0. ZooKeeper's ids end at
+/// 255, so 256 cannot collide with another server.
 const ID_OF_ZERO: u64 = 256;
-/// The cluster name to use, because `zoo.cfg` has no such key.
+/// The cluster name of members configured from `zoo.cfg`, which has no key for a cluster name.
 const CLUSTER: &str = "zookeeper";
 /// The subdirectory of `dataDir` that holds Quorate's data, next to ZooKeeper's own files.
 const DATA: &str = "quorate";
 /// The wildcard address that covers both IPv4 and IPv6.
 const WILDCARD_ADDRESS: &str = "[::]";
-/// The key that names the file to which ZooKeeper moves the `server.N` lines when dynamic reconfiguration is
-/// used.
+/// The `zoo.cfg` key that names the dynamic configuration file. With dynamic reconfiguration, ZooKeeper keeps
+/// the `server.N` lines in that file.
 const DYNAMIC: &str = "dynamicConfigFile";
 
 const KEY_STORE: &str = "ssl.keyStore.location";
@@ -52,8 +52,9 @@ fn open(path: &Path) -> io::Result<String> {
     decode_latin1(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }
 
-/// Takes the unset values of `settings` from `base`. If neither has a secure port, the key store and trust
-/// store are added to the ignored keys, because ZooKeeper also accepts such a file.
+/// Fills the unset values of `settings` from `base`. If neither sets a ZooKeeper TLS port, the key store and
+/// trust store are unused. They are then reported as ignored instead of as an error, because ZooKeeper
+/// accepts such a file.
 fn complete(settings: Settings, base: Settings, mut ignored: Vec<String>) -> (Settings, Vec<String>) {
     if settings.zookeeper_tls_listen.is_some() || base.zookeeper_tls_listen.is_some() {
         return (settings.or(base), ignored);
@@ -86,7 +87,8 @@ pub fn parse(
     let member = match (open(&my_id), servers.is_empty()) {
         // ZooKeeper's container images give a standalone server the id 1.
         (Ok(text), true) if text.trim() == "1" => Some(1),
-        // Without `server.N` lines, each server of the ensemble would bootstrap a separate cluster.
+        // A `myid` file suggests that this server belongs to an ensemble. Without `server.N` lines, each of
+        // its servers would bootstrap a separate cluster, so reject the file.
         (Ok(text), true) => {
             return Err(format!(
                 "{} contains {:?}, but there are no server.N lines for its ensemble; add those lines (or \
@@ -101,7 +103,7 @@ pub fn parse(
         }
         (Err(error), true) if error.kind() == io::ErrorKind::NotFound => Some(1),
         (Err(error), false) if error.kind() == io::ErrorKind::NotFound => {
-            return Err(format!("{} is missing", my_id.display()));
+            return Err(format!("{} is missing; it must contain this server's id", my_id.display()));
         }
         (Err(error), _) => return Err(format!("{}: {error}", my_id.display())),
     };
@@ -212,7 +214,8 @@ impl File {
         Ok(())
     }
 
-    /// Returns the `server.N` lines of participants. Those of observers are ignored.
+    /// Parses and removes the `server.N` lines of participants (voters). The lines of observers are left, and
+    /// are later reported as ignored.
     fn servers(&mut self) -> Result<BTreeMap<u64, Server>, String> {
         let lines: Vec<(String, String)> = self
             .keys
@@ -222,7 +225,8 @@ impl File {
             .collect();
         let mut servers = BTreeMap::new();
         for (key, value) in lines {
-            let bad = || format!("{key} = {value:?} is not HOST:PORT:PORT[:ROLE][;[ADDRESS:]PORT]");
+            let bad =
+                || format!("{key} = {value:?} is invalid; expected HOST:PORT:PORT[:ROLE][;[ADDRESS:]PORT]");
             let id = id_of(&key["server.".len()..]).ok_or_else(bad)?;
             let (members, clients) = match value.split_once(';') {
                 Some((members, clients)) => (members, Some(clients)),
@@ -365,7 +369,11 @@ mod tests {
                     ssl.keyStore.location=/own.pem\nDigestAuthenticationProvider.superDigest=super:x\n";
         let (settings, _) = parse(text, files(&[])).expect("parses");
         assert_eq!(settings.zookeeper_listen.as_deref(), Some("[::1]:2181"));
-        assert_eq!(settings.zookeeper_tls_listen.as_deref(), Some("[::]:2281"), "not clientPortAddress");
+        assert_eq!(
+            settings.zookeeper_tls_listen.as_deref(),
+            Some("[::]:2281"),
+            "clientPortAddress must not apply to the secure port"
+        );
         assert_eq!(settings.super_digest.as_deref(), Some("super:x"));
         let timeouts = (settings.session_timeout_min_ms, settings.session_timeout_max_ms);
         assert_eq!(timeouts, (Some(6_000), Some(60_000)));

@@ -47,12 +47,18 @@ mod tests {
     #[test]
     fn assets_are_small_and_reference_no_other_host() {
         let bytes: usize = ASSETS.iter().map(|(.., content)| content.len()).sum();
-        assert!(bytes < 150_000, "{bytes}");
+        assert!(bytes < 150_000, "the console's files are too large: {bytes} bytes");
         for (path, _, content) in ASSETS {
             // This URL is the SVG namespace; the browser does not fetch it.
             let content = content.replace("http://www.w3.org/2000/svg", "");
-            assert!(!content.contains("http://") && !content.contains("https://"), "{path}");
-            assert!(!content.contains("innerHTML") && !content.contains("insertAdjacentHTML"), "{path}");
+            assert!(
+                !content.contains("http://") && !content.contains("https://"),
+                "{path} contains an absolute URL"
+            );
+            assert!(
+                !content.contains("innerHTML") && !content.contains("insertAdjacentHTML"),
+                "{path} inserts raw HTML"
+            );
         }
     }
 }

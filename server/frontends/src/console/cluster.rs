@@ -1,7 +1,7 @@
 //! The API of the Cluster page: member status, health findings, leadership transfer and upgrade.
 //!
-//! Every open page polls the status every second or two, so the handler sends no requests to other members.
-//! It returns the monitor's last poll ([`quorate_admin::health`]).
+//! Every open page polls the status every second or two. To keep that cheap, the handler does not contact
+//! other members. It returns the result of the health monitor's most recent poll ([`quorate_admin::health`]).
 
 use axum::Json;
 use quorate_core::health::{Finding, MemberState};
@@ -22,7 +22,7 @@ pub struct ClusterJson {
     /// The id of the member that serves this response.
     #[serde(rename = "told_by")]
     pub reporter: u64,
-    /// The leader, if one has a quorum.
+    /// The leader's member id, or `None` if no leader has a quorum.
     pub leader: Option<u64>,
     /// The highest Raft term that a member reports.
     pub term: u64,
@@ -37,7 +37,7 @@ pub struct ClusterJson {
     pub cluster_version: [u32; 2],
     /// Whether any client may administer the cluster without a role.
     pub is_open: bool,
-    /// The size of the replicated state.
+    /// The numbers of nodes, data bytes and sessions in the replicated state.
     pub counts: CountsJson,
     /// This member's free disk space and its configured reserve, in bytes.
     pub disk: [u64; 2],
@@ -82,7 +82,7 @@ pub struct LinkJson {
     pub stored: StoredStatus,
     /// The numbers of imported services, imported instances and stale services.
     pub counts: [usize; 3],
-    /// The age of the latest update from the linked cluster.
+    /// The time since the latest update from the linked cluster, in milliseconds.
     pub lag_ms: Option<u64>,
 }
 
@@ -101,7 +101,7 @@ pub struct MemberJson {
     pub client_address: String,
     /// The address that other members connect to.
     pub peer_address: String,
-    /// How far the member's clock is ahead of the cluster time.
+    /// How far the member's clock is ahead of the cluster time, in milliseconds.
     pub clock_ahead_ms: Option<i64>,
     /// The round-trip time of the last poll, in microseconds.
     #[serde(rename = "answered_us")]
@@ -117,7 +117,7 @@ pub struct SelfReportJson {
     pub version: String,
     /// The index of the last log entry that the member has applied.
     pub applied_index: u64,
-    /// The number of entries by which the member trails the highest applied index.
+    /// How many log entries the member lags behind the member that has applied the most.
     pub lag: u64,
     /// The number of sessions attached to the member.
     pub sessions: u64,
@@ -139,7 +139,7 @@ pub struct UpgradeJson {
     now: u32,
     /// The highest cluster version that any member supports.
     newest: u32,
-    /// The reasons message individual members block an upgrade to `newest`.
+    /// For each member that blocks an upgrade to `newest`, the reason why.
     problems: Vec<String>,
 }
 

@@ -1,4 +1,5 @@
-//! The API of the Configuration page: the versioned values that `quorate config` also manages.
+//! The API of the Configuration page. It serves the versioned configuration values that `quorate config` also
+//! manages.
 
 use axum::Json;
 use axum::body::Bytes;

@@ -1,7 +1,7 @@
 //! Middleware that applies the console's security checks to every request.
 //!
 //! - The `Host` header must be an allowed name ([`AllowedHosts`]), which prevents DNS rebinding.
-//! - Writes are rejected unless `console_writes` is set. This is the only place that enforces the setting.
+//! - Writes are rejected unless `console_writes` is set. No other code enforces that setting.
 //! - Writes must come from the console's own page, which prevents cross-site request forgery. Browsers send
 //!   the required `Sec-Fetch-Site` header only over HTTPS or to a loopback address.
 //! - Response headers restrict scripts, styles and data to this origin, and disable content type sniffing.
@@ -72,8 +72,9 @@ impl Guard {
     }
 }
 
-/// Returns whether the request is same-origin. Another site can forge neither header: the browser sets
-/// `Sec-Fetch-Site` itself, and a custom header requires a CORS preflight.
+/// Returns whether the request comes from the console's own page, judging by two headers that another site
+/// cannot forge. The browser sets `Sec-Fetch-Site` itself, and sends the custom `X-Quorate-Console` header
+/// across origins only after a successful CORS preflight.
 fn is_same_origin(headers: &HeaderMap) -> bool {
     headers.get("sec-fetch-site").is_some_and(|site| site == "same-origin")
         && headers.contains_key("x-quorate-console")

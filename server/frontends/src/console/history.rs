@@ -14,7 +14,8 @@ use tokio::time::Instant;
 
 use super::request::{JsonResult, Principal};
 
-/// A page ends after this time, or once it has [`PAGE_SIZE`] changes. A batch is never split.
+/// The maximum time spent scanning for one page. The page ends earlier if it has [`PAGE_SIZE`] changes. Both
+/// limits are checked only between batches of the change log.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(50);
 const PAGE_SIZE: usize = 50;
 /// The number of change log batches scanned before yielding to other tasks.

@@ -1,5 +1,5 @@
-//! Live updates. For a browser's `EventSource`, this middleware polls the requested route and sends each
-//! changed response as a server-sent event.
+//! Middleware for live updates. When a browser requests a route through `EventSource`, the middleware polls
+//! that route and sends the response as a server-sent event whenever it changes.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -16,17 +16,17 @@ use tokio::time::{Instant, sleep};
 
 /// The minimum interval between two polls.
 const POLL_INTERVAL_MIN: Duration = Duration::from_secs(1);
-/// The pause after a poll is at least this multiple of the poll's duration, which bounds the cost of slow
-/// routes.
+/// The pause after a poll lasts at least this many times as long as the poll took. Slow routes are therefore
+/// polled less often.
 const PAUSE_FACTOR: u32 = 200;
-/// The maximum size of a polled response body.
+/// The maximum size of a polled response body, in bytes.
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 
 /// The state of one client's event stream.
 struct Subscription {
     next: Next,
     head: Parts,
-    /// The body from the last poll, until it is compared with the last body sent.
+    /// The response body of the latest poll. It is taken out when it is compared with `last_sent`.
     polled: Option<Bytes>,
     last_sent: Bytes,
     poll_duration: Duration,

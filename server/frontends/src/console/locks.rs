@@ -46,8 +46,8 @@ pub struct LockJson {
 #[derive(Debug, Serialize)]
 struct ContenderJson {
     name: String,
-    /// The fencing token. This and the following fields are `None` if the caller may not read the contender's
-    /// node.
+    /// The contender's fencing token. If the caller may not read the contender's node, all fields except
+    /// `name` are `None`.
     token: Option<u64>,
     since_ms: Option<i64>,
     session: Option<String>,

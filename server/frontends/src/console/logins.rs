@@ -22,7 +22,7 @@ use quorate_runtime::environment::Environment;
 /// The route for logging in (`POST`) and out (`DELETE`).
 pub const ROUTE: &str = "/api/login";
 const COOKIE: &str = "quorate-console";
-/// The maximum number of logins. A further login evicts the least recently used one.
+/// The maximum number of active logins. At the limit, a new login evicts the least recently used one.
 const LOGINS_MAX: usize = 1000;
 /// A login expires after being unused for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);
@@ -114,8 +114,8 @@ pub async fn me(principal: Principal, frontend: ConsoleFrontend) -> JsonResult<M
 /// An empty response that sets a cookie.
 type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 
-/// Logs in with a `name:password` body. As in ZooKeeper's `digest` scheme, there is no account list: a wrong
-/// password yields a different identity, which has no permissions.
+/// Logs in with a `name:password` request body. As in ZooKeeper's `digest` scheme, passwords are not checked
+/// against an account list. A wrong password logs in as a different identity, to which no ACL or role refers.
 pub async fn log_in(
     principal: Principal,
     frontend: ConsoleFrontend,

@@ -54,7 +54,8 @@ use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::Caller;
 
-/// The maximum size of a request body. It must fit a subtree import, which is a single request.
+/// The maximum size of a request body, in bytes. It is large because a subtree import sends the whole file in
+/// one request.
 const BODY_BYTES_MAX: usize = 8 << 20;
 
 /// The state shared by all console requests.

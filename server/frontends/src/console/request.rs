@@ -25,7 +25,7 @@ use quorate_coordination::Coordinator;
 use quorate_coordination::auth::merge_identities;
 use quorate_discovery::Discovery;
 
-/// The authenticated caller of a request. Its identities determine operation it may read and write.
+/// The authenticated caller of a request. Its identities determine what it may read and write.
 #[derive(Debug)]
 pub struct Principal {
     components: ConsoleComponents,
@@ -49,7 +49,8 @@ impl Principal {
     /// Checks that the caller has `role` for the named operation, and returns the member's components.
     ///
     /// # Errors
-    /// `NoAuth`, naming the required role and the caller's identities as `quorate role grant` expects them.
+    /// Returns `NoAuth` if the caller lacks `role`. The message names the role and the caller's identities,
+    /// in the form that `quorate role grant` expects.
     pub async fn require_role(
         &self,
         operation: &'static str,
@@ -60,8 +61,8 @@ impl Principal {
             administration.authorise(&backend.coordinator, operation, &self.identities, role).await;
         admitted.map_err(|error| match error.kind {
             ErrorKind::NoAuth => {
-                let names = self.names().join(", ");
-                Error::new(ErrorKind::NoAuth, format!("{}. You are {names}", error.detail))
+                let caller_identities = self.names().join(", ");
+                Error::new(ErrorKind::NoAuth, format!("{}. You are {caller_identities}", error.detail))
             }
             _ => error,
         })?;
@@ -79,7 +80,7 @@ impl Principal {
     /// Reads a node's data and `Stat`.
     ///
     /// # Errors
-    /// The same as [`Principal::read`].
+    /// Returns the state machine's error, such as `NoNode` or `NoAuth`.
     pub async fn get(&self, path: &str) -> Result<(Option<Bytes>, Stat), Error> {
         match self.read(&ReadRequest::Get { path: path.into(), watch: None }).await? {
             ReadResult::Data { data, stat } => Ok((data, stat)),
@@ -87,11 +88,11 @@ impl Principal {
         }
     }
 
-    /// Lists a node's children after the name `after`, and returns whether more follow. A `limit` of 0 lists
-    /// all.
+    /// Lists up to `limit` children of a node whose names sort after `after`. A `limit` of 0 means no limit.
+    /// Also returns whether more children follow.
     ///
     /// # Errors
-    /// The same as [`Principal::read`].
+    /// Returns the state machine's error, such as `NoNode` or `NoAuth`.
     pub async fn list(
         &self,
         path: &str,
@@ -146,7 +147,8 @@ pub struct ApiRequest {
     pub body: Bytes,
 }
 
-/// A boxed response future. Boxing each handler early limits the code that is monomorphized per handler.
+/// A boxed response future. Boxing erases the handler's type, so the compiler does not duplicate the
+/// surrounding code for each handler.
 pub type ResponseFuture = BoxFuture<'static, Response>;
 
 impl ApiRequest {
@@ -262,7 +264,7 @@ pub type JsonResult<T> = Result<Json<T>, ApiError>;
 
 /// Returns the internal error for a read result whose type does not match the request.
 pub fn unexpected(result: &ReadResult) -> Error {
-    Error::new(ErrorKind::Internal, format!("unexpected read result {result:?}"))
+    Error::new(ErrorKind::Internal, format!("a read returned a result of the wrong type: {result:?}"))
 }
 
 /// Converts `NoNode` and `NoAuth` errors to `None`, so that deleted and unreadable nodes can be skipped.

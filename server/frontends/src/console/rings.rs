@@ -1,5 +1,5 @@
-//! The API for a service's hash ring: its picture, key ownership, and the keys that a change would move. The
-//! caller must be allowed to read all instances of the service.
+//! The API for a service's hash ring. It draws the ring, finds the owner of a key, and estimates how many
+//! keys a weight change would move. The caller must be allowed to read all instances of the service.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use serde::{Deserialize, Serialize};
 
 use super::request::{ApiError, JsonResult, Principal};
 
-/// The number of evenly spaced hashes used to estimate key movement. Random keys would give results that
-/// differ from the shares in the ring's picture.
+/// The number of sample hashes used to estimate key movement. The hashes are evenly spaced, not random, so
+/// that the estimate agrees with the shares shown in the ring's picture.
 const SAMPLE_HASHES: u64 = 10_000;
 /// The number of fallback instances listed after a key's owner.
 const FALLBACKS: usize = 2;

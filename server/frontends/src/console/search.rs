@@ -1,5 +1,5 @@
-//! Searches node names and values in a subtree. Each request scans one part and returns a cursor for the
-//! next.
+//! Searches node names and values in a subtree. Each request scans part of the subtree and returns a cursor
+//! from which the next request continues.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use tokio::time::Instant;
 use super::request::{JsonResult, Principal, skip_inaccessible};
 use super::walk::Walk;
 
-/// A request stops scanning after this time, or once it has [`FOUND_MAX`] matches.
+/// The maximum time that one request spends scanning. The scan ends earlier if it finds [`FOUND_MAX`]
+/// matches.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(50);
 const FOUND_MAX: usize = 100;
 /// The number of nodes scanned before yielding to other tasks.
@@ -53,7 +54,8 @@ struct HitJson {
 pub async fn search(principal: Principal, query: SearchQuery) -> JsonResult<FoundJson> {
     let text = query.text.to_lowercase();
     if text.is_empty() || text.len() > TEXT_BYTES_MAX {
-        let detail = format!("search text has {} bytes; it must have 1 to {TEXT_BYTES_MAX}", text.len());
+        let detail =
+            format!("the search text is {} bytes long; it must be 1 to {TEXT_BYTES_MAX} bytes", text.len());
         return Err(Error::new(ErrorKind::BadArguments, detail).into());
     }
     // Report an error if the subtree's root is missing or unreadable; the traversal would skip it silently.

@@ -1,5 +1,5 @@
-//! The API of the Services page: lists services and instances from this member's directory, and changes
-//! modes, weights and policies.
+//! The API of the Services page. It lists services and instances from this member's copy of the registry, and
+//! changes instance modes, instance weights and service policies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -90,7 +90,7 @@ pub struct PolicyJson {
     balancing: String,
     /// The traffic split, as pairs of instance version and weight.
     split: Vec<(String, u32)>,
-    /// The request timeout. 0 means no timeout.
+    /// The request timeout in milliseconds. 0 means no timeout.
     timeout_ms: u32,
     is_zone_aware: bool,
 }
@@ -167,7 +167,7 @@ pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes
     discovery.wait_directory(Consistency::Linearizable).await?;
     let current = discovery.service(&name);
     if current.policy_entry().map(|entry| entry.version) != changed.version {
-        let message = format!("the policy of {name} is not at the expected version");
+        let message = format!("the policy of {name} has changed since it was loaded");
         return Err(Error::new(ErrorKind::BadVersion, message).into());
     }
     let policy = Policy {

@@ -1,4 +1,5 @@
-//! The API of the Sessions page. Listing requires the operator role, and closing a session the admin role.
+//! The API of the Sessions page. Listing sessions requires the operator role. Closing a session requires the
+//! admin role.
 
 use axum::Json;
 use quorate_core::acl::Identity;
@@ -43,7 +44,7 @@ struct SessionJson {
     client: Vec<String>,
     /// The number of locks that the session holds or waits for; `None` if it has too many nodes to scan.
     locks: Option<usize>,
-    /// The time since the session's last heartbeat; `None` while there is no leader.
+    /// The time since the session's last heartbeat, in milliseconds; `None` while there is no leader.
     #[serde(rename = "silent_ms")]
     idle_ms: Option<u64>,
 }
@@ -65,7 +66,8 @@ pub struct NodesJson {
 
 /// The maximum number of a session's nodes in one response.
 const NODES_MAX: usize = 500;
-/// The maximum number of ephemeral nodes scanned for locks, summed over one page of sessions.
+/// The maximum number of ephemeral nodes that one request scans to count locks. All sessions on the page
+/// share this budget.
 const SCANNED_NODES_MAX: u32 = 10_000;
 
 /// Lists a session's ephemeral nodes.
@@ -96,7 +98,7 @@ pub async fn close(principal: Principal, query: SessionQuery) -> JsonResult<Writ
 pub async fn sessions(principal: Principal, query: SessionsQuery) -> JsonResult<SessionsJson> {
     let components = principal.require_role("list_sessions", Role::Operator).await?;
     let after = query.after.as_deref().map(|after| parse("after", after)).transpose()?;
-    // The role check has passed, so the caller may see every session.
+    // The caller has the operator role and may see every session, so read as the superuser.
     let superuser = [Identity::superuser()];
     let sessions = match components.backend.coordinator.read_local(&superuser, &ReadRequest::Sessions).await?
     {

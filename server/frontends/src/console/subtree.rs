@@ -16,7 +16,8 @@ use super::BODY_BYTES_MAX;
 use super::request::{ApiError, JsonResult, Principal, skip_inaccessible};
 use super::walk::Walk;
 
-/// The maximum number of nodes in a file, which is the limit of one transaction.
+/// The maximum number of nodes in an exported or imported file. An import is one transaction, so this equals
+/// the default limit on operations per transaction.
 const NODES_MAX: usize = 10_000;
 
 /// The query of `GET /api/subtree` and `POST /api/subtree`.
@@ -99,11 +100,12 @@ pub async fn import(
 ) -> JsonResult<ImportJson> {
     // Some Windows editors add a byte-order mark.
     let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&file);
-    let Subtree { nodes } = serde_json::from_slice(file)
-        .map_err(|error| bad_arguments(format!("cannot parse the file: {error}")))?;
+    let Subtree { nodes } = serde_json::from_slice(file).map_err(|error| {
+        bad_arguments(format!("cannot import: the file is not a valid subtree export: {error}"))
+    })?;
     if nodes.is_empty() || nodes.len() > NODES_MAX {
         return Err(bad_arguments(format!(
-            "the file has {} nodes; it must have 1 to {NODES_MAX}",
+            "cannot import a file with {} nodes: it must have 1 to {NODES_MAX} nodes",
             nodes.len()
         ))
         .into());

@@ -87,8 +87,8 @@ impl From<Stat> for StatJson {
     }
 }
 
-/// Formats an owner's session id as hexadecimal, or returns `None` for 0. JavaScript numbers cannot hold 64
-/// bits.
+/// Formats the session id of a node's owner as a hexadecimal string, or returns `None` for id 0 (no owner).
+/// The id is sent as a string because a JavaScript number cannot hold all 64 bits.
 pub fn owner(session: SessionId) -> Option<String> {
     (session != SessionId(0)).then(|| session.to_string())
 }

@@ -1,5 +1,5 @@
-//! A resumable pre-order traversal of the part of a subtree that a caller may read. Siblings are visited in
-//! name order.
+//! A resumable pre-order traversal of a subtree. It skips nodes whose parent the caller may not list, and
+//! visits siblings in name order.
 
 use std::collections::VecDeque;
 

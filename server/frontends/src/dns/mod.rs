@@ -4,7 +4,7 @@
 //! - [`responder`] builds responses and truncates them to fit.
 //!
 //! The server is authoritative for its own domain and for reverse lookups of instance addresses. All other
-//! queries get REFUSED. It only reads the service registry.
+//! queries get REFUSED. The DNS frontend reads the service registry and never changes it.
 
 pub mod names;
 pub mod responder;
@@ -26,9 +26,10 @@ use quorate_runtime::tasks::TaskGuard;
 const CONNECTIONS_MAX: usize = 256;
 /// A TCP connection is closed after this long without a query.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay after a socket error, such as running out of file descriptors.
+/// Delay before retrying after a socket error, such as running out of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// Size of the UDP receive buffer in bytes. A query holds only a name and options, so it is smaller.
+/// Size of the UDP receive buffer in bytes. This is ample, because a query holds only a name and a few
+/// options.
 const QUERY_BYTES_MAX: usize = 4096;
 
 /// The UDP socket and the TCP listener, bound to the same port.

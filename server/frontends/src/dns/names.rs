@@ -14,13 +14,14 @@ pub enum QueryName {
     EmptyNonTerminal,
     /// A service.
     Service(ServiceName),
-    /// A named port of a service. The name is empty for the main port, which is queried as `_tcp` alone.
+    /// A port of a service, with the port's name. The port name is empty for the service's main port, whose
+    /// query name starts with just `_tcp.`.
     Port(ServiceName, String),
     /// An instance of a service, by id.
     Instance(ServiceName, String),
     /// A reverse lookup of an instance's address.
     Address(IpAddr),
-    /// A name inside the domain that cannot exist.
+    /// A name inside the domain that does not follow the naming scheme, and so never exists.
     Nonexistent,
 }
 
@@ -44,7 +45,7 @@ pub fn read(labels: &[String], domain: &[String]) -> Option<QueryName> {
         }
         [protocol] if protocol == "_tcp" => QueryName::Port(name, String::new()),
         [instance] => QueryName::Instance(name, instance.clone()),
-        // An instance imported from a linked cluster.
+        // An instance imported from a linked cluster has the id `INSTANCE.LINK`, which spans two labels.
         [instance, link] => QueryName::Instance(name, format!("{instance}.{link}")),
         _ => QueryName::Nonexistent,
     })

@@ -2,8 +2,8 @@
 //!
 //! - A service name resolves to its nearest serving instances, in random order. The client's zone is derived
 //!   from its network, and defaults to this member's zone.
-//! - A name without matching records gets NODATA, not NXDOMAIN. Otherwise resolvers would drop the IPv4
-//!   address of a service that has no IPv6 address.
+//! - An existing name without records of the requested type gets NODATA, not NXDOMAIN. NXDOMAIN for an AAAA
+//!   query would make resolvers discard the service's A records too.
 //! - A stale member still responds, and marks its responses with an extended error (RFC 8914).
 //! - A UDP response whose answers do not all fit always has the TC flag set, so that the client retries over
 //!   TCP.
@@ -26,7 +26,7 @@ use quorate_coordination::serving::Serving;
 use quorate_discovery::Discovery;
 use quorate_runtime::environment::Environment;
 
-/// Maximum size of a response over TCP.
+/// Maximum size of a response over TCP, in bytes.
 pub const TCP_BYTES_MAX: usize = u16::MAX as usize;
 /// Maximum size of a UDP response without EDNS.
 const UDP_BYTES: u16 = 512;
@@ -35,7 +35,8 @@ const EDNS_BYTES_MAX: u16 = 1232;
 /// The highest weight in a SRV record.
 const SRV_WEIGHT_MAX: u64 = 65_535;
 
-/// The EDNS option "Extended DNS Error", and the three of its codes that a stale member sends (RFC 8914).
+/// The EDNS option code of "Extended DNS Error" (RFC 8914). The next three constants are the extended error
+/// codes that a stale member sends.
 const EXTENDED_ERROR: u16 = 15;
 const STALE_ANSWER: u16 = 3;
 const NOT_READY: u16 = 14;
@@ -141,7 +142,9 @@ impl Responder {
         };
         if self.discovery.coordinator().serving() != Serving::Current {
             let age = self.discovery.coordinator().data_age();
-            // A member that has not been current since it started may lack services that have long existed.
+            // Respond with SERVFAIL if the data is too old or its age is unknown. The age is unknown if the
+            // member has not caught up since it started, in which case it may be missing even
+            // long-established services.
             if age.is_none_or(|age| self.settings.max_stale.is_some_and(|max| age > max)) {
                 add_extended_error(&mut reply, NOT_READY, age);
                 *reply.rcode_mut() = RCODE::ServerFailure;
@@ -203,7 +206,8 @@ impl Responder {
                     let instance = &entry.instance;
                     let Some(port) = instance.port(port) else { continue };
                     let target = self.name_of(service, &instance.id);
-                    // Some clients divide weights by 256, so scale them until the largest is the SRV maximum.
+                    // Some clients divide SRV weights by 256, which would round small weights down to 0. So
+                    // scale all weights up until the largest equals the SRV maximum.
                     let weight = u64::from(instance.weight) * SRV_WEIGHT_MAX / u64::from(heaviest);
                     let weight = weight.max(1) as u16;
                     reply.answers.push(record(RData::SRV(SRV {
@@ -340,7 +344,8 @@ fn encode_within(mut reply: Packet<'_>, bytes_max: usize) -> Option<Vec<u8>> {
     let mut bytes = reply.build_bytes_vec_compressed().ok()?;
     let is_tcp = bytes_max == TCP_BYTES_MAX;
     while bytes.len() > bytes_max && !reply.answers.is_empty() {
-        // A TCP client has no larger transport to retry on, so it gets a random subset without the TC flag.
+        // The TC flag tells a UDP client to retry over TCP. A TCP client has no such fallback, so it gets the
+        // answers that fit, without the flag.
         if !is_tcp {
             reply.set_flags(PacketFlag::TRUNCATION);
         }

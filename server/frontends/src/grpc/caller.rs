@@ -94,7 +94,7 @@ pub fn header_credentials(headers: &MetadataMap) -> Result<Vec<v1::Credential>, 
         let credential = BASE64_STANDARD.decode(encoded.trim_ascii()).map_err(|_| {
             Error::new(
                 ErrorKind::AuthFailed,
-                "authorization header: Basic must be followed by USER:PASSWORD in base64",
+                "invalid authorization header: `Basic` must be followed by USER:PASSWORD in base64",
             )
         })?;
         credentials.push(v1::Credential { scheme: "digest".into(), credential: credential.into() });

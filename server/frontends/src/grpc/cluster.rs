@@ -84,8 +84,8 @@ impl v1::cluster_server::Cluster for ClusterService {
     }
 
     async fn time(&self, _request: Request<v1::TimeRequest>) -> Result<Response<v1::TimeResponse>, Status> {
-        // Wait until ready: a member that has just started may still have the cluster time from when it
-        // stopped.
+        // Wait until this member is ready. Right after a restart, its cluster time may still be the time at
+        // which it stopped.
         self.context.coordinator.wait_ready().await.map_err(to_status)?;
         let time_ms = self.context.coordinator.cluster_time().0;
         Ok(Response::new(v1::TimeResponse { time_ms }))
@@ -229,7 +229,8 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::DigestRequest>,
     ) -> Result<Response<v1::DigestResponse>, Status> {
         let recompute = self.authorise("digest", request, Role::Reader).await?.verify;
-        // Members compare digests at a marker entry in the Raft log, so this member must be ready.
+        // Comparing digests writes a marker entry to the Raft log, at which every member reports its digest.
+        // Wait until this member is ready to submit that entry.
         self.context.coordinator.wait_ready().await.map_err(to_status)?;
         let timeout = if recompute { digests::RECOMPUTE_TIMEOUT } else { digests::INTERACTIVE_TIMEOUT };
         let compared = self.backend.admin.compare_digests(recompute, timeout).await.map_err(to_status)?;
@@ -265,7 +266,9 @@ impl v1::cluster_server::Cluster for ClusterService {
             ReadResult::Sessions(sessions) => Ok(Response::new(v1::ListSessionsResponse {
                 sessions: sessions.into_iter().map(Into::into).collect(),
             })),
-            other => Err(Status::internal(format!("unexpected result {other:?}"))),
+            other => Err(Status::internal(format!(
+                "listing sessions returned a result of the wrong type: {other:?}"
+            ))),
         }
     }
 
@@ -301,7 +304,8 @@ impl v1::cluster_server::Cluster for ClusterService {
     }
 }
 
-/// Returns the superuser identity. A caller that passed the role check is not subject to ACLs.
+/// Returns the superuser identity, which bypasses ACLs. It is used only for callers that have passed a role
+/// check.
 fn superuser_identities() -> Vec<Identity> {
     vec![Identity::superuser()]
 }
@@ -312,7 +316,10 @@ fn address(member: u64, peer: String, client: String) -> Result<MemberAddress, E
             .rsplit_once(':')
             .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
         if !is_good {
-            return Err(Error::new(ErrorKind::BadArguments, format!("{field}: {value:?} is not HOST:PORT")));
+            return Err(Error::new(
+                ErrorKind::BadArguments,
+                format!("{field}: {value:?} is not a valid address; expected HOST:PORT"),
+            ));
         }
     }
     Ok(MemberAddress { name: format!("member-{member}"), peer, client, http: String::new() })

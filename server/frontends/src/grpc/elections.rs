@@ -56,7 +56,7 @@ impl v1::elections_server::Elections for ElectionsService {
             let Some((path, _)) = lease.path.rsplit_once('/') else {
                 return Err(Error::new(
                     ErrorKind::BadArguments,
-                    "lease.path: not the path of an election candidate's node",
+                    "lease.path is not the path of an election candidate's node; pass the lease that Campaign returned",
                 ));
             };
             // The guard rejects the write if this candidate has lost leadership in the meantime.

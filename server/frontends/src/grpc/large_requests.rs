@@ -1,10 +1,11 @@
 //! Receives the large messages of a session stream without using tonic's decoder. This is the counterpart of
 //! [`super::large_responses`].
 //!
-//! The decoder keeps a buffer the size of the largest message for the lifetime of the stream. So a large
-//! message is buffered here, and tonic gets an empty placeholder instead. tonic reads more input only when it
-//! has no complete message left (`Streaming::poll_next` in its codec/decode.rs), so the placeholder is the
-//! next message that it returns. Compressed messages, and those above the size limit, are left to tonic.
+//! tonic's decoder keeps a buffer the size of the largest message for the lifetime of the stream. To avoid
+//! that, this module buffers each large message itself and passes tonic an empty placeholder. tonic reads
+//! more input only when it has no complete message left (`Streaming::poll_next` in its codec/decode.rs). The
+//! placeholder is therefore always the next message that tonic returns, and is swapped for the large message
+//! at that point. Compressed messages, and those above the size limit, are left to tonic.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -18,7 +19,7 @@ use tonic::{Request, Status, Streaming};
 use super::MESSAGE_BYTES_MAX;
 use super::large_responses::{BypassSlot, LARGE_MESSAGE_BYTES, PREFIX_BYTES};
 
-/// The only method whose handler reads through [`Requests`].
+/// The path of `Session.Open`, the only gRPC method whose handler reads its messages through [`Requests`].
 const SESSION: &str = "/quorate.v1.Session/Open";
 
 /// A request stream that yields small and large messages in their original order.
@@ -188,8 +189,8 @@ mod tests {
                     received.extend([&framed(0, large.len())[..PREFIX_BYTES], &large].concat());
                 }
             }
-            assert!(received == sent, "chunks of {size} bytes");
-            assert_eq!(bypassed, [1, 2, 4], "chunks of {size} bytes");
+            assert!(received == sent, "the stream was altered when split into chunks of {size} bytes");
+            assert_eq!(bypassed, [1, 2, 4], "the wrong messages bypassed tonic with chunks of {size} bytes");
         }
     }
 }

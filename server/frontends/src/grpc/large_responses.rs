@@ -76,7 +76,8 @@ pub fn streaming<M: Message + 'static>(
     let slot = BypassSlot::default();
     let (mut messages, large) = (Box::pin(messages), slot.clone());
     let small = stream::poll_fn(move |context| match ready!(messages.poll_next_unpin(context)) {
-        // No wake-up is needed: the body checks the slot right after this poll returns.
+        // Returning `Pending` without a waker is safe here: `InterleavedBody` checks the slot right after
+        // this poll returns, and sends the large message.
         Some(Ok(message)) if large.put(&message) => Poll::Pending,
         other => Poll::Ready(other),
     });
@@ -110,8 +111,8 @@ impl http_body::Body for InterleavedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        // A message in the slot follows all small messages sent so far. To keep the order, do not poll for
-        // more until it has been sent.
+        // A large message in the slot is next in the stream. To keep the order, poll tonic's encoder for
+        // small messages only while the slot is empty.
         if self.slot.is_empty()
             && let Poll::Ready(small) = Pin::new(&mut self.small).poll_frame(context)
         {

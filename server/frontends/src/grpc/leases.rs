@@ -5,9 +5,9 @@
 //! token is the zxid that created the contender, so tokens increase with every grant, even if the lock's node
 //! was deleted in between. Extending a lease touches its session, and releasing it closes the session.
 //!
-//! A call with a request id shares its session with its retries, on any member. A retry resumes where the
-//! call stopped, so an interrupted call does not close the session. If no retry arrives, the session times
-//! out, which releases the lease or the position in the queue.
+//! A call that has a request id shares its session with its retries, on any member. An interrupted call
+//! therefore leaves the session open, so that a retry can resume where the call stopped. If no retry arrives,
+//! the session times out, which releases the lease or the position in the queue.
 
 use std::time::Duration;
 
@@ -29,8 +29,8 @@ use quorate_coordination::inbox::Incoming;
 use quorate_coordination::outbox::Outgoing;
 use quorate_discovery::registrar::SessionGuard;
 
-/// Timeout for closing a contender's session after it gives up waiting. If this elapses, the session is left
-/// to expire.
+/// Timeout for closing the session of a contender that has given up waiting for the lock. If closing takes
+/// longer, the session is left to expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parameters of a request to acquire a lock.
@@ -82,7 +82,7 @@ pub async fn acquire(coordinator: &Coordinator, params: AcquireParams) -> Result
     let Some((contender, token)) = granted? else {
         return Err(Error::new(
             ErrorKind::NodeExists,
-            format!("another client holds {}; timed out waiting for it", params.path),
+            format!("another client holds {}; timed out waiting for it to be released", params.path),
         ));
     };
     let attachment = queue.connection.attachment;
@@ -108,7 +108,7 @@ pub async fn release(coordinator: &Coordinator, lease: Option<v1::Lease>) -> Res
 /// Extracts the session id and password from a lease.
 pub fn key(lease: Option<&v1::Lease>) -> Result<(SessionId, [u8; 16]), Error> {
     let Some(lease) = lease else {
-        return Err(Error::new(ErrorKind::BadArguments, "lease is missing"));
+        return Err(Error::new(ErrorKind::BadArguments, "the request's lease field is missing"));
     };
     Ok((SessionId(lease.session_id), bytes16(&lease.password, "lease.password")?))
 }
@@ -128,7 +128,7 @@ pub async fn holder(
             Ok(other) => {
                 return Err(Error::new(
                     ErrorKind::Internal,
-                    format!("unexpected result of a list: {other:?}"),
+                    format!("listing the lock's queue returned an unexpected result: {other:?}"),
                 ));
             }
         };
@@ -147,7 +147,7 @@ pub async fn holder(
             Ok(other) => {
                 return Err(Error::new(
                     ErrorKind::Internal,
-                    format!("unexpected result of a read: {other:?}"),
+                    format!("reading the lock holder's node returned an unexpected result: {other:?}"),
                 ));
             }
         };
@@ -228,7 +228,7 @@ impl<'a> Contender<'a> {
                     Ok(other) => {
                         return Err(Error::new(
                             ErrorKind::Internal,
-                            format!("unexpected result of a create: {other:?}"),
+                            format!("creating the contender's node returned an unexpected result: {other:?}"),
                         ));
                     }
                     Err(_) if number < earlier => {}
@@ -248,8 +248,9 @@ impl<'a> Contender<'a> {
         self.send(Incoming::Write { number: self.written, acknowledged: WriteNumber(0), operation }).await
     }
 
-    /// Closes the session with a write on this connection, which cannot affect a retry that has taken the
-    /// session over. Returns whether the session has ended or moved to another connection.
+    /// Leaves the queue by closing the session. The close is sent on this connection, so it has no effect if
+    /// a retry has meanwhile moved the session to another connection. Returns whether the session has ended
+    /// or moved.
     async fn leave(&mut self) -> bool {
         let session = self.connection.attachment.session;
         let operation = Operation::CloseSession { session, reason: CloseReason::ByOwner };
@@ -275,7 +276,10 @@ impl<'a> Contender<'a> {
         let own = contender.rsplit('/').next().unwrap_or(contender).to_owned();
         loop {
             let ReadResult::Children { children, .. } = self.send_read(list_children(path)).await? else {
-                return Err(Error::new(ErrorKind::Internal, "unexpected result of a list"));
+                return Err(Error::new(
+                    ErrorKind::Internal,
+                    "listing the lock's queue returned an unexpected result",
+                ));
             };
             let own_number = queue_number(&own);
             let queued = children.iter().filter_map(|child| Some((queue_number(&child.name)?, &child.name)));
@@ -284,7 +288,7 @@ impl<'a> Contender<'a> {
                     true => Ok(true),
                     false => Err(Error::new(
                         ErrorKind::SessionExpired,
-                        "this caller's node in the lock queue was deleted",
+                        "cannot acquire the lock: this caller's node in the lock queue was deleted",
                     )),
                 };
             };
@@ -339,7 +343,10 @@ impl<'a> Contender<'a> {
         self.connection.inbox.send(incoming).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
-                format!("member {} lost the lease's session", self.coordinator.member()),
+                format!(
+                    "cannot acquire the lease: its session is no longer attached to member {}",
+                    self.coordinator.member()
+                ),
             )
         })
     }

@@ -20,7 +20,8 @@ use quorate_coordination::Coordinator;
 use quorate_discovery::links::exports::{ExportStream, Exported};
 use quorate_discovery::links::record::{Link, State, StoredStatus};
 
-/// A message is sent once it exceeds this many bytes, well below gRPC's default receive limit of 4 MiB.
+/// The size in bytes at which an update is split into another message. It is well below gRPC's default
+/// receive limit of 4 MiB.
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// The `Links` service.
@@ -172,8 +173,9 @@ impl v1::links_server::Links for LinksService {
         let coordinator = self.context.coordinator.clone();
         let own = format!("{:032x}", coordinator.cluster_id());
         let (mut known, mut known_values) = (BTreeMap::new(), BTreeMap::new());
-        // Ignore the importer's versions if they come from another cluster, or from this one before a
-        // restore.
+        // The importing cluster lists the versions that it already has. Use them only if they carry this
+        // cluster's id. Versions from another cluster, or from before a restore (which changes the id), are
+        // not comparable.
         if message.known_cluster_id == own {
             for known_service in &message.known {
                 let name = ServiceName::new(&known_service.namespace, &known_service.service);

@@ -69,14 +69,17 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::grpc_server::PeerListener;
 use quorate_transport::security::socket::Socket;
 
-/// Maximum size of a client's message: the largest allowed request plus framing overhead.
+/// Maximum size of a client's message in bytes: the highest allowed `request_bytes` (64 MiB) plus room for
+/// encoding overhead.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// Interval and timeout of HTTP/2 keepalive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// How long a connection to a stale member stays usable for new calls.
+/// While this member is stale, it sends GOAWAY on its client connections at this interval, so that clients
+/// reconnect.
 const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
-/// Maximum number of streams per connection that the client has reset before this member accepted them, for
-/// example during a stall. Beyond this, the connection is closed with all its other calls.
+/// Maximum number of streams per connection that the client may cancel (reset) before this member has
+/// accepted them. Such streams pile up while the member is stalled. Exceeding the limit closes the
+/// connection, which fails all its other calls.
 const RESET_STREAMS_MAX: usize = 4096;
 /// Maximum number of concurrent streams per connection.
 const STREAMS_MAX: u32 = 4096;
@@ -159,9 +162,10 @@ pub async fn serve(
         .layer(EndStaleStreams::new(coordinator.clone()))
         .layer(MapRequestLayer::new(large_requests::enable_bypass))
         .layer(MapResponseLayer::new(large_responses::enable_bypass));
-    // A client behind a load balancer, or one that keeps the first address that connects, retries on the same
-    // connection forever. So a stale member sends GOAWAY. tonic does that only when a server shuts down, hence
-    // successive servers share the listener. The calls in flight on the previous ones still complete.
+    // A client may keep retrying on the same connection forever, for example behind a load balancer. To make
+    // it reconnect, a stale member sends GOAWAY. tonic sends GOAWAY only when a server shuts down, so this
+    // loop shuts the server down and starts a new one on the same listener. Calls in flight on the old server
+    // still complete.
     let incoming = Arc::new(Mutex::new(reject_plaintext(incoming).boxed()));
     let mut servers = JoinSet::new();
     loop {
@@ -175,7 +179,8 @@ pub async fn serve(
         servers.spawn(server.add_routes(routes.clone()).serve_with_incoming_shutdown(incoming, shutdown));
         until_clients_should_move(&coordinator).await;
         drop(retire);
-        // The listener wakes only the task that polled it last, which must be the next server.
+        // The listener wakes only the task that polled it last. Wait until the old server has stopped polling
+        // it, so that new connections wake the next server.
         let _ = has_stopped.await;
         while let Some(finished) = servers.try_join_next() {
             if let Ok(Err(error)) = finished {
@@ -185,14 +190,15 @@ pub async fn serve(
     }
 }
 
-/// Resolves when a current member becomes stale, and periodically while it stays stale.
+/// Resolves when this member becomes stale. If it is already stale, resolves after [`GOAWAY_PERIOD`] unless
+/// it has caught up by then.
 async fn until_clients_should_move(coordinator: &Coordinator) {
     if timeout(GOAWAY_PERIOD, coordinator.until_current()).await.is_ok() {
         coordinator.until_stale().await;
     }
 }
 
-/// Keeps the gRPC health status in line with `/readyz`.
+/// Updates the gRPC health status whenever the member's readiness changes, so that it matches `/readyz`.
 async fn run_health(health: HealthReporter, mut readiness: watch::Receiver<bool>) {
     readiness.mark_changed();
     while readiness.changed().await.is_ok() {

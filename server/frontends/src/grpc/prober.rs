@@ -1,6 +1,6 @@
-//! Runs health checks over TCP, HTTP/1.1 and gRPC, each on a new connection, and only to addresses that the
-//! operator allows. A host name is resolved once, and the probe connects to the same addresses that were
-//! validated.
+//! Runs health checks over TCP, HTTP/1.1 and gRPC. Each check opens a new connection, and only to an address
+//! that the operator allows. A host name is resolved only once per check, so it cannot resolve to a forbidden
+//! address between validation and connecting.
 //!
 //! Name lookups run on the process-wide blocking pool and cannot be cancelled, so a check that times out
 //! leaves its lookup running. Concurrent lookups are therefore limited. A check that gets no lookup permit in
@@ -187,7 +187,7 @@ mod tests {
             for kind in &kinds {
                 let finding = usual.probe(&format!("{host}:{port}"), kind, LIMIT).await;
                 let ProbeResult::Failed(why) = finding else {
-                    panic!("the probe of {host} was not rejected")
+                    panic!("the probe of the forbidden host {host} should have been rejected")
                 };
                 assert!(why.ends_with("is not among this cluster's check_targets"), "{why}");
             }

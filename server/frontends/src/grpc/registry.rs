@@ -25,7 +25,7 @@ use quorate_discovery::registrar::{Lifetime, Registered};
 use quorate_discovery::reports::Report;
 use quorate_runtime::tasks::TaskGuard;
 
-/// Maximum number of reports in one call.
+/// Maximum number of instance health and load reports in one `Report` call.
 const REPORTS_MAX: usize = 1000;
 
 /// The `Registry` service.
@@ -203,7 +203,10 @@ impl v1::registry_server::Registry for RegistryService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         if message.reports.len() > REPORTS_MAX {
-            let detail = format!("reports: {} entries, at most {REPORTS_MAX}", message.reports.len());
+            let detail = format!(
+                "reports: {} entries, at most {REPORTS_MAX} are allowed per call",
+                message.reports.len()
+            );
             return Err(to_status(Error::new(ErrorKind::TooLarge, detail)));
         }
         let reports = message.reports.into_iter().map(|report| {
@@ -215,7 +218,8 @@ impl v1::registry_server::Registry for RegistryService {
         let discovery = &self.context.discovery;
         let known = discovery.service(&service);
         if reports.iter().any(|report| known.entry(&report.id).is_none()) {
-            // The instance may have just registered through another member, so catch up first.
+            // A report names an unknown instance, which may have just registered through another member.
+            // Catch up with the leader before treating it as unknown.
             discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
         }
         let unknown = discovery.report(&service, reports, &identities).map_err(to_status)?;
@@ -290,7 +294,7 @@ pub(super) fn policy(
 }
 
 fn missing(field: &str) -> Status {
-    to_status(Error::new(ErrorKind::BadArguments, format!("{field} is missing")))
+    to_status(Error::new(ErrorKind::BadArguments, format!("the request's {field} field is missing")))
 }
 
 /// Renews a lease while its `Keep` stream is open, even if the client does not read the responses. If the
@@ -337,7 +341,8 @@ async fn renew(discovery: &Discovery, session: SessionId, password: [u8; 16]) ->
     loop {
         match discovery.coordinator().keep_alive(session, password).await {
             Ok(_) => return Ok(()),
-            // Retrying is safe: while there is no leader, sessions do not expire.
+            // Keep retrying, typically until a leader is elected. Sessions do not expire while there is no
+            // leader, so the lease survives the wait.
             Err(error) if error.kind.is_retryable() => sleep(Duration::from_millis(100)).await,
             Err(error) => return Err(error),
         }

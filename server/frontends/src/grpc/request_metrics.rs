@@ -44,11 +44,11 @@ impl RequestMetricsLayer {
 
 /// A method in [`quorate_proto::FILE_DESCRIPTOR_SET`].
 pub(super) struct Method {
-    /// `/package.Service/Method`.
+    /// The HTTP request path: `/package.Service/Method`.
     pub path: String,
-    /// `Service/Method`.
+    /// The name used as the metric label: `Service/Method`.
     pub name: String,
-    /// Whether its response is a stream.
+    /// Whether the method returns a stream of responses.
     pub is_streaming: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The `Ring` service: finds the owner of a key for callers that build no ring themselves.
+//! The `Ring` service: looks up the owner of a key, for clients that do not build the hash ring themselves.
 
 use std::sync::Arc;
 
@@ -17,9 +17,9 @@ use tonic::{Request, Response, Status};
 use super::caller::{ServiceContext, to_status};
 use super::large_responses::{Streamed, streaming};
 
-/// Maximum number of replicas in one lookup.
+/// Maximum number of owners (replicas) that one `Locate` call may request.
 const REPLICAS_MAX: u32 = 100;
-/// Maximum length of a key.
+/// Maximum length of a key, in bytes.
 const KEY_BYTES_MAX: usize = 64 * 1024;
 
 /// The `Ring` service.
@@ -49,7 +49,8 @@ impl RingService {
         }
     }
 
-    /// Returns a service if the caller may read all of its instances, because a ring reveals them all.
+    /// Returns the service at `version`. Fails unless the caller may read all of its instances, because a
+    /// hash ring lists every instance.
     async fn service_in_full(
         &self,
         name: &ServiceName,
@@ -62,8 +63,8 @@ impl RingService {
         Ok(service)
     }
 
-    /// Fails with `NoAuth` unless the caller may read all instances in `shown`. Removed instances have no
-    /// ACL, so only roles protect them.
+    /// Fails with `NoAuth` unless the caller may read all instances in `shown`. An instance that has since
+    /// been removed no longer has an ACL, so it is checked only against the caller's roles.
     fn check_visible<'a>(
         &self,
         name: &ServiceName,
@@ -79,8 +80,8 @@ impl RingService {
             if discovery.visible(name, shown.iter().copied(), identities).len() == shown.len() {
                 return Ok(());
             }
-            // If the version changed, an instance may have been removed between the two reads rather than
-            // hidden, so retry.
+            // An instance is not visible. If the service's version has changed meanwhile, the instance may
+            // simply have been removed, so check again. Otherwise the caller lacks permission.
             if discovery.service(name).version() == now.version() {
                 return Err(Error::new(ErrorKind::NoAuth, name.path()));
             }
@@ -95,8 +96,8 @@ struct SentRing {
 }
 
 impl SentRing {
-    /// Returns whether `service` still has this ring. Versions with the same instances share one ring
-    /// allocation, so this compares pointers instead of ring points.
+    /// Returns whether `service` still has the ring that was sent. Service versions with the same instances
+    /// share one `Arc` of the ring, so comparing pointers is enough.
     fn is_ring_of(&self, service: &Service) -> bool {
         let now = service.ring();
         let draining = service.entries().iter().filter(|entry| entry.instance.status() == Draining);
@@ -139,14 +140,16 @@ impl v1::ring_server::Ring for RingService {
                         following.changed().await.ok()?;
                     }
                     let service = following.borrow_and_update().clone();
-                    // Health and load change a service's version more often than its ring.
+                    // Health and load reports often change the service's version without changing its ring.
+                    // Skip such updates.
                     if last.as_ref().is_some_and(|last| last.is_ring_of(&service)) {
                         continue;
                     }
                     let entries = service.entries();
                     if discovery.visible(&name, entries, &identities).len() < entries.len() {
-                        // An instance is either hidden from the caller or was just removed. A removal changes
-                        // the service's version (to 0 if the service is gone), so another update follows.
+                        // An instance is not visible: the caller lacks permission, or the instance was just
+                        // removed. A removal changes the service's version, so in that case wait for the next
+                        // update instead of failing.
                         let current = discovery.service(&name);
                         if current.version() != service.version() {
                             continue;
@@ -180,7 +183,10 @@ impl v1::ring_server::Ring for RingService {
             return Err(to_status(Error::new(ErrorKind::BadArguments, detail)));
         }
         if message.key.len() > KEY_BYTES_MAX {
-            let detail = format!("key: {} bytes exceeds the limit of {KEY_BYTES_MAX}", message.key.len());
+            let detail = format!(
+                "key: its length of {} bytes exceeds the limit of {KEY_BYTES_MAX} bytes",
+                message.key.len()
+            );
             return Err(to_status(Error::new(ErrorKind::TooLarge, detail)));
         }
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
@@ -189,8 +195,8 @@ impl v1::ring_server::Ring for RingService {
         let ring = service.ring();
         let owners = ring.locate(&message.key, message.replicas.max(1) as usize);
         let handing_over = service.handing_over(hash);
-        // Check access only for the instances in the response, so that the cost does not grow with the
-        // service.
+        // Check access only for the instances in the response, so that a lookup costs the same however many
+        // instances the service has.
         self.check_visible(&name, owners.iter().copied().chain(handing_over), &identities)
             .map_err(to_status)?;
         Ok(Response::new(v1::LocateResponse {

@@ -52,9 +52,10 @@ impl ServiceWatch {
         service_watch
     }
 
-    /// Returns the service at `version` for a resuming client, if none of its instances has been removed or
-    /// hidden since. The ACL of a removed instance is no longer known, so in that case the client gets a new
-    /// snapshot.
+    /// Returns the service as it was at `version`, from which a resuming client can be sent only the changes.
+    /// Returns `None`, so that the client gets a full snapshot, if any instance of that version is now hidden
+    /// from the client or removed. A removed instance's ACL is gone, so there is no way to tell whether the
+    /// client knew the instance.
     fn known_since(&self, version: Zxid) -> Option<Arc<Service>> {
         let known = self.discovery.service_at(&self.name, version).ok()?;
         let visible = self.discovery.visible(&self.name, known.entries(), &self.identities);

@@ -60,10 +60,14 @@ impl v1::session_server::Session for SessionService {
         let in_headers = header_credentials(request.metadata());
         let mut incoming = Requests::of(request);
         let Some(first) = incoming.message().await? else {
-            return Err(Status::invalid_argument("connect: required in the first frame of the stream"));
+            return Err(Status::invalid_argument(
+                "connect: this field is required in the first frame of a session stream",
+            ));
         };
         let Some(connect_request) = first.connect else {
-            return Err(Status::invalid_argument("connect: required in the first frame of the stream"));
+            return Err(Status::invalid_argument(
+                "connect: this field is required in the first frame of a session stream",
+            ));
         };
         let attached = async {
             let identities =
@@ -175,8 +179,8 @@ impl Reader {
             if self.closer.is_closed() {
                 return Err(Ended);
             }
-            // Heartbeats bypass the request queue: they only confirm that the leader has heard from the
-            // session.
+            // Heartbeats bypass the request queue. They only keep the session alive at the leader, so their
+            // order relative to requests does not matter.
             self.context.coordinator.heartbeat(self.session, self.epoch, heartbeat.sequence);
         }
         for request in requests {
@@ -191,7 +195,8 @@ impl Reader {
         Ok(())
     }
 
-    /// Checks for the operator role, which listing sessions requires here just as in `Cluster.ListSessions`.
+    /// Checks that the client has the operator role. Listing sessions requires that role on a session stream,
+    /// as it does in `Cluster.ListSessions`.
     async fn authorise_operator(&self) -> Result<(), Error> {
         self.administration
             .authorise(&self.context.coordinator, "list_sessions", &self.identities, Role::Operator)
@@ -236,7 +241,8 @@ impl Reader {
                     }
                 }
             }
-            // An invalid write still consumes its write number, so that later writes leave no gap.
+            // Submit an invalid write as a rejected operation. It then still uses up its write number, and
+            // the session's write numbers stay consecutive.
             Err(error) if number > 0 => Some(Incoming::Write {
                 number: WriteNumber(number),
                 acknowledged,

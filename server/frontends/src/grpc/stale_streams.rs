@@ -22,8 +22,9 @@ use super::request_metrics::methods;
 use quorate_coordination::Coordinator;
 use quorate_coordination::serving::StaleReason;
 
-/// Streams that work on a stale member: probes, and finite responses whose consistency the caller chooses. The
-/// coordinator ends a session's stream as soon as the session needs more than the local state.
+/// Streaming methods that are not ended on a stale member: health watches, reflection, and finite responses
+/// whose consistency the caller chooses. Session streams are exempt too, because the coordinator itself ends
+/// one as soon as it needs more than this member's local state.
 const EXEMPT_STREAMS: [&str; 6] = [
     "/quorate.v1.Session/Open",
     "/grpc.health.v1.Health/Watch",
@@ -32,7 +33,7 @@ const EXEMPT_STREAMS: [&str; 6] = [
     "/quorate.v1.Cluster/Snapshot",
     "/quorate.v1.Znodes/List",
 ];
-/// Unary methods that are not in Quorate's own descriptors.
+/// Unary methods that must be exempted by name, because they are not in Quorate's own protobuf descriptors.
 const EXEMPT_UNARY: [&str; 1] = ["/grpc.health.v1.Health/Check"];
 
 /// The layer that ends streams on a stale member.
@@ -108,7 +109,8 @@ impl http_body::Body for GuardedBody {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let Some(stale) = &mut self.stale else { return Poll::Ready(None) };
-        // tonic puts whole messages into each frame, so the trailers may follow any frame.
+        // tonic never splits a message across body frames, so ending the stream after any frame cannot
+        // truncate a message.
         let Poll::Ready(reason) = stale.poll_unpin(context) else {
             return Pin::new(&mut self.body).poll_frame(context);
         };

@@ -25,7 +25,7 @@ pub async fn serve(incoming: BoxStream<'static, Socket>, switch: PeerSwitch, joi
     let routes = reject_unrouted(health_alone, why);
     let clients = reject_plaintext(incoming);
     let ended = async move {
-        // A dropped sender has the same effect.
+        // Shut down when `joined` fires or when its sender is dropped.
         let _ = joined.await;
         // Graceful shutdown waits for open calls, so end the health watch streams, which would otherwise
         // never finish.

@@ -25,8 +25,8 @@ use quorate_coordination::watcher::Watcher;
 const LIST_MESSAGE_CHILDREN: usize = 1000;
 /// Maximum total size of the names and data in one `List` message. gRPC clients accept 4 MiB by default.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
-/// An idle watch reports its position this often, even if it has not advanced. `quorate watch` treats a
-/// member that sends nothing as unreachable.
+/// Interval at which an idle watch reports its position, even if the position has not advanced. The reports
+/// serve as heartbeats: `quorate watch` treats a member that sends nothing as unreachable.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of events taken from the watcher at once.
 const EVENT_BATCH_MAX: usize = 256;
@@ -255,8 +255,9 @@ impl v1::znodes_server::Znodes for ZnodesService {
         let since: Option<Position> = message.since.map(Into::into);
         let coordinator = &self.context.coordinator;
         coordinator.limits().check_path(&message.path).map_err(to_status)?;
-        // A watch without a position must not replay writes that were acknowledged before the call. A watch
-        // with a position must not start on a member that has not reached it.
+        // Catch up before adding the watch. Without `since`, catch up with the leader, so that the watch does
+        // not report writes that were acknowledged before this call. With `since`, wait until this member has
+        // reached that position.
         let freshness = since.map_or(Consistency::Linearizable, |since| Consistency::AtLeast(since.zxid));
         coordinator.wait_fresh(freshness).await.map_err(to_status)?;
         let watcher = Watcher::new(coordinator, identities);
@@ -313,7 +314,10 @@ impl WatchState {
                     *waiting = taken?;
                     waiting.reverse();
                     if waiting.is_empty() {
-                        return Err(Error::new(ErrorKind::Unavailable, "the watch's connection has ended"));
+                        return Err(Error::new(
+                            ErrorKind::Unavailable,
+                            "the watch's connection has ended; start the watch again",
+                        ));
                     }
                 }
                 Err(_) => {
@@ -331,5 +335,5 @@ fn wire(error: WireError) -> Status {
 }
 
 fn unexpected(result: &impl std::fmt::Debug) -> Status {
-    Status::internal(format!("unexpected result {result:?}"))
+    Status::internal(format!("the request returned a result of the wrong type: {result:?}"))
 }

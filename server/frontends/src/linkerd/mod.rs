@@ -4,8 +4,8 @@
 //! control plane: it has no identity service and no inbound policies. [`names`] parses the proxy's targets,
 //! and [`policies`] builds outbound policies.
 //!
-//! The first response on a stream lists all instances, because it replaces what the proxy had before it
-//! reconnected.
+//! The first response on a stream lists all instances, because a proxy that reconnects replaces its previous
+//! endpoints with that response.
 
 pub mod names;
 pub mod policies;
@@ -35,7 +35,8 @@ use self::names::Target;
 use self::policies::{CallTarget, outbound};
 use crate::grpc::caller::{ServiceContext, to_status};
 
-/// The weight that Linkerd's own control plane sends for an endpoint of weight 1.
+/// The factor by which instance weights are scaled for Linkerd. Linkerd's own control plane sends this value
+/// for an endpoint of weight 1.
 const WEIGHT: u32 = 10_000;
 
 /// Implements the `Destination` and `OutboundPolicies` gRPC services. Cheap to clone.
@@ -66,8 +67,8 @@ impl LinkerdService {
         Subscription { frontend: self.clone(), name, identities, services }
     }
 
-    /// Waits until this member's registry is up to date. An empty response from a lagging member would stop
-    /// traffic.
+    /// Waits until this member's registry is up to date. A lagging member could report a service as having no
+    /// instances, and the proxy would then stop sending traffic to it.
     async fn wait_current(&self) -> Result<(), Status> {
         let waited = self.context.discovery.wait_directory(Consistency::Linearizable).await;
         waited.map(drop).map_err(to_status)
@@ -116,7 +117,12 @@ impl LinkerdService {
                 let address = address_of(&address)?;
                 (Target::Address(address), address.to_string())
             }
-            None => return Err(to_status(Error::new(ErrorKind::BadArguments, "target is missing"))),
+            None => {
+                return Err(to_status(Error::new(
+                    ErrorKind::BadArguments,
+                    "the request's target field is missing",
+                )));
+            }
         };
         // On NOT_FOUND, the proxy falls back to the destination profile.
         let call_target = self.call_target(target, &path, &identities);
@@ -139,8 +145,8 @@ impl Subscription {
         known.filter_map(|instance| Some((endpoint(instance, &policy)?, instance.weight))).collect()
     }
 
-    /// Compares the current endpoints with those already sent. Returns the endpoints that the proxy will have
-    /// after the next update, and that update, or `None` if nothing changed.
+    /// Computes the next update from the endpoints already `sent`. Returns the endpoints that the proxy will
+    /// have after the update, and the update itself (`None` if nothing changed).
     fn change(&mut self, sent: Option<&Endpoints>) -> (Endpoints, Option<Change>) {
         let now = self.endpoints();
         let Some(sent) = sent else {
@@ -161,8 +167,8 @@ impl Subscription {
             (false, _) => Some(self.add(new)),
             (true, false) => Some(Change::Remove(AddrSet { addrs: gone })),
         };
-        // Additions are sent first. Removed endpoints stay in the returned set, so that the next call reports
-        // their removal.
+        // An update can add or remove endpoints, but not both, and additions go first. After an addition,
+        // keep the removed endpoints in the returned set, so that the next call reports their removal.
         let next_sent = match &change {
             Some(Change::Add(_)) => {
                 sent.iter().chain(&now).map(|(address, weight)| (*address, *weight)).collect()

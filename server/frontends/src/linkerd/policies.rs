@@ -13,7 +13,7 @@ use linkerd2_proxy_api::outbound::{
 use prost_types::Duration as WireDuration;
 use quorate_core::registry::{Policy, ServiceName};
 
-// These values match the defaults of Linkerd's own control plane.
+// The five constants below match the defaults of Linkerd's own control plane.
 const QUEUE_CAPACITY: u32 = 100;
 const FAIL_FAST_TIMEOUT: Duration = Duration::from_secs(3);
 const DETECT_TIMEOUT: Duration = Duration::from_secs(10);

@@ -2,12 +2,12 @@
 //! service.
 //!
 //! There are two metrics: the load that instances report, and the number of waiting requests that callers
-//! report. The latter also scales a service up from zero. All members return the same values, because KEDA
-//! may query any of them. Smoothing is left to the autoscaler.
+//! report. Waiting requests let KEDA scale a service up from zero instances. All members return the same
+//! values, because KEDA may query any of them. The values are not smoothed; the autoscaler does that.
 //!
-//! `GetMetricSpec` reads only the trigger's metadata, because KEDA applies its fallback only while that
-//! method succeeds. The other methods fail without a quorum, since reporting 0 would scale the service to
-//! zero.
+//! `GetMetricSpec` reads only the trigger's metadata, so it works without a quorum. This matters because KEDA
+//! applies its fallback replica count only while that method succeeds. The other methods fail without a
+//! quorum, since reporting 0 instead would scale the service to zero.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -134,7 +134,8 @@ impl keda::external_scaler_server::ExternalScaler for ScalerService {
                             let response = keda::IsActiveResponse { result: usage.is_active };
                             return Some((Ok(response), Some(usage.is_active)));
                         }
-                        // Keep the stream open and retry: KEDA keeps the last reported value.
+                        // Keep the stream open and retry. Meanwhile, KEDA keeps using the last reported
+                        // value.
                         Err(error) if error.kind.is_retryable() => sleep(POLL_INTERVAL).await,
                         Err(error) => return Some((Err(to_status(error)), last_sent)),
                     }
@@ -150,7 +151,8 @@ impl keda::external_scaler_server::ExternalScaler for ScalerService {
     ) -> Result<Response<keda::GetMetricSpecResponse>, Status> {
         let metadata = request.into_inner().scaler_metadata;
         let specs = TARGETS.iter().map(|(name, _, default_target)| {
-            // An invalid target is reported by `GetMetrics`, because this method must not fail.
+            // This method must not fail, or KEDA would not apply its fallback. Use the default for an invalid
+            // target; `GetMetrics` reports the error.
             let target = parse_target(&metadata, name).unwrap_or(*default_target);
             let target_size = (target.ceil() as i64).max(1);
             keda::MetricSpec { metric_name: (*name).into(), target_size, target_size_float: target }

@@ -86,8 +86,8 @@ impl ClientHandle {
         self.update(|client| _ = client.subscriptions.insert(kind.name().into(), count as u64));
     }
 
-    /// Records that `count` instances were omitted from resource `name`. Clients accept only IP addresses,
-    /// not host names.
+    /// Records that `count` instances were omitted from the resource `name`, because they lack an IP address
+    /// or the policy's port. xDS clients do not accept host names.
     pub fn left_out(&self, name: &str, count: usize) {
         self.update(|client| _ = client.left_out.insert(name.into(), count as u64));
     }
@@ -104,15 +104,15 @@ impl ClientHandle {
     /// Records and logs a NACK, with the client's error message.
     pub fn record_nack(&self, kind: Kind, why: &str) {
         self.clients.nacks.inc();
-        let why: String = why.chars().take(1000).collect();
+        let client_error: String = why.chars().take(1000).collect();
         self.update(|client| {
             tracing::warn!(
                 node = client.node,
                 address = client.address,
-                "xDS client rejected a {} response (NACK): {why}",
+                "xDS client rejected a {} response (NACK): {client_error}",
                 kind.name()
             );
-            client.refusals.insert(kind.name().into(), why.clone());
+            client.refusals.insert(kind.name().into(), client_error.clone());
         });
     }
 }

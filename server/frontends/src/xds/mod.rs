@@ -51,7 +51,8 @@ impl XdsService {
         let presented = header_credentials(request.metadata()).map_err(to_status)?;
         let identities = self.context.identities(&caller, &presented).map_err(to_status)?;
         let discovery = self.context.discovery.clone();
-        // Fail if this member cannot catch up: an empty response would make the client stop sending traffic.
+        // Catch up with the leader first, or fail. A lagging member could report a service as having no
+        // instances, and the client would then stop sending traffic to it.
         discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
         let client = self.clients.register(caller.address);
         let stream = XdsStream::<V>::new(discovery, identities, client, request.into_inner());

@@ -12,7 +12,8 @@ pub const ALL_ROUTES: &str = "quorate";
 pub struct ClusterName {
     /// The service.
     pub service: ServiceName,
-    /// The release (instance version) in a traffic split. `None` selects all instances.
+    /// The release (instance version) that the name selects, as used in a traffic split. `None` selects all
+    /// instances.
     pub release: Option<String>,
 }
 
@@ -36,8 +37,8 @@ impl fmt::Display for ClusterName {
     }
 }
 
-/// Parses the service name in a gRPC target `xds:///NAME`. A trailing port, which other resolvers require, is
-/// ignored.
+/// Parses the service name in a gRPC target `xds:///NAME`. A trailing `:PORT` is ignored, so that a target
+/// written for another resolver also works.
 pub fn target(name: &str) -> Option<ServiceName> {
     let name = match name.rsplit_once(':') {
         Some((name, port)) if port.parse::<u16>().is_ok() => name,

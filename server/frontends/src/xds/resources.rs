@@ -1,9 +1,9 @@
 //! Translates a service into xDS resources.
 //!
-//! Envoy and the gRPC libraries accept different fields and interpret them differently. Comments explain each
-//! such choice. A cluster resource must not depend on the service's instances, because Envoy drains its
-//! connections whenever a cluster changes. The only exception is a hash ring whose size grows with the
-//! instance count (see docs/mesh.md).
+//! Envoy and the gRPC libraries accept different fields and interpret them differently. Comments explain
+//! wherever the code accounts for such a difference. A cluster resource must not depend on the service's
+//! instances, because Envoy drains its connections whenever a cluster changes. The only exception is a hash
+//! ring whose size grows with the instance count (see docs/mesh.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -19,11 +19,11 @@ use super::names::{ALL_ROUTES, ClusterName};
 
 /// The request header that carries the hash key, for policies that balance by key.
 pub const KEY_HEADER: &str = "quorate-key";
-/// Circuit breaker limit on a client's in-flight requests to a service. It is set explicitly because clients
-/// default to 1,024.
+/// Circuit breaker limit on a client's in-flight requests to a service. It is set high to override the
+/// clients' default limit of only 1,024.
 const IN_FLIGHT_MAX: u32 = 1_000_000;
-/// Failure percentage at which gRPC clients eject an endpoint. They do not support ejection by consecutive
-/// failures.
+/// Percentage of failed requests at which gRPC clients eject an endpoint. A percentage is used because gRPC
+/// clients do not support ejection after a number of consecutive failures.
 const FAILURE_PERCENT: u32 = 50;
 
 /// The xDS resource types, in the order in which updates must be sent.
@@ -259,8 +259,9 @@ pub fn cluster(seen: &ServiceView<'_>, part: &ClusterName, client_info: &ClientI
         ..xds::Cluster::default()
     };
     if !client_info.is_envoy && is_keyed(policy) {
-        // Use the legacy ring hash fields, which all gRPC clients support. The Node.js client parses the
-        // sizes in `load_balancing_policy` as strings and rejects them.
+        // Use the legacy ring hash fields, which all gRPC clients support. The newer `load_balancing_policy`
+        // field does not work with the Node.js client, which parses the ring sizes in it as strings and
+        // rejects them.
         let size = seen.service.ring().ring.size();
         let (minimum_ring_size, maximum_ring_size) = (Some(size.min), Some(size.max));
         cluster.lb_policy = xds::LbPolicy::RingHash.into();
@@ -409,7 +410,8 @@ pub fn assignment(
     (xds::ClusterLoadAssignment { cluster_name: part.to_string(), endpoints }, left_out)
 }
 
-/// Groups instances into localities so that weights work in clients that honour only locality weights.
+/// Groups instances into localities. Some clients honour only locality weights, so the grouping expresses
+/// instance weights as locality weights.
 mod xds_locality {
     use quorate_core::registry::{Balancing, Instance, Policy};
     use quorate_proto::xds;
@@ -426,17 +428,20 @@ mod xds_locality {
         }
     }
 
-    /// Returns `((locality, share), endpoint_weight)` for an instance. `share` is what each endpoint adds to
-    /// the locality's weight, and 0 gives the whole locality weight 1. An `endpoint_weight` of 0 means unset.
+    /// Returns `((locality, share), endpoint_weight)` for an instance. The locality's weight is `share` times
+    /// its number of endpoints, or 1 if `share` is 0. An `endpoint_weight` of 0 means that the endpoint's
+    /// weight is left unset.
     pub fn of(instance: &Instance, policy: &Policy) -> ((LocalityKey, u32), u32) {
         let at = &instance.locality;
         let locality_key = |sub_zone: String| LocalityKey(at.region.clone(), at.zone.clone(), sub_zone);
         match policy.balancing {
-            // gRPC multiplies locality and endpoint weights, so put the whole ring in one locality.
+            // gRPC multiplies each endpoint's weight by its locality's weight, which would distort the hash
+            // ring. So put all instances in one locality of weight 1.
             Balancing::RingHash | Balancing::Maglev => {
                 ((LocalityKey(String::new(), String::new(), "ring".into()), 0), instance.weight)
             }
-            // gRPC ignores endpoint weights here, so group endpoints of equal weight into one locality.
+            // With these algorithms, gRPC honours only locality weights. So give each distinct instance
+            // weight its own locality.
             Balancing::WeightedRoundRobin | Balancing::WeightedRandom => {
                 let sub_zone = format!("{}w{}", at.sub_zone, instance.weight);
                 ((locality_key(sub_zone), instance.weight), instance.weight)

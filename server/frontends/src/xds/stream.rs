@@ -24,11 +24,12 @@ use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use quorate_discovery::Discovery;
 use quorate_discovery::directory::RegistryChange;
 
-/// Key in the node metadata whose value lists, comma-separated, the namespaces that an Envoy receives.
+/// The node metadata key with which an Envoy selects the namespaces whose services it receives. The value is
+/// a comma-separated list.
 const NAMESPACES: &str = "namespaces";
 
-/// A response larger than this is split into several messages, if the protocol allows it. This saves memory,
-/// because a connection keeps a buffer the size of its largest message.
+/// A response larger than this many bytes is split into several messages, if the protocol allows it. This
+/// saves memory, because a connection keeps a buffer the size of its largest message.
 const MESSAGE_BYTES: usize = 32 << 10;
 
 /// A discovery request, independent of the protocol variant.
@@ -57,8 +58,8 @@ pub struct XdsResponse {
     removed: Vec<String>,
 }
 
-/// Splits resources into messages of about [`MESSAGE_BYTES`]. Always returns at least one, which may be
-/// empty.
+/// Splits resources into messages of about [`MESSAGE_BYTES`] each. Without resources, returns one empty
+/// message.
 fn split_into_messages(resources: Vec<(String, u64, Any)>) -> Vec<Vec<(String, u64, Any)>> {
     let (mut parts, mut bytes) = (vec![Vec::new()], 0);
     for resource in resources {
@@ -167,11 +168,11 @@ impl Variant for Delta {
 /// The services that may have changed since the last response of one resource type.
 #[derive(Debug, Default)]
 struct Dirty {
-    /// All resources must be checked.
+    /// Whether any service may have changed, so that all resources must be checked.
     is_all: bool,
     /// Services whose instances may have changed.
     services: BTreeSet<ServiceName>,
-    /// Services whose clusters and routes may have changed as well.
+    /// Services whose cluster and route resources may have changed, not only their instances.
     shapes: BTreeSet<ServiceName>,
 }
 
@@ -306,9 +307,9 @@ impl<V: Variant> XdsStream<V> {
             }
         };
         let change = change.map_err(|TooManyNames| {
-            let why =
+            let message =
                 format!("a client may subscribe to at most {NAMES_MAX} {} resources by name", kind.name());
-            Status::new(Code::ResourceExhausted, why)
+            Status::new(Code::ResourceExhausted, message)
         })?;
         self.client.record_subscriptions(kind, subscriptions.names.len());
         if change.is_first || change.is_new {
@@ -427,9 +428,10 @@ impl<V: Variant> XdsStream<V> {
             return (names.into_iter().collect(), true);
         }
         let mut hit: BTreeSet<String> = match kind {
-            // A listener only points to its routes, so it never changes.
+            // A listener resource contains only the name of its route configuration, so it never changes.
             Kind::Listener => BTreeSet::new(),
-            // The all-services route depends on every service. No route depends on individual instances.
+            // The route configuration that covers all services must be rebuilt when any service's routing
+            // changes. Changes that affect only instances never alter a route.
             Kind::Route if !dirty.shapes.is_empty() && subscribed.names.contains(ALL_ROUTES) => {
                 std::iter::once(ALL_ROUTES.to_owned()).chain(subscribed.of_services(&dirty.shapes)).collect()
             }

@@ -25,9 +25,10 @@ pub struct Subscriptions {
 /// The effect of a request on the subscriptions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// This is the first request for the type. It always gets a response, even an empty one.
+    /// Whether this is the client's first request for the resource type. A first request always gets a
+    /// response, even an empty one.
     pub is_first: bool,
-    /// The request changed the subscriptions.
+    /// Whether the request changed the subscriptions.
     pub is_new: bool,
 }
 
@@ -36,8 +37,8 @@ pub struct Change {
 pub struct TooManyNames;
 
 impl Subscriptions {
-    /// Replaces the subscriptions with `names` (state-of-the-world protocol). `*` is a wildcard. So is an
-    /// empty list, unless the client has named resources before.
+    /// Replaces the subscriptions with `names` (state-of-the-world protocol). The name `*` subscribes to all
+    /// resources. An empty list also does, unless the client has subscribed by name before.
     ///
     /// # Errors
     /// [`TooManyNames`] if there are more than [`NAMES_MAX`] names.
@@ -121,12 +122,14 @@ impl Subscriptions {
     }
 }
 
-/// Returns the valid resource names of a service. The default namespace is optional.
+/// Returns the resource names that refer to `service`. A service in the default namespace has two: with and
+/// without the namespace.
 fn spellings(service: &ServiceName) -> BTreeSet<String> {
     [service.to_string(), format!("{}/{}", service.namespace(), service.service())].into()
 }
 
-/// Yields `exact`, if present, and then the `name@release` entries at the start of a sorted iterator.
+/// Yields `exact` if present, then the leading items of the sorted iterator `following` that have the form
+/// `name@release`.
 fn with_releases<'a>(
     exact: Option<&'a String>,
     following: impl Iterator<Item = &'a String> + 'a,

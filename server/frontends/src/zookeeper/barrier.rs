@@ -1,9 +1,10 @@
 //! Holds back a session's responses unless the leader has recently confirmed one of its heartbeats.
 //!
-//! A ZooKeeper client trusts its session for two thirds of the timeout after each response or event. The leader
-//! keeps the session for the whole timeout after each heartbeat. So nothing may be sent once the last confirmed
-//! heartbeat is a third of the timeout old: the client then notices before its session can expire, even if the
-//! closing of the connection never reaches it.
+//! A ZooKeeper client assumes that its session is alive for two thirds of the session timeout after each
+//! response or event. The leader keeps the session for the whole timeout after each heartbeat. So nothing may
+//! be sent once the last confirmed heartbeat is older than a third of the timeout. This guarantees that the
+//! client stops relying on its session before the session can expire, even if it never learns that the
+//! connection was closed.
 
 use std::time::Duration;
 
@@ -27,9 +28,9 @@ impl ResponseBarrier {
         self.confirmed_at.borrow().elapsed() < self.third
     }
 
-    /// Waits until a response may be sent. Returns false if the connection must close instead: the session
-    /// has detached from it, or another third of the timeout has passed, which leaves the client the last
-    /// third to reconnect.
+    /// Waits until a response may be sent, for at most a third of the session timeout. That limit leaves the
+    /// client time to reconnect. Returns false if the wait times out or the session has detached; the
+    /// connection must then close.
     pub(super) async fn wait_open(&mut self) -> bool {
         let third = self.third;
         self.is_open()

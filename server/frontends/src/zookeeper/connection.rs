@@ -98,12 +98,14 @@ async fn open<R, W>(
     let seen = Zxid(connect_request.last_zxid_seen.max(0).unsigned_abs());
     let is_from_elsewhere = connect_request.resume().is_some() && is_ahead_of_cluster(&frontend, seen).await;
     let connect = Connect {
-        // A client that comes from another cluster must be told that its session has expired before it opens
-        // a new one, so its last seen zxid is ignored.
+        // A client of another cluster may have seen a higher zxid than this cluster has, and would be
+        // rejected for that. Ignore its zxid, so that it learns that its session has expired and opens a new
+        // one.
         resume: connect_request.resume(),
         timeout_ms: u32::try_from(connect_request.timeout_ms).unwrap_or(0),
         last_zxid_seen: if is_from_elsewhere { Zxid(0) } else { seen },
-        // ZooKeeper's protocol never replays responses from an earlier connection.
+        // Mark all earlier writes as acknowledged, because ZooKeeper's protocol never replays responses from
+        // an earlier connection.
         acknowledged: WriteNumber(u64::MAX),
         identities: identities.clone(),
     };
@@ -125,8 +127,8 @@ async fn open<R, W>(
     let session_timeout = Duration::from_millis(attachment.timeout_ms.into());
     let mut barrier = ResponseBarrier::new(connection.confirmed_at.clone(), session_timeout);
     if !barrier.is_open() {
-        // Attaching was slow, and the connect response restarts the client's timer like any other response,
-        // so touch the session first.
+        // Attaching took so long that the session's last confirmed heartbeat is too old to send a response.
+        // The connect response also restarts the client's session timer, so send a heartbeat first.
         frontend.coordinator.touch(attachment.session, attachment.epoch);
     }
     if !barrier.wait_open().await {
@@ -151,12 +153,12 @@ async fn is_ahead_of_cluster(frontend: &ZooKeeperFrontend, seen: Zxid) -> bool {
     is_ahead() && frontend.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
 }
 
-/// Opens or resumes the session. The client waits during an election. A stale member rejects it, so that it tries
-/// another member.
+/// Opens or resumes the session, retrying while a leader is being elected. Fails on a stale member, so that
+/// the client tries another member.
 async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Connection, Error> {
     loop {
         match frontend.coordinator.connect(connect.clone()).await {
-            // The connection to the leader was lost. Attaching again is harmless.
+            // The connection to the leader was lost. Retry, since attaching a session twice is harmless.
             Err(error)
                 if error.kind == ErrorKind::Unavailable
                     && frontend.coordinator.serving() == Serving::Current =>
@@ -262,7 +264,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 
 struct RequestReader<R> {
     frontend: ZooKeeperFrontend,
-    /// Counters of all ZooKeeper clients, and of this connection.
+    /// The traffic counters to update: the totals for all ZooKeeper clients, and those of this connection.
     counters: [Arc<Traffic>; 2],
     frames: Frames<R>,
     inbox: InboxSender,
@@ -270,7 +272,8 @@ struct RequestReader<R> {
     attachment: Attachment,
     submitted: WriteNumber,
     identities: Vec<Identity>,
-    /// The connection closes after an already pending response, so no more requests are processed.
+    /// Whether a pending request's response will close the connection. If so, no further requests are
+    /// processed.
     is_over: bool,
 }
 
@@ -289,8 +292,9 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
                 return "the session has ended";
             }
             if self.is_over {
-                // The writer stops after the last response. If the client disconnects without waiting for it,
-                // the reader stops after a grace period.
+                // Discard further input. Normally the writer sends the last response and then cancels this
+                // task. If the client disconnects without reading that response, give the writer a grace
+                // period and then stop.
                 while self.frames.next().await.is_some() {}
                 sleep(CLOSE_TIMEOUT).await;
                 if is_close {
@@ -369,8 +373,8 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
         }
     }
 
-    /// Runs a membership change, which can take a long time. The client's later requests and pings are not
-    /// read meanwhile, so this touches the session to keep it alive.
+    /// Runs a membership change, which can take a long time. The client's pings are not read meanwhile, so
+    /// this function sends heartbeats to keep the session alive.
     async fn reconfigure(&self, decoded: &ReconfigRequest) -> Result<(), Error> {
         let Attachment { session, epoch, timeout_ms, .. } = self.attachment;
         let mut changing = std::pin::pin!(async {
@@ -424,8 +428,9 @@ struct ResponseWriter<W> {
     zxid: u64,
 }
 
-/// Splits encoded messages into socket writes: a single write without TLS, or one TLS record per message, as
-/// ZooKeeper does. Some clients read one message and then poll the socket, even if the record held more.
+/// Splits encoded messages into socket writes. Without TLS, all messages form one write. With TLS, each
+/// message gets its own TLS record, as in ZooKeeper. Some clients read one message and then wait on the
+/// socket, so they would miss further messages in the same record.
 fn records(messages: &[u8], is_encrypted: bool) -> impl Iterator<Item = &[u8]> {
     let mut rest = messages;
     std::iter::from_fn(move || {
@@ -439,8 +444,8 @@ fn records(messages: &[u8], is_encrypted: bool) -> impl Iterator<Item = &[u8]> {
 impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
     async fn run(mut self) {
         let mut out = BytesMut::new();
-        // Bound the time after the outbox closes: a client that stops reading would otherwise block a write
-        // forever.
+        // Once the outbox has closed, allow only `CLOSE_TIMEOUT` for the remaining writes. Otherwise a client
+        // that stops reading would block this task forever.
         let signal = self.outbox.signal();
         let mut close_deadline = std::pin::pin!(async move {
             signal.closed().await;
@@ -450,8 +455,9 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
             if taken.is_empty() {
                 return;
             }
-            // A client that is closing its session no longer relies on it, and the leader may never confirm
-            // another heartbeat, so send the responses anyway.
+            // If the barrier stays shut, close the connection. The exception is a client that is closing its
+            // session: it no longer relies on the session, and no further heartbeat may be confirmed, so send
+            // its responses anyway.
             if !self.barrier.wait_open().await && !self.pending.is_closing() {
                 break;
             }
@@ -528,8 +534,8 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
         self.zxid
     }
 
-    /// Pops the oldest pending request and records its latency. On `None` the caller closes the connection,
-    /// because later responses would be matched to the wrong requests.
+    /// Pops the oldest pending request and records its latency. Returns `None` if no request is pending. The
+    /// caller must then close the connection, because later responses would be matched to the wrong requests.
     fn next_pending(&self) -> Option<PendingRequest> {
         let request = self.pending.take()?;
         self.counters.iter().for_each(|counter| counter.record_latency(request.since.elapsed()));

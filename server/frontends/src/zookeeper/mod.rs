@@ -1,7 +1,7 @@
 //! The ZooKeeper frontend: serves unmodified ZooKeeper clients.
 //!
 //! - [`connection`] serves one client, from handshake to close;
-//! - [`read_only`] serves a client that accepts a member without a quorum;
+//! - [`read_only`] serves clients that allow read-only mode, while this member cannot reach a quorum;
 //! - `barrier` holds back responses that would let a client trust its session for too long;
 //! - [`requests`] and [`replies`] convert between wire records and core types, using the codec in
 //!   [`quorate_proto::zookeeper`];
@@ -119,7 +119,7 @@ pub async fn serve(frontend: ZooKeeperFrontend, listener: TcpListener, acceptor:
                         served.await;
                     });
                 } else {
-                    tracing::warn!(%address, limit = frontend.connections.per_address_max, "too many connections from one address");
+                    tracing::warn!(%address, limit = frontend.connections.per_address_max, "too many connections from one address; rejected a ZooKeeper client");
                 }
             }
             Some(_) = serving.join_next(), if !serving.is_empty() => {}
@@ -152,7 +152,8 @@ async fn accept(
     }
 }
 
-/// Takes boxed socket halves, so that the protocol code is not compiled separately for TLS and plaintext.
+/// Serves one connection. The socket halves are boxed, so that the protocol code is compiled once instead of
+/// separately for TLS and plaintext.
 async fn serve_connection(
     frontend: ZooKeeperFrontend,
     reader: Box<dyn AsyncRead + Unpin + Send + Sync>,
@@ -184,7 +185,7 @@ pub struct ConnectionInfo {
     pub address: SocketAddr,
     /// The attached session.
     pub session: SessionId,
-    /// The session's timeout.
+    /// The session's timeout, in milliseconds.
     pub timeout_ms: u32,
     /// When the session was attached to this connection.
     pub since: Instant,

@@ -13,7 +13,7 @@ use super::requests::ResponseType;
 pub(super) struct PendingRequest {
     pub xid: i32,
     pub response_type: ResponseType,
-    /// The connection closes after this response.
+    /// Whether the connection closes after the response to this request.
     pub is_last: bool,
     /// The zxid to send instead of the real one: 0 for an authentication, −1 for an unknown operation.
     pub zxid: Option<i64>,

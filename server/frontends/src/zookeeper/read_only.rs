@@ -1,9 +1,10 @@
-//! ZooKeeper's read-only mode, for clients that accept a member without a quorum. Reads return this member's
-//! last known state, and writes are rejected.
+//! ZooKeeper's read-only mode, which clients can opt into for when this member cannot reach a quorum. Reads
+//! return this member's last known state, and writes are rejected.
 //!
-//! Watches are not registered. The connection closes when this member is current again, and the client
-//! registers its watches on its next connection. The session is local to this connection, unless the client
-//! resumes one that this member knows. Such a session continues to exist, but is not attached.
+//! Watches are not registered. The connection closes once this member has caught up again, and the client
+//! registers its watches on its next connection. A new session exists only on this connection and is not
+//! replicated. A client may also resume a replicated session that this member knows; that session is neither
+//! attached to the connection nor closed with it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -34,7 +35,7 @@ const FIRST_SESSION: u64 = 0x7f00_0000_0000_0000;
 
 static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);
 
-/// Serves reads until the client leaves or the quorum is back.
+/// Serves reads until the client disconnects or this member can reach a quorum again.
 pub(super) async fn serve<R, W>(
     frontend: ZooKeeperFrontend,
     mut frames: Frames<R>,
@@ -50,7 +51,8 @@ pub(super) async fn serve<R, W>(
         return;
     }
     let (session, password) = match connect_request.resume() {
-        // An earlier read-only session ended with its connection and had no state, so start a new one.
+        // The client is resuming a read-only session. Such a session ends with its connection and has no
+        // state, so start a new one.
         Some((session, _)) if session.0 >= FIRST_SESSION => new_session(),
         // If the session is unknown here, close without reporting expiry: other members may know it, and only
         // a quorum can decide that it has expired.
@@ -159,5 +161,5 @@ impl ReadOnlySession {
 }
 
 fn no_quorum() -> Error {
-    Error::new(ErrorKind::NotReadOnly, "this member has no quorum")
+    Error::new(ErrorKind::NotReadOnly, "this member cannot reach a quorum and serves only reads")
 }

@@ -5,9 +5,9 @@
 //! ```
 //!
 //! The first port is for peers and the second for gRPC clients, as in zoo.cfg. The part after the semicolon
-//! is stored only for clients to read. Checks run in ZooKeeper's order: the version, the syntax, then the
-//! permission to write /zookeeper/config. Unlike in ZooKeeper, member ids are never reused, and a voter
-//! cannot be demoted to an observer.
+//! is only published in /zookeeper/config for clients to read. Checks run in ZooKeeper's order: the version,
+//! the syntax, then the permission to write /zookeeper/config. Unlike in ZooKeeper, member ids are never
+//! reused, and a voter cannot be demoted to an observer.
 //!
 //! [`quorate_admin::membership`] performs the change.
 
@@ -37,7 +37,7 @@ pub struct ServerSpec {
     peer: String,
     client: String,
     votes: bool,
-    /// The text after the semicolon.
+    /// The address for ZooKeeper clients, which follows the semicolon in the `server.N` line.
     clients: String,
 }
 
@@ -48,7 +48,8 @@ pub struct ServerSpec {
 /// - `BadVersion` if the request names a configuration version other than the current one;
 /// - `BadArguments` if the request is malformed or the change is not allowed;
 /// - `NoAuth` if the caller lacks permission;
-/// - `NewConfigNoQuorum` if a new voter does not catch up, or the new voters have no reachable quorum.
+/// - `NewConfigNoQuorum` if a new voter does not catch up, or too few of the resulting voters are reachable
+///   to form a quorum.
 pub async fn change(
     frontend: &ZooKeeperFrontend,
     identities: &[Identity],
@@ -63,7 +64,10 @@ pub async fn change(
     let published = frontend.coordinator.with_state(State::published_members);
     let version = published_version(published.as_bytes()).and_then(|version| i64::try_from(version).ok());
     if request.version != -1 && Some(request.version) != version {
-        return Err(Error::new(ErrorKind::BadVersion, "the membership has changed since the given version"));
+        return Err(Error::new(
+            ErrorKind::BadVersion,
+            "reconfig rejected: the given version is not the current version of /zookeeper/config",
+        ));
     }
     let members = frontend.admin.members();
     let (joining, leaving) = plan(request, &members)?;
@@ -82,8 +86,8 @@ async fn apply_change(
     leaving: BTreeSet<u64>,
 ) -> Result<(), Error> {
     let admin = &frontend.admin;
-    // Check that new voters are reachable before adding them, because an id that was once a member cannot be
-    // reused.
+    // Check that new voters are reachable before adding any. Member ids cannot be reused, so adding a member
+    // at a wrong address would waste its id.
     for (id, server) in &joining {
         if server.votes
             && !members.iter().any(|member| member.id.0 == *id)
@@ -111,14 +115,16 @@ async fn apply_change(
             match timeout(PROMOTE_TIMEOUT, promotion).await {
                 Ok(promoted) => promoted?,
                 Err(_) => {
-                    let detail = format!("server.{id} has not caught up with the leader in time");
+                    let detail = format!(
+                        "cannot promote server.{id} to a voter: it did not catch up with the leader in time"
+                    );
                     return Err(Error::new(ErrorKind::NewConfigNoQuorum, detail));
                 }
             }
         }
     }
-    // Add members first, then remove unreachable ones, then the rest. In this order, every step has a quorum
-    // if the final membership has one.
+    // New members were added above. Now remove the unreachable members first, and the reachable ones last.
+    // That way every intermediate membership has a quorum if the final one does.
     for id in leaving.intersection(&unreachable).chain(leaving.difference(&unreachable)) {
         admin.change_membership(MembershipChange::Remove { member: *id }).await?;
     }
@@ -128,7 +134,7 @@ async fn apply_change(
     if learnt.await.is_err() {
         return Err(Error::new(
             ErrorKind::OutcomeUnknown,
-            "the membership has changed, but this member has not learned of it yet",
+            "the membership change succeeded, but this member timed out waiting to apply it",
         ));
     }
     let clients: BTreeMap<u64, String> =
@@ -136,7 +142,8 @@ async fn apply_change(
     admin.publish_members(&clients).await
 }
 
-/// Rejects a request as a whole, before its first step, if the resulting voters have no reachable quorum.
+/// Checks that a quorum of the voters that would remain after the change is reachable. It runs before the
+/// first step, so that a rejected request changes nothing.
 fn check_result(
     members: &[Member],
     joining: &BTreeMap<u64, ServerSpec>,
@@ -152,7 +159,8 @@ fn check_result(
     check_quorum(&voters, &(&voters - unreachable))
 }
 
-/// Returns the read of /zookeeper/config, whose result is also the response to `reconfig`.
+/// Returns the request that reads /zookeeper/config. A successful `reconfig` responds with the result of this
+/// read.
 pub fn configuration() -> ReadRequest {
     ReadRequest::Get { path: PUBLISHED.into(), watch: None }
 }
@@ -188,7 +196,7 @@ fn plan(
             let ids = ids.map(|id| id.parse().map_err(|_| bad(format!("{id:?} is not a valid server id"))));
             ids.collect::<Result<BTreeSet<u64>, Error>>()?
                 .into_iter()
-                // A member that leaves and joins in one request stays.
+                // A member that the request lists as both leaving and joining is not removed.
                 .filter(|id| known.contains_key(id) && !joining.contains_key(id))
                 .collect()
         }
@@ -218,14 +226,16 @@ fn plan(
     }
     let stay = known.values().filter(|member| member.is_voter && !leaving.contains(&member.id.0)).count();
     if stay == 0 {
-        return Err(bad("at least one current voter must remain".into()));
+        return Err(bad("the change would remove all current voters; at least one must remain".into()));
     }
     Ok((joining, leaving))
 }
 
 /// Parses `server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT`.
 pub fn parse(line: &str) -> Result<(u64, ServerSpec), Error> {
-    let wrong = || bad(format!("{line:?} is not server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT"));
+    let wrong = || {
+        bad(format!("invalid server entry {line:?}; expected server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT"))
+    };
     let (name, value) = line.split_once('=').ok_or_else(wrong)?;
     let id =
         name.strip_prefix("server.").and_then(|id| id.parse().ok()).filter(|id| *id > 0).ok_or_else(wrong)?;

@@ -15,7 +15,8 @@ use quorate_proto::zookeeper::records::{opcode, read_acl};
 /// The id shared by all watches of a connection. ZooKeeper's events identify a watch only by its path.
 const WATCH: WatchId = WatchId(0);
 
-/// Stands for invalid create flags. It is a mode with an impossible TTL, which the state machine rejects.
+/// A placeholder mode for a create request with invalid flags. Its TTL is out of range, so the state machine
+/// rejects the request.
 const INVALID_MODE: CreateMode = CreateMode::Ttl { ttl_ms: i64::MIN };
 
 /// The body that a successful response to a request contains.
@@ -45,11 +46,11 @@ pub enum ResponseType {
     Synced,
     /// Scheme and id of each identity.
     Identities,
-    /// An error code of 0, as `addWatch` returns.
+    /// A body that holds only the error code 0. `addWatch` responds with this.
     Zero,
-    /// One result per write operation. Holds their opcodes.
+    /// One result per write operation of a multi. The vector holds the operations' opcodes.
     Multi(Vec<i32>),
-    /// One result per read operation. Holds their opcodes.
+    /// One result per read operation of a multi. The vector holds the operations' opcodes.
     MultiRead(Vec<i32>),
 }
 
@@ -220,7 +221,8 @@ fn decode_body(
             ))
         }
         _ => {
-            let error = Error::new(ErrorKind::Unimplemented, format!("operation {code}"));
+            let error =
+                Error::new(ErrorKind::Unimplemented, format!("ZooKeeper opcode {code} is not supported"));
             Ok((DecodedRequest::Rejected(error, true), ResponseType::Empty))
         }
     }
@@ -261,8 +263,8 @@ fn read_create(code: i32, reader: &mut Reader) -> Result<Option<Create>, Malform
     Ok(path.map(|path| Create { path, data, acl, mode }))
 }
 
-/// Returns the mode of a create outside a multi, where the opcode rather than the flags decides whether the
-/// node is a container. In a multi, only the flags decide.
+/// Adjusts the mode of a create request that is not part of a multi. For such a request, the opcode, not the
+/// flags, decides whether the node is a container. Inside a multi, only the flags decide.
 fn mode_by_operation(code: i32, mode: CreateMode) -> CreateMode {
     match (code, mode) {
         (opcode::CREATE | opcode::CREATE2, CreateMode::Container) => CreateMode::Persistent,
@@ -352,7 +354,7 @@ mod tests {
             DecodedRequest::Write(Operation::Create(create)) => create.mode,
             DecodedRequest::Write(Operation::Multi(operations)) => match &operations[..] {
                 [MultiOperation::Create(create)] => create.mode,
-                other => panic!("{other:?}"),
+                other => panic!("expected a multi with a single create, got {other:?}"),
             },
             _ => return None,
         };

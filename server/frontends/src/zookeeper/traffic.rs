@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Counters that an operator can reset.
+/// Packet and latency counters, which an operator can reset with `crst` or `srst`.
 #[derive(Debug)]
 pub struct Traffic {
     received: AtomicU64,
