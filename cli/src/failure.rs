@@ -234,7 +234,7 @@ fn message_of(kind: ErrorKind) -> &'static str {
         TooLarge => "too large",
         Overloaded => "the cluster is overloaded",
         OutcomeUnknown => "the outcome is unknown: the request may or may not have taken effect",
-        WatchGap => "the requested events are no longer in the change log",
+        WatchGap => "the requested history is no longer retained",
         MemberBehind => "the member has not caught up with the cluster",
         Unavailable => "unavailable",
         Internal => "internal error on the member",
@@ -246,7 +246,7 @@ fn hint_of(kind: ErrorKind) -> Option<&'static str> {
     Some(match kind {
         NotEmpty => "use `delete -r` to delete the node and its children",
         NoAuth => "authenticate with --auth scheme:credential; `quorate acl get PATH` shows the node's ACL",
-        WatchGap => "watch without --since, and read the nodes again",
+        WatchGap => "omit --since or --version to start from the current state, and read it again",
         OutcomeUnknown => "check whether the request took effect before you try again",
         Unavailable => "`quorate cluster status` shows which members run",
         ReconfigInProgress => {

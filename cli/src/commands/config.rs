@@ -33,6 +33,7 @@ enum ConfigCommand {
     /// Set a value.
     #[command(alias = "set")] // the alias mirrors `quorate set`, which writes a node
     Put {
+        /// Name of the configuration value.
         name: String,
         /// The value. @FILE reads it from a file, and - from standard input.
         value: DataArgument,
@@ -45,6 +46,7 @@ enum ConfigCommand {
     /// Bytes that are not UTF-8, and control characters, are printed as escapes in a table and as base64 in
     /// JSON (field data_base64).
     Get {
+        /// Name of the configuration value.
         name: String,
         /// Print this revision.
         #[arg(long)]
@@ -56,11 +58,18 @@ enum ConfigCommand {
     /// List all configuration values.
     List,
     /// Print a value whenever it changes, until Ctrl-C.
-    Watch { name: String },
+    Watch {
+        /// Name of the configuration value.
+        name: String,
+    },
     /// List a value's revisions and their changes.
-    History { name: String },
+    History {
+        /// Name of the configuration value.
+        name: String,
+    },
     /// Export a value to a linked cluster. Exporting `orders` also exports `orders.*`.
     Export {
+        /// Name of the configuration value.
         name: String,
         /// Name of the importing cluster, as given by --as in its link.
         #[arg(long, value_name = "NAME")]
@@ -71,7 +80,9 @@ enum ConfigCommand {
     },
     /// Roll back to an earlier revision by writing its value as a new revision.
     Rollback {
+        /// Name of the configuration value.
         name: String,
+        /// Revision to restore.
         #[arg(long)]
         to: u32,
     },

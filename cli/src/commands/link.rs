@@ -36,9 +36,15 @@ enum LinkCommand {
     /// List the links with their state, and the exports to other clusters.
     List,
     /// Show a link's details, including any error and its remedy.
-    Show { name: String },
+    Show {
+        /// Name of the link.
+        name: String,
+    },
     /// Remove a link and the instances imported through it.
-    Remove { name: String },
+    Remove {
+        /// Name of the link.
+        name: String,
+    },
 }
 
 #[derive(Args, Debug)]

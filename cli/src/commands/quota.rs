@@ -39,11 +39,15 @@ enum QuotaCommand {
     /// Set limits for a subtree. Omitted limits are unchanged; `none` removes a limit.
     Set(SetArguments),
     /// Remove all limits from a subtree.
-    Delete { path: String },
+    Delete {
+        /// Path of the subtree that the quota limits.
+        path: String,
+    },
 }
 
 #[derive(Args, Debug)]
 struct SetArguments {
+    /// Path of the subtree that the quota limits.
     path: String,
     /// Maximum number of nodes.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]

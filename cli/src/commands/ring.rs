@@ -28,6 +28,7 @@ pub struct RingArguments {
 enum RingCommand {
     /// Show a service's ring.
     Show {
+        /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
         /// Show the ring of this version of the service.
@@ -39,8 +40,10 @@ enum RingCommand {
     },
     /// Show which instance owns each key.
     Locate {
+        /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
+        /// Keys to locate.
         #[arg(required = true)]
         keys: Vec<String>,
         /// Show this many instances for each key, the owner first.
@@ -58,6 +61,7 @@ enum RingCommand {
 /// Nothing is changed. The migration plan is for the ring algorithm, which the cluster uses.
 #[derive(Args, Debug)]
 struct SimulateArguments {
+    /// Service, as NAME or NAMESPACE/NAME.
     #[arg(value_parser = parse_service)]
     service: ServiceName,
     /// File with the keys, one per line.

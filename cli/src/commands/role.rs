@@ -46,6 +46,7 @@ enum RoleCommand {
     Revoke(Holder),
     /// Give a role permissions on a subtree.
     Allow {
+        /// Name of the role.
         #[arg(value_parser = role_name)]
         role: String,
         /// Any of c (create), d (delete), r (read), w (write) and a (admin), such as crw.
@@ -55,6 +56,7 @@ enum RoleCommand {
     },
     /// Remove a role's permissions on a subtree. A path without any role rule is protected by ACLs only.
     Disallow {
+        /// Name of the role.
         #[arg(value_parser = role_name)]
         role: String,
         #[command(flatten)]

@@ -21,7 +21,7 @@ pub struct Violations {
 
 impl fmt::Debug for Violations {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Verdicts").finish_non_exhaustive()
+        f.debug_struct("Violations").finish_non_exhaustive()
     }
 }
 

@@ -283,8 +283,7 @@ impl Inner {
     async fn check_unreachable(&self, member: u64) -> Result<(), Error> {
         match self.call_member(member, &PeerRequest::Status, PROBE_TIMEOUT).await {
             Ok(_) => Err(bad_arguments(format!(
-                "member {member} responds, so its disk is not lost; to replace it anyway, confirm that it is healthy \
-                 (quorate cluster replace --allow-healthy)"
+                "member {member} responds, so its disk is not lost; to replace it anyway, pass --allow-healthy"
             ))),
             Err(_) => Ok(()),
         }

@@ -18,7 +18,6 @@ pub fn install(as_json: bool, default_filter: &str) {
 
 /// Like [`install`], with an optional extra layer to which the log filter does not apply.
 pub fn install_with(extra: Option<ExtraLayer>, as_json: bool, default_filter: &str) {
-    let parse = |text: &str| text.parse::<Targets>();
     let chosen = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
     let filter = match chosen.as_deref().map(parse) {
         Some(Ok(filter)) => with_server_crates(filter),
@@ -44,6 +43,16 @@ pub fn install_with(extra: Option<ExtraLayer>, as_json: bool, default_filter: &s
     }
 }
 
+/// Parses a filter. `Targets` alone would take a misspelt level for a target, and then log nothing.
+fn parse(text: &str) -> Result<Targets, String> {
+    let filter = text.parse::<Targets>().map_err(|error| error.to_string())?;
+    let is_target = text.contains([',', '=', ':']) || text.starts_with("quorate") || text == "openraft";
+    match filter.default_level() {
+        None if !is_target => Err(format!("{text:?} is not a level")),
+        _ => Ok(filter),
+    }
+}
+
 /// Makes a log level that is set for the target `quorate_server` apply to all `quorate_*` crates.
 fn with_server_crates(filter: Targets) -> Targets {
     let level = filter.iter().find(|(target, _)| *target == "quorate_server").map(|(_, level)| level);
@@ -55,6 +64,14 @@ mod tests {
     use tracing::Level;
 
     use super::*;
+
+    #[test]
+    fn a_misspelt_level_is_rejected() {
+        assert!(parse("warning").is_err() && parse("verbose").is_err());
+        for valid in ["warn", "DEBUG", "off", "quorate_consensus", "openraft", "h2=trace", "info,hyper"] {
+            assert!(parse(valid).is_ok(), "{valid}");
+        }
+    }
 
     #[test]
     fn the_server_target_selects_all_its_crates() {

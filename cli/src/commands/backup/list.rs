@@ -99,7 +99,7 @@ fn render(style: &Style, document: &ListJson) -> String {
         ]);
     }
     let snapshots = document.snapshots.len();
-    let total = format!("{snapshots} snapshots, {} in total; times in UTC", size(document.bytes));
+    let total = format!("{snapshots} snapshot(s), {} in total; times in UTC", size(document.bytes));
     format!("{}{}", table.render(style), style.dim(&total))
 }
 

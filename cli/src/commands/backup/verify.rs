@@ -57,7 +57,7 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
         };
         let verdict = Style::good(style, "valid");
         format!(
-            "{verdict}: {snapshots} snapshots, {entries} entries; verified {digests} digests against the cluster{gaps}"
+            "{verdict}: {snapshots} snapshot(s), {entries} entries; verified {digests} digests against the cluster{gaps}"
         )
     })
 }

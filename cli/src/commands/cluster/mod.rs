@@ -153,7 +153,7 @@ fn settings_of(id: u64, addresses: &Addresses, members: &[MemberJson]) -> String
 /// Returns the steps that the operator performs on a new member's host.
 fn start_steps() -> Vec<String> {
     vec![
-        "On the new host, create quorate.toml (cluster_name must match the other members):".into(),
+        "On the new host, copy an existing member's quorate.toml, so that cluster_name, admin_access and TLS match, and set:".into(),
         "Start the member: quorated serve --config quorate.toml".into(),
     ]
 }

@@ -61,7 +61,7 @@ enum ExportTo {
 
 #[derive(Args, Debug)]
 struct MirrorArguments {
-    /// ZooKeeper servers, as comma-separated HOST:PORT.
+    /// ZooKeeper servers, as comma-separated HOST:PORT. Use --from to import and --to to export.
     #[arg(long, visible_alias = "to", value_name = "HOST:PORT")]
     from: String,
     /// Copy only this node and its descendants.

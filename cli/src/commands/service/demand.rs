@@ -14,6 +14,7 @@ use crate::failure::Outcome;
 /// A report expires after one minute, so repeat the command at shorter intervals while requests are waiting.
 #[derive(Args, Debug)]
 pub struct DemandArguments {
+    /// Service, as NAME or NAMESPACE/NAME.
     #[arg(value_parser = parse_service)]
     service: ServiceName,
     /// Number of waiting requests.

@@ -44,6 +44,7 @@ enum ServiceCommand {
     },
     /// Show a service's instances.
     Show {
+        /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
         /// Show only instances that can receive new requests.
@@ -59,8 +60,10 @@ enum ServiceCommand {
     Watch(watch::WatchArguments),
     /// Drain an instance: stop sending it new requests, and remove it after the drain window.
     Drain {
+        /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
+        /// Id of the instance.
         id: String,
         /// Remove the instance after this long. If omitted, the instance is not removed.
         #[arg(long, value_parser = parse_duration)]
@@ -68,24 +71,31 @@ enum ServiceCommand {
     },
     /// Put an instance into maintenance until `resume`.
     Maintenance {
+        /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
+        /// Id of the instance.
         id: String,
     },
     /// Return a draining instance, or one in maintenance, to service.
     Resume {
+        /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
+        /// Id of the instance.
         id: String,
     },
     /// Remove an instance, even if another client registered it.
     Deregister {
+        /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
+        /// Id of the instance.
         id: String,
     },
     /// Export a service to a linked cluster.
     Export {
+        /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
         /// Name of the importing cluster, as given by --as in its link.
@@ -323,7 +333,7 @@ async fn show(context: &mut Context, service: ServiceName, filter: v1::InstanceF
 }
 
 fn table_of(instances: &[InstanceJson]) -> Table {
-    let mut table = Table::new(&["ID", "ENDPOINT", "STATUS", "WEIGHT", "ZONE", "VERSION", "SESSION", "NOTE"]);
+    let mut table = Table::new(&["ID", "ENDPOINT", "STATUS", "WEIGHT", "ZONE", "RELEASE", "SESSION", "NOTE"]);
     for instance in instances {
         let meta = instance.metadata.iter().map(|(key, value)| format!("{key}={value}"));
         let stale = instance.stale.then(|| format!("cluster {} is unreachable", instance.cluster));

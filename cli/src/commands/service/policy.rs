@@ -21,6 +21,7 @@ use crate::values::parse_duration;
 /// another client changed the policy concurrently.
 #[derive(Args, Debug)]
 pub struct PolicyArguments {
+    /// Service, as NAME or NAMESPACE/NAME.
     #[arg(value_parser = parse_service)]
     service: ServiceName,
     /// Load balancing algorithm: round-robin, weighted-round-robin, random, weighted-random, least-request,

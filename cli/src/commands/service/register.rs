@@ -37,6 +37,7 @@ const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 /// is deregistered, and the cluster can check its health.
 #[derive(Args, Debug)]
 pub struct RegisterArguments {
+    /// Service, as NAME or NAMESPACE/NAME.
     #[arg(value_parser = parse_service)]
     service: ServiceName,
     /// The instance's id: a DNS label, unique within the service.

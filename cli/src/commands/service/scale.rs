@@ -15,6 +15,7 @@ use crate::output::table::{Cell, Table};
 /// Show how many instances an autoscaler would run now.
 #[derive(Args, Debug)]
 pub struct ScaleArguments {
+    /// Service, as NAME or NAMESPACE/NAME.
     #[arg(value_parser = parse_service)]
     service: ServiceName,
     /// Only preview the result. This flag is required, because quorate itself never starts or stops

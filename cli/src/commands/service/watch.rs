@@ -18,6 +18,7 @@ use crate::outage::Outage;
 /// The watch resumes after an outage of any length and prints the changes that it missed.
 #[derive(Args, Debug)]
 pub struct WatchArguments {
+    /// Service, as NAME or NAMESPACE/NAME.
     #[arg(value_parser = parse_service)]
     service: ServiceName,
     /// Stop after this many lines.

@@ -53,7 +53,7 @@ pub fn run(arguments: InspectArguments, context: &mut Context) -> Outcome {
     };
     context.output.show(&document, |style| {
         let volume =
-            format!("{} ({} records, {} chunks)", size(document.bytes), document.records, document.chunks);
+            format!("{} (records: {}, chunks: {})", size(document.bytes), document.records, document.chunks);
         let verdict = Cell::text("valid: all checksums and the digest match").painted(Style::good);
         let mut facts = vec![("file", Cell::text(&document.file).painted(Style::bold)), ("state", verdict)];
         let plain = [

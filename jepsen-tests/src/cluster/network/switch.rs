@@ -169,10 +169,8 @@ fn serve(shared: &Shared) {
         for ((from, device), is_readable) in taps.iter().zip(readable) {
             while is_readable && let Ok(length) = device.as_ref().read(&mut frame) {
                 if let Some(to) = destination(&frame[..length]) {
-                    let is_in_joint_consensus = *from != HARNESS && to != HARNESS;
-                    if is_in_joint_consensus
-                        && !lock(&shared.connections).admit((*from, to), &frame[..length])
-                    {
+                    let is_between_members = *from != HARNESS && to != HARNESS;
+                    if is_between_members && !lock(&shared.connections).admit((*from, to), &frame[..length]) {
                         continue;
                     }
                     let conditions = lock(&shared.routes).get(&(*from, to)).copied().unwrap_or_default();

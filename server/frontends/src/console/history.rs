@@ -110,15 +110,14 @@ pub async fn history(principal: Principal, query: HistoryQuery) -> JsonResult<Hi
     Ok(Json(HistoryJson { changes: found, before }))
 }
 
-fn parse(position: &str) -> Result<Position, Error> {
-    let numbers = position
-        .split_once('.')
-        .and_then(|(zxid, ordinal)| Some((zxid.parse().ok()?, ordinal.parse().ok()?)));
+fn parse(cursor: &str) -> Result<Position, Error> {
+    let numbers =
+        cursor.split_once('.').and_then(|(zxid, ordinal)| Some((zxid.parse().ok()?, ordinal.parse().ok()?)));
     let position = numbers.map(|(zxid, ordinal)| Position { zxid: Zxid(zxid), ordinal });
     position.ok_or_else(|| {
         Error::new(
             ErrorKind::BadArguments,
-            format!("before: invalid cursor {position:?}; use the one from the previous response"),
+            format!("before: invalid cursor {cursor:?}; use the one from the previous response"),
         )
     })
 }
