@@ -72,8 +72,8 @@ enum Command {
     Check {
         /// Path of the history.jsonl file.
         history: PathBuf,
-        /// Use this workload's checkers, without digest and availability. For histories that have no
-        /// run.json.
+        /// Check a history that has no run.json with this workload's checkers. The `digest` and
+        /// `availability` checkers are skipped.
         #[arg(long)]
         workload: Option<String>,
     },

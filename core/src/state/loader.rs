@@ -138,7 +138,7 @@ impl StateLoader {
             }
         }
         if state.acls.find_unused().is_some() {
-            return Err(LoadError::Inconsistent("an ACL is not referenced by any node or change"));
+            return Err(LoadError::Inconsistent("an ACL is not referenced by any node or change log entry"));
         }
         let ephemerals: Vec<(Slot, SessionId)> = state
             .tree

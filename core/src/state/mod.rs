@@ -82,7 +82,7 @@ pub struct State {
     cluster: ClusterRecord,
     tree: Tree,
     acls: AclTable,
-    /// The path permissions derived from the roles below [`crate::roles::ROOT`].
+    /// The path permissions derived from the role nodes stored under the path [`crate::roles::ROOT`].
     access: Access,
     /// The limits and session counts derived from the quota nodes.
     tenants: TenantTable,

@@ -114,7 +114,7 @@ pub struct Generator {
 }
 
 impl Generator {
-    /// Creates the generator for test case number `chapter`. `is_3_9` is true for ZooKeeper 3.9 or later.
+    /// Creates the generator for test case number `test_case`. `is_3_9` is true for ZooKeeper 3.9 or later.
     ///
     /// Otherwise the generator avoids these behaviours of ZooKeeper 3.8:
     /// - it does not support watcher types 4 and 5 in removeWatches;
@@ -123,13 +123,13 @@ impl Generator {
     /// - it counts writes that it could not decode;
     /// - it replaces a persistent watch with a one-shot watch on the same path;
     /// - it stops responding after a check outside a multi.
-    pub fn new(seed: u64, chapter: u64, is_3_9: bool) -> Generator {
-        let random = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ chapter);
+    pub fn new(seed: u64, test_case: u64, is_3_9: bool) -> Generator {
+        let random = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ test_case);
         Generator {
             random,
             sequential_paths: VecDeque::new(),
             is_3_9,
-            has_unreadable_nodes: is_3_9 && chapter % 2 == 1,
+            has_unreadable_nodes: is_3_9 && test_case % 2 == 1,
             is_in_multi: false,
         }
     }

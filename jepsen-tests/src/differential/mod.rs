@@ -1,18 +1,17 @@
 //! Sends the same requests to a real ZooKeeper and to Quorate, and finds differences.
 //!
-//! A seed generates chapters (test cases) of raw requests on a few sessions: pipelined, with watches, multis,
+//! A seed generates test cases (test cases) of raw requests on a few sessions: pipelined, with watches, multis,
 //! dropped and resumed sessions, and many deliberate errors. Each step runs on both servers before the next
 //! one. All output is compared: reply headers and records, Stats, events and their order relative to replies,
 //! and whether a connection is closed.
 //!
 //! - [`jute`] and [`wire`]: a small client that shares no code with the server;
 //! - [`request`]: requests and their replies; [`generator`] and `random_request`: generate them;
-//! - [`driver`]: the sessions on one server; [`compare`]: compares responses; [`chapter`]: one test case;
+//! - [`driver`]: the sessions on one server; [`compare`]: compares responses; [`test_case`]: one test case;
 //! - [`servers`]: starts both servers, unless their addresses are given.
 //!
 //! This code has no model of the tree: the real ZooKeeper is the reference.
 
-pub mod chapter;
 pub mod compare;
 pub mod driver;
 pub mod generator;
@@ -20,14 +19,15 @@ pub mod jute;
 mod random_request;
 pub mod request;
 pub mod servers;
+pub mod test_case;
 pub mod wire;
 
 use std::process::ExitCode;
 use std::time::Instant;
 
-use chapter::Chapter;
 use compare::Mapping;
 use servers::Servers;
+use test_case::TestCase;
 
 /// The options of the `differential` command.
 #[derive(Clone, Debug, clap::Args)]
@@ -38,9 +38,9 @@ pub struct Plan {
     /// Generate the requests from this seed.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Run only this chapter (test case).
+    /// Run only this test case (test case).
     #[arg(long)]
-    pub chapter: Option<u64>,
+    pub test_case: Option<u64>,
     /// Use the running ZooKeeper at this address, with superuser super:test. By default, Debian's ZooKeeper
     /// is started.
     #[arg(long, requires = "quorate")]
@@ -51,7 +51,7 @@ pub struct Plan {
     /// Start the ZooKeeper version whose jars are in this directory.
     #[arg(long, conflicts_with = "zookeeper")]
     pub zookeeper_jars: Option<std::path::PathBuf>,
-    /// Print every step, even in chapters without a difference.
+    /// Print every step, even in test cases without a difference.
     #[arg(long)]
     pub show: bool,
 }
@@ -92,17 +92,17 @@ fn run(plan: &Plan) -> Result<bool, Failure> {
     let started = Instant::now();
     let mut mapping = Mapping::default();
     let (mut requests, mut events, mut steps) = (0, 0, 0);
-    let chapters = plan.chapter.map_or(0..u64::MAX, |chapter| chapter..chapter + 1);
-    for number in chapters {
-        let mut chapter = Chapter::new(plan.seed, number, &servers, &mut mapping);
-        let result = chapter.execute()?;
+    let test_cases = plan.test_case.map_or(0..u64::MAX, |test_case| test_case..test_case + 1);
+    for number in test_cases {
+        let mut test_case = TestCase::new(plan.seed, number, &servers, &mut mapping);
+        let result = test_case.execute()?;
         if plan.show || result.difference.is_some() {
-            chapter.show_transcript();
+            test_case.show_transcript();
         }
         if let Some(difference) = result.difference {
-            println!("\nDIFFERENCE in chapter {number}, after {requests} equal requests: {difference}");
+            println!("\nDIFFERENCE in test case {number}, after {requests} equal requests: {difference}");
             println!(
-                "to reproduce: jepsen-tests differential --seed {} --chapter {number}   ({})",
+                "to reproduce: jepsen-tests differential --seed {} --test-case {number}   ({})",
                 plan.seed,
                 servers.describe()
             );

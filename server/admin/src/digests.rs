@@ -107,7 +107,7 @@ impl Comparison {
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
 /// The timeout of a digest request that must leave a member time to recompute its digest or to catch up.
 pub const RECOMPUTE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout of an interactive digest request, to which members respond with their stored digest.
+/// The timeout of an operator's request for the members' stored digests, which need no recomputation.
 pub const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ClusterAdmin {

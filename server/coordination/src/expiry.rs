@@ -164,8 +164,8 @@ impl Coordinator {
             }
             return;
         }
-        // Heartbeats may have been waiting for the quorum too, and may arrive a few batches later. Wait for
-        // them before expiring any session.
+        // While there was no quorum, the members could not deliver their clients' heartbeats. Give those
+        // heartbeats time to arrive before expiring any session.
         sleep(SESSION_TICK).await;
         let expiries =
             local.with_applied_state(|index, state| deadlines.mark_timed_out(index, state.sessions()));

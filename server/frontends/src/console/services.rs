@@ -155,7 +155,7 @@ pub struct PolicyQuery {
     service: String,
 }
 
-/// Updates the policy fields in [`PolicyJson`] and keeps all other fields.
+/// Updates a service's policy from a [`PolicyJson`] body. Policy fields that it lacks keep their values.
 pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes) -> JsonResult<WriteJson> {
     let changed: PolicyJson = serde_json::from_slice(&changed)
         .map_err(|error| bad_arguments(format!("invalid policy: {error}")))?;

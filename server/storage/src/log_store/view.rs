@@ -113,7 +113,7 @@ impl View {
         Ok(())
     }
 
-    /// Applies a purge to the view before it is written.
+    /// Hides the entries up to `upto` from readers, before the purge is written to disk.
     pub fn purge(&mut self, upto: LogId) {
         if self.state.purge(upto) {
             while self.cache.front().is_some_and(|entry| entry.log_id.index <= upto.index) {

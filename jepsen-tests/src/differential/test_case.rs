@@ -1,7 +1,7 @@
-//! A chapter is one test case: a few hundred steps generated from a seed, starting and ending with an empty
+//! A test case is one test case: a few hundred steps generated from a seed, starting and ending with an empty
 //! tree.
 //!
-//! Each chapter can be replayed on its own, because it leaves nothing behind except counters that both
+//! Each test case can be replayed on its own, because it leaves nothing behind except counters that both
 //! servers share.
 
 use super::Failure;
@@ -11,16 +11,16 @@ use super::generator::{Generator, Step};
 use super::request::{Field, Request};
 use super::servers::Servers;
 
-/// The number of random steps per chapter, excluding setup and cleanup.
+/// The number of random steps per test case, excluding setup and cleanup.
 const STEPS: usize = 150;
 /// The superuser's credential.
 const SUPERUSER: &[u8] = b"super:test";
 /// The nodes that exist in an empty tree.
 const SYSTEM_NODES: [&str; 3] = ["/zookeeper", "/zookeeper/config", "/zookeeper/quota"];
 
-/// The result of running one test case ([`Chapter`]) against both servers.
+/// The result of running one test case ([`TestCase`]) against both servers.
 #[derive(Debug, Default)]
-pub struct ChapterResult {
+pub struct TestCaseResult {
     /// The number of requests to which ZooKeeper and Quorate responded identically.
     pub requests: u64,
     /// The number of watch events that ZooKeeper and Quorate both sent.
@@ -32,16 +32,16 @@ pub struct ChapterResult {
 }
 
 /// One test case, executed step by step against both servers.
-pub struct Chapter<'a> {
+pub struct TestCase<'a> {
     generator: Generator,
     zookeeper: ServerDriver,
     quorate: ServerDriver,
     mapping: &'a mut Mapping,
     transcript: Vec<String>,
-    result: ChapterResult,
+    result: TestCaseResult,
 }
 
-/// The reason why a chapter stopped early: the servers differ, or one of them failed.
+/// The reason why a test case stopped early: the servers differ, or one of them failed.
 enum End {
     Difference(String),
     Failure(Failure),
@@ -53,21 +53,21 @@ impl From<Failure> for End {
     }
 }
 
-impl<'a> Chapter<'a> {
+impl<'a> TestCase<'a> {
     /// Prepares test case `number` of the series that `seed` generates, without running it.
-    pub fn new(seed: u64, number: u64, servers: &Servers, mapping: &'a mut Mapping) -> Chapter<'a> {
-        Chapter {
+    pub fn new(seed: u64, number: u64, servers: &Servers, mapping: &'a mut Mapping) -> TestCase<'a> {
+        TestCase {
             generator: Generator::new(seed, number, servers.is_3_9()),
             zookeeper: ServerDriver::new("ZooKeeper", &servers.zookeeper),
             quorate: ServerDriver::new("Quorate", &servers.quorate),
             mapping,
             transcript: Vec::new(),
-            result: ChapterResult::default(),
+            result: TestCaseResult::default(),
         }
     }
 
-    /// Runs the chapter until it ends or the servers differ.
-    pub fn execute(&mut self) -> Result<ChapterResult, Failure> {
+    /// Runs the test case until it ends or the servers differ.
+    pub fn execute(&mut self) -> Result<TestCaseResult, Failure> {
         match self.execute_all() {
             Ok(()) => {}
             Err(End::Difference(difference)) => self.result.difference = Some(difference),
@@ -162,7 +162,9 @@ impl<'a> Chapter<'a> {
             for name in names(&items) {
                 let child = format!("{prefix}/{name}");
                 if to_delete.len() > 100_000 {
-                    return Err(End::Difference("cleanup found more nodes than a chapter can create".into()));
+                    return Err(End::Difference(
+                        "cleanup found more nodes than a test case can create".into(),
+                    ));
                 }
                 to_delete.push(child);
             }
