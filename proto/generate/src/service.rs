@@ -20,7 +20,10 @@ fn client(service: &Service) -> Result<String, std::fmt::Error> {
     let name = &service.name;
     writeln!(out, "/// The client of {name}.")?;
     writeln!(out, "pub mod {}_client {{ use crate::rpc::prelude::*;", snake(name))?;
-    writeln!(out, "/// Marker type that selects this service for [`Client`].\n#[derive(Debug)] pub enum {name}Methods {{}}")?;
+    writeln!(
+        out,
+        "/// Marker type that selects this service for [`Client`].\n#[derive(Debug)] pub enum {name}Methods {{}}"
+    )?;
     out.push_str(&doc(&service.comments));
     writeln!(out, "pub type {name}Client<T> = Client<{name}Methods, T>;")?;
     writeln!(out, "impl<T> Client<{name}Methods, T> where T: GrpcService<Body>, T::Error: Into<StdError>,")?;
