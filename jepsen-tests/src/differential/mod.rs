@@ -7,7 +7,7 @@
 //!
 //! - [`jute`] and [`wire`]: a small client that shares no code with the server;
 //! - [`request`]: requests and their replies; [`generator`] and `random_request`: generate them;
-//! - [`driver`]: the sessions on one server; [`compare`]: compares responses; [`test_case`]: one test case;
+//! - [`driver`]: the sessions on one server; [`compare`]: compares responses; [`test_case`](mod@test_case): one test case;
 //! - [`servers`]: starts both servers, unless their addresses are given.
 //!
 //! This code has no model of the tree: the real ZooKeeper is the reference.
