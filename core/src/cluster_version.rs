@@ -13,10 +13,10 @@ use std::fmt;
 use crate::command::{Command, Operation};
 
 /// The newest cluster version that this build supports. All older versions are supported too.
-pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(2);
+pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(3);
 
 /// The release that introduced each cluster version, starting with version 1.
-const RELEASES: [&str; NEWEST_VERSION.0 as usize] = ["0.1.0", "0.2.0"];
+const RELEASES: [&str; NEWEST_VERSION.0 as usize] = ["0.1.0", "0.2.0", "0.3.0"];
 
 /// A cluster version, which determines exactly how the state machine applies commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -64,6 +64,52 @@ impl ClusterVersion {
     /// contain different instances, and would map a key to different owners.
     pub fn supports_links(self) -> bool {
         self.0 >= 2
+    }
+
+    /// Returns whether the cluster record holds a random id that no other cluster shares. Since version 3.
+    pub fn has_unique_id(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether admins may write nodes together with their metadata. Since version 3.
+    pub fn supports_bulk_write(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether sessions can be imported from ZooKeeper. Since version 3.
+    pub fn supports_session_import(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether the table of request ids is shared fairly between callers. Since version 3.
+    pub fn shares_request_table(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether every quota above a node applies to it, and ACLs count towards quotas. Since version 3.
+    pub fn nests_quotas(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether the access policy, users and tokens are replicated state, and rules may name prefixes.
+    /// Since version 3.
+    pub fn supports_access_policy(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether ACLs and roles may contain SASL identities. Since version 3.
+    pub fn supports_sasl(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether both sides of a link authorize what it carries. Since version 3.
+    pub fn authorizes_links(self) -> bool {
+        self.0 >= 3
+    }
+
+    /// Returns whether instances may have tags and several checks, and policies may have routes. Since version 3.
+    pub fn supports_extended_registry(self) -> bool {
+        self.0 >= 3
     }
 
     /// Returns the release that introduced this version, if this build knows it.
