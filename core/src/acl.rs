@@ -86,7 +86,7 @@ impl FromStr for Permissions {
 pub struct AclEntry {
     /// The permissions granted.
     pub permissions: Permissions,
-    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509` or `spiffe`.
+    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509`, `spiffe` or `sasl`.
     pub scheme: String,
     /// The id within the scheme, such as `anyone`, `user:base64(sha1(user:password))` or `10.0.0.0/8`.
     pub id: String,
@@ -139,6 +139,7 @@ impl Identity {
         match self.scheme.as_str() {
             "digest" | "x509" => true,
             "spiffe" => cluster_version.supports_spiffe(),
+            "sasl" => cluster_version.supports_sasl(),
             _ => false,
         }
     }
@@ -263,6 +264,7 @@ fn is_valid(entry: &AclEntry, cluster_version: ClusterVersion) -> bool {
         "digest" => entry.id.split(':').count() == 2 && !entry.id.ends_with(':'),
         "ip" => parse_network(&entry.id).is_some(),
         "x509" => !entry.id.is_empty(),
+        "sasl" => cluster_version.supports_sasl(),
         "spiffe" => cluster_version.supports_spiffe() && is_spiffe_pattern(&entry.id),
         _ => false,
     }
@@ -381,7 +383,7 @@ mod tests {
         assert!(resolve(&[], &[], ClusterVersion::FIRST).is_err());
         for (scheme, id) in [
             ("world", "someone"),
-            ("sasl", "x"),
+            ("kerberos", "x"),
             ("", ""),
             ("super", ""),
             ("digest", "nocolon"),
@@ -422,6 +424,18 @@ mod tests {
         assert!(resolve(&auth, &caller, ClusterVersion::FIRST).is_err());
         let resolved = resolve(&auth, &caller, NEWEST_VERSION).expect("the caller is authenticated");
         assert_eq!(resolved[..], [entry(31, "spiffe", "spiffe://example.org/team/web")]);
+    }
+
+    #[test]
+    fn sasl_ids_need_cluster_version_3_and_match_exactly() {
+        let (list, caller) = ([entry(1, "sasl", "app/host@REALM")], [identity("sasl", "app/host@REALM")]);
+        for list in [&list, &[entry(1, "auth", "")]] {
+            assert!(resolve(list, &caller, ClusterVersion(2)).is_err(), "release 0.2.0 rejects the scheme");
+            let resolved = resolve(list, &caller, NEWEST_VERSION).expect("a valid ACL");
+            assert_eq!(resolved[..], [entry(1, "sasl", "app/host@REALM")]);
+        }
+        assert!(permits(&list, Permissions::READ, &caller));
+        assert!(!permits(&list, Permissions::READ, &[identity("sasl", "app")]));
     }
 
     #[test]

@@ -14,7 +14,7 @@ use std::fmt;
 use std::str::FromStr;
 
 use crate::acl::{self, AclEntry, Identity, Permissions};
-use crate::cluster_version::NEWEST_VERSION;
+use crate::cluster_version::{ClusterVersion, NEWEST_VERSION};
 use crate::command::Operation;
 use crate::error::{Error, ErrorKind};
 use crate::path;
@@ -80,7 +80,7 @@ pub fn lines(data: &[u8]) -> impl Iterator<Item = Result<Line, Error>> + '_ {
 /// # Errors
 /// [`ErrorKind::BadArguments`] for the first invalid line. Ignoring such a line could leave a path open that
 /// the operator meant to restrict.
-pub fn check(path: &str, data: &[u8]) -> Result<(), Error> {
+pub fn check(path: &str, data: &[u8], cluster_version: ClusterVersion) -> Result<(), Error> {
     let name = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix('/'));
     if name.is_none_or(|name| name.contains('/')) {
         return Ok(());
@@ -89,7 +89,9 @@ pub fn check(path: &str, data: &[u8]) -> Result<(), Error> {
         if count == LINES_MAX {
             return Err(Error::new(ErrorKind::BadArguments, format!("a role has at most {LINES_MAX} lines")));
         }
-        line?;
+        if let Line::Holder(Identity { scheme, id }) = line? {
+            parse_at(&format!("{scheme}:{id}"), cluster_version)?;
+        }
     }
     Ok(())
 }
@@ -168,11 +170,16 @@ fn is_within(path: &str, root: &str) -> bool {
 /// # Errors
 /// [`ErrorKind::BadArguments`] if the text is not an identity that is valid in an ACL.
 pub fn parse(line: &str) -> Result<Identity, Error> {
+    parse_at(line, NEWEST_VERSION)
+}
+
+/// Parses `SCHEME:ID`, accepting only the schemes of `cluster_version`.
+fn parse_at(line: &str, cluster_version: ClusterVersion) -> Result<Identity, Error> {
     let bad =
         || Error::new(ErrorKind::BadArguments, format!("{line:?} is not SCHEME:ID, such as x509:CN=ann"));
     let (scheme, id) = line.split_once(':').ok_or_else(bad)?;
     let entry = AclEntry { permissions: Permissions::ALL, scheme: scheme.into(), id: id.into() };
-    match scheme != "auth" && acl::resolve(&[entry], &[], NEWEST_VERSION).is_ok() {
+    match scheme != "auth" && acl::resolve(&[entry], &[], cluster_version).is_ok() {
         true => Ok(Identity { scheme: scheme.into(), id: id.into() }),
         false => Err(bad()),
     }
@@ -212,7 +219,10 @@ mod tests {
 
     #[test]
     fn a_role_with_an_invalid_line_is_rejected() {
-        let check = |data: &[u8]| check("/quorate/roles/web", data).map_err(|error| error.detail);
+        assert!(check("/quorate/roles/web", b"sasl:app", ClusterVersion(2)).is_err());
+        let check =
+            |data: &[u8]| check("/quorate/roles/web", data, NEWEST_VERSION).map_err(|error| error.detail);
+        assert_eq!(check(b"sasl:app"), Ok(()));
         assert_eq!(check("\u{feff}# The shop\r\nx509:CN=a b\r\n\r\nrw /apps/*/web".as_bytes()), Ok(()));
         for (data, expected) in [
             (&b"CN=ann"[..], "SCHEME:ID"),
@@ -224,7 +234,7 @@ mod tests {
             assert!(rejected.contains(expected), "{rejected}");
         }
         assert!(check("ip:10.0.0.1\n".repeat(LINES_MAX + 1).as_bytes()).is_err());
-        assert_eq!(super::check("/quorate/roles", b"x"), Ok(()));
+        assert_eq!(super::check("/quorate/roles", b"x", NEWEST_VERSION), Ok(()));
     }
 
     #[test]

@@ -57,7 +57,7 @@ pub fn dns_queries() -> Vec<Vec<u8>> {
 
 /// Runs the parsers for client-written znode data, names in requests, and peer messages.
 pub fn nodes(data: &[u8]) {
-    let _ = roles::check("/quorate/roles/a", data);
+    let _ = roles::check("/quorate/roles/a", data, cluster_version::NEWEST_VERSION);
     let _ = Instance::decode(data);
     let _ = Policy::decode(data);
     let _ = Import::decode(data);

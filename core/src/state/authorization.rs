@@ -80,7 +80,9 @@ impl State {
     /// Rejects data for a role's node if it cannot be parsed.
     pub(super) fn check_role(&self, path: &str, data: Option<&Bytes>) -> Result<(), Error> {
         match data {
-            Some(data) if self.cluster.cluster_version.supports_roles() => roles::check(path, data),
+            Some(data) if self.cluster.cluster_version.supports_roles() => {
+                roles::check(path, data, self.cluster.cluster_version)
+            }
             _ => Ok(()),
         }
     }
