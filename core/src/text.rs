@@ -1,6 +1,41 @@
-//! Decodes text files that may have a byte-order mark, UTF-16 encoding, or any style of line ending.
+//! Handles untrusted text: escapes it for terminals and logs, and decodes text files that may have a byte-order
+//! mark, UTF-16 encoding, or any style of line ending.
+
+use std::borrow::Cow;
 
 use thiserror::Error;
+
+/// Returns whether a character can move the cursor, start a line or reorder the text around it: a C0 or C1
+/// control, a Unicode line or paragraph separator, or a bidirectional control.
+pub fn is_control(character: char) -> bool {
+    character.is_control()
+        || matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Makes a client's text safe to show on one line of a terminal or log. [Control characters](is_control)
+/// become escapes such as `\n` and `\u{1b}`. Escaping a second time changes nothing.
+pub fn escape(text: &str) -> Cow<'_, str> {
+    match text.contains(is_control) {
+        true => Cow::Owned(escape_bytes(text.as_bytes(), &[])),
+        false => Cow::Borrowed(text),
+    }
+}
+
+/// Escapes like [`escape`], except for the characters in `kept`, such as the line feeds of a multi-line text.
+/// Bytes that are not UTF-8 become escapes such as `\xff`.
+pub fn escape_bytes(data: &[u8], kept: &[char]) -> String {
+    let mut text = String::with_capacity(data.len());
+    for chunk in data.utf8_chunks() {
+        for character in chunk.valid().chars() {
+            match is_control(character) && !kept.contains(&character) {
+                true => text.extend(character.escape_default()),
+                false => text.push(character),
+            }
+        }
+        text.extend(chunk.invalid().escape_ascii().map(char::from));
+    }
+    text
+}
 
 /// Why a file cannot be decoded as text.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -78,6 +113,15 @@ fn normalize_line_endings(text: String) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn control_characters_are_escaped_and_other_text_is_kept() {
+        let escaped = escape("a\r\n\x1b[2J\u{9b}\u{202e}\u{2066}\u{2028}");
+        assert_eq!(escaped, r"a\r\n\u{1b}[2J\u{9b}\u{202e}\u{2066}\u{2028}");
+        assert_eq!(escape(&escaped), escaped);
+        assert_eq!(escape("grün 名前 \"שלום\""), "grün 名前 \"שלום\"");
+        assert_eq!(escape_bytes(b"a\n\t\xff", &['\n']), "a\n\\t\\xff");
+    }
 
     #[test]
     fn a_file_is_the_same_however_it_is_saved() {

@@ -1,11 +1,11 @@
 //! Formats times, sizes and data for human-readable output. Control characters in stored data are escaped, so
 //! they never reach a terminal.
 
-use std::fmt::Write;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 pub use quorate_core::human::{duration, size};
 use quorate_core::id::Timestamp;
+use quorate_core::text::{escape, escape_bytes};
 
 /// Returns the local time in milliseconds since the Unix epoch.
 pub fn now_ms() -> i64 {
@@ -30,13 +30,13 @@ pub fn instant(at: Timestamp) -> String {
 /// Formats data as multi-line text. Invalid UTF-8 and control characters other than newline and tab are
 /// escaped.
 pub fn block(data: &[u8]) -> String {
-    escape(data, |c| c == '\n' || c == '\t')
+    escape_bytes(data, &['\n', '\t'])
 }
 
 /// Formats data as one line, truncated to `width` characters.
 pub fn excerpt(data: &[u8], width: usize) -> String {
     let head = &data[..data.len().min(4 * width)];
-    let text = escape(head, |_| false);
+    let text = escape_bytes(head, &[]);
     if head.len() == data.len() && text.chars().count() <= width {
         return text;
     }
@@ -47,25 +47,7 @@ pub fn excerpt(data: &[u8], width: usize) -> String {
 
 /// Formats text as one line by escaping all control characters.
 pub fn line(text: &str) -> String {
-    escape(text.as_bytes(), |_| false)
-}
-
-fn escape(data: &[u8], keeps: impl Fn(char) -> bool) -> String {
-    let mut text = String::with_capacity(data.len());
-    for chunk in data.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                c if keeps(c) => text.push(c),
-                c if c.is_control() => text.extend(c.escape_default()),
-                c => text.push(c),
-            }
-        }
-        for byte in chunk.invalid() {
-            // Writing to a string cannot fail.
-            let _ = write!(text, "\\x{byte:02x}");
-        }
-    }
-    text
+    escape(text).into_owned()
 }
 
 #[cfg(test)]
