@@ -5,6 +5,7 @@ The ports are below the kernel's ephemeral range, so no outgoing connection can 
 
 import random
 import socket
+import sys
 from collections.abc import Sequence
 
 allocated: set[int] = set()
@@ -22,7 +23,7 @@ def is_free(port: int) -> bool:
 
 def free_port(offsets: Sequence[int] = (0,)) -> int:
     """Returns a base port for which every `base + offset` is free. No port is handed out twice."""
-    # The range lies between the fixed ports of compat-tests/dns/run.sh and compat-tests/tls/run.sh.
+    # The range ends below the fixed ports of compat-tests/tls/run.sh.
     for base in random.sample(range(16000, 31000), 1000):
         ports = [base + offset for offset in offsets]
         if all(map(is_free, ports)):
@@ -34,3 +35,7 @@ def free_port(offsets: Sequence[int] = (0,)) -> int:
 def dev_port(members: int) -> int:
     """Returns a `--port` for `quorated dev` at which each member's client, peer, HTTP and console ports are free."""
     return free_port([10 * member + offset for member in range(members) for offset in (0, 1, 80, 85)])
+
+
+if __name__ == "__main__":
+    print(free_port([int(offset) for offset in sys.argv[1:]]))

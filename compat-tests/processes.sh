@@ -15,3 +15,54 @@ wait_for_exit() {
   done
   wait "$pid"
 }
+
+# fail MESSAGE: prints the message and the end of each log under $work, and exits with an error.
+fail() {
+  echo "FAILED: $1" >&2
+  if [[ -d ${work:-} ]]; then
+    find "$work" -maxdepth 2 -type f \( -name '*log' -o -name '*.errors' \) -exec tail --verbose --lines 12 {} + >&2 || true
+  fi
+  exit 1
+}
+
+# until_true SECONDS WHAT COMMAND...: retries the command until it succeeds and prints the elapsed time. Fails after SECONDS.
+until_true() {
+  local limit=$1 what=$2 started=${EPOCHREALTIME/[.,]/}
+  shift 2
+  until "$@" >/dev/null 2>&1; do
+    if ((${EPOCHREALTIME/[.,]/} - started > limit * 1000000)); then
+      "$@" || true # once more, to show its output
+      fail "timed out after $limit s: $what"
+    fi
+    sleep 0.1
+  done
+  printf '%s: after %d ms\n' "$what" $(((${EPOCHREALTIME/[.,]/} - started) / 1000))
+}
+
+# expect_running WHAT PID: fails if the process has exited.
+expect_running() {
+  kill -0 "$2" 2>/dev/null || fail "$1 is not running"
+}
+
+# wait_for_listener WHAT PID PORT: waits until that process, or a descendant, listens on the port. A connection would
+# not prove this, because another program may have the port.
+wait_for_listener() {
+  python3 -B "$(dirname "${BASH_SOURCE[0]}")/programs.py" "$@" || fail "$1 did not start"
+}
+
+# free_ports OFFSET...: prints a base port for which every base + OFFSET is free.
+free_ports() {
+  python3 -B "$(dirname "${BASH_SOURCE[0]}")/ports.py" "$@"
+}
+
+# uses_client NAME HINT COMMAND...: returns whether to test the client NAME, which is the case unless the comma-separated
+# list $SKIP names it. Fails with HINT if COMMAND shows that the client is not installed.
+uses_client() {
+  local name=$1 hint=$2
+  shift 2
+  if [[ ",${SKIP:-}," == *",$name,"* ]]; then
+    echo "$name: skipped on request"
+    return 1
+  fi
+  "$@" >/dev/null || fail "$name is missing: $hint, or set SKIP=$name"
+}

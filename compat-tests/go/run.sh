@@ -46,6 +46,11 @@ sed -i 's|min/avg/max: (\\d+)/(\\d+)/|min/avg/max: (\\d+)/([0-9.]+)/|' "$GOPATH/
 # The codec tests panic on current Go versions, before they contact any server.
 rm "$GOPATH/src/github.com/samuel/go-zookeeper/zk/structs_test.go"
 (cd "$GOPATH/src/github.com/samuel/go-zookeeper/zk" && GO111MODULE=off go test -timeout 500s "$@" .) || failed=1
+# `go test` also succeeds if it runs no test, or skips those that need a server.
+if [[ ! -s "$QUORATE_GO_PIDS" ]]; then
+  echo "FAILED: no test started a member"
+  failed=1
+fi
 
 if [[ -n "${GO_ZOOKEEPER:-}" ]]; then
   echo "== go-zookeeper/zk ($GO_ZOOKEEPER)"

@@ -8,6 +8,8 @@
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
+# shellcheck source=compat-tests/processes.sh
+. "$root/compat-tests/processes.sh"
 if [[ -z "${QUORATED:-}" ]]; then
   (cd "$root" && cargo build --locked --workspace --bins)
   QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
@@ -16,7 +18,7 @@ QUORATED=$(realpath "$QUORATED")
 versions=(/usr/lib/postgresql/*/bin)
 binaries=${versions[-1]}
 work=$(mktemp -d)
-base=$((12000 + RANDOM % 1500 * 10))
+base=$(free_ports {0..5}{1..3})
 
 # PostgreSQL cannot run as root.
 unprivileged=(env LC_ALL=C.UTF-8)
@@ -39,25 +41,6 @@ finish() {
 }
 trap finish EXIT
 
-fail() {
-  echo "FAILED: $1"
-  tail -n 12 "$work"/node-*/patroni.log 2>/dev/null || true
-  exit 1
-}
-
-# until_true SECONDS WHAT COMMAND...: retries the command until it succeeds and prints the elapsed time. Fails after SECONDS.
-until_true() {
-  local limit=$1 what=$2 started=${EPOCHREALTIME/./} now
-  shift 2
-  until "$@" >/dev/null 2>&1; do
-    now=${EPOCHREALTIME/./}
-    if ((now - started > limit * 1000000)); then fail "timed out after $limit s: $what"; fi
-    sleep 0.1
-  done
-  now=${EPOCHREALTIME/./}
-  printf '%s: after %d ms\n' "$what" $(((now - started) / 1000))
-}
-
 start_member() {
   "$QUORATED" serve --zoo-cfg "$work/member-$1/zoo.cfg" >>"$work/member-$1/log" 2>&1 &
   members[$1]=$!
@@ -78,6 +61,7 @@ kill_member() {
 start_patroni() {
   "${unprivileged[@]}" patroni "$work/node-$1.yml" >>"$work/node-$1/patroni.log" 2>&1 &
   patronis[$1]=$!
+  wait_for_listener "Patroni $1" "${patronis[$1]}" "$((base + 30 + $1))"
 }
 status() { curl -s -o /dev/null -m 2 -w '%{http_code}' "http://127.0.0.1:$((base + 30 + $1))/$2"; }
 is() { [[ $(status "$1" "$2") == 200 ]]; }
@@ -174,6 +158,7 @@ rows=$(sql "$third" "select count(*) from kept")
 kill_member 1
 kill_member 2
 until_true 60 "no node accepts writes without a Quorate quorum" no_node_writes
+for id in 1 2 3; do expect_running "Patroni $id" "${patronis[$id]}"; done
 start_member 1
 start_member 2
 until_true 120 "a primary accepts writes after the quorum is restored" leader_writes

@@ -11,7 +11,6 @@ the Envoy executable in ENVOY. Without ENVOY, only gRPC is tested.
 import json
 import os
 import queue
-import subprocess
 import sys
 import tempfile
 from concurrent import futures
@@ -25,6 +24,7 @@ from envoy.extensions.filters.http.router.v3 import router_pb2
 from envoy.extensions.filters.network.http_connection_manager.v3 import http_connection_manager_pb2
 from envoy.service.discovery.v3 import ads_pb2_grpc, discovery_pb2
 from ports import free_port
+from programs import Program
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc, ring_pb2, ring_pb2_grpc
 
@@ -285,12 +285,8 @@ def through_envoy(ring, keys):
         with open(config, "w", encoding="utf-8") as file:
             json.dump(envoy_config(ring, port), file)
         command = [ENVOY, "-c", config, "--concurrency", "1", "--disable-hot-restart", "-l", "error"]
-        with subprocess.Popen(command) as envoy:
-            try:
-                with grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
-                    return responders(channel, keys)
-            finally:
-                envoy.terminate()
+        with Program("envoy", command, port, directory), grpc.insecure_channel(f"127.0.0.1:{port}") as channel:
+            return responders(channel, keys)
 
 
 # --- comparison -------------------------------------------------------------------------------

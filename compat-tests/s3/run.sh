@@ -23,16 +23,18 @@ if [[ -z ${QUORATE:-} ]]; then
 fi
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check -r "$root/compat-tests/s3/requirements.txt"
-read -r port base < <(python3 -c 'import random; print(random.randrange(10000, 11000), random.randrange(12000, 30000, 10))')
+port=$(free_ports 0 1000 1 2 81 86)
+base=$((port + 1))
 "$work/venv/bin/moto_server" --host 127.0.0.1 --port "$port" >"$work/moto.log" 2>&1 &
 processes+=($!)
+wait_for_listener moto $! "$port"
 "${QUORATED:-$target/debug/quorated}" dev --members 1 --port "$base" --data-dir "$work/data" >"$work/quorated.log" 2>&1 &
 processes+=($!)
 
 export AWS_ENDPOINT=http://127.0.0.1:$port AWS_ALLOW_HTTP=true AWS_REGION=us-east-1 AWS_ACCESS_KEY_ID=key AWS_SECRET_ACCESS_KEY=secret
 quorate() { "$QUORATE" --endpoints "127.0.0.1:$base" "$@"; }
-for _ in $(seq 100); do if quorate create /kept one 2>/dev/null; then break; fi; sleep 0.1; done
-for _ in $(seq 100); do if curl --max-time 5 --silent --fail --request PUT "$AWS_ENDPOINT/backups" >/dev/null; then break; fi; sleep 0.1; done
+until_true 60 "Quorate serves" quorate create /kept one
+curl --max-time 30 --silent --show-error --fail --request PUT "$AWS_ENDPOINT/backups" >/dev/null
 
 location=s3://backups/production/quorate
 quorate backup run --once --to "$location"
@@ -46,31 +48,14 @@ quorate backup restore --from "$location" --at "$zxid" --subtree /kept
 [[ $(quorate get /kept) == two ]]
 
 # An S3 outage must not lose entries: the backup uploads them once S3 is reachable again.
-wait_for() {
-  local what=$1
-  shift
-  for _ in $(seq 900); do
-    if "$@"; then return; fi
-    sleep 0.1
-  done
-  echo "timed out waiting for $what"
-  cat "$work/run.log" "$work/relay.log"
-  exit 1
-}
-accepts() { (: <"/dev/tcp/127.0.0.1/$1") 2>/dev/null; }
 relay() {
   python3 "$root/compat-tests/s3/relay.py" "$((port + 1000))" "$port" 2>>"$work/relay.log" &
   relay_pid=$!
   processes+=("$relay_pid")
-  wait_for "the relay" accepts "$((port + 1000))"
+  wait_for_listener "the relay" "$relay_pid" "$((port + 1000))"
 }
 wait_until_backed_up() {
-  for _ in $(seq 100); do
-    if quorate backup restore --from "$location" --subtree "$1" >/dev/null 2>"$work/restore.log"; then return; fi
-    sleep 0.2
-  done
-  cat "$work/restore.log" "$work/run.log"
-  exit 1
+  until_true 90 "$1 is backed up" quorate backup restore --from "$location" --subtree "$1"
 }
 relay
 AWS_ENDPOINT=http://127.0.0.1:$((port + 1000)) "$QUORATE" --endpoints "127.0.0.1:$base" backup run --every 200ms --to "$location" \
@@ -81,7 +66,7 @@ quorate create /before
 wait_until_backed_up /before
 kill "$relay_pid"
 quorate create /meanwhile
-wait_for "the backup to report the outage" grep --quiet "reconnecting" "$work/run.log"
+until_true 90 "the backup reports the outage" grep --quiet "reconnecting" "$work/run.log"
 relay
 quorate create /afterwards
 wait_until_backed_up /afterwards

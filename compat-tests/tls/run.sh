@@ -16,7 +16,8 @@ if [ -z "${ENVOY+given}" ]; then
 fi
 if [ -z "${GRPCURL+given}" ]; then
   GRPCURL="$(command -v grpcurl || true)"
-  if [ -z "$GRPCURL" ] && command -v micromamba >/dev/null; then
+  if [ -z "$GRPCURL" ]; then
+    command -v micromamba >/dev/null || { echo "grpcurl is missing: install it or micromamba, or set GRPCURL= to skip it"; exit 1; }
     micromamba create --yes --quiet --prefix "$work/grpcurl" --channel conda-forge grpcurl >/dev/null
     GRPCURL="$work/grpcurl/bin/grpcurl"
   fi

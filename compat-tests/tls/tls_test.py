@@ -16,6 +16,7 @@ from kazoo.exceptions import NoAuthError
 from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id
 from ports import free_port
+from programs import Program
 
 from quorate.v1 import cluster_pb2, cluster_pb2_grpc, registry_pb2, registry_pb2_grpc, znodes_pb2, znodes_pb2_grpc
 
@@ -162,8 +163,8 @@ def test_envoy_discovers_services_with_a_certificate():
     config = subprocess.run([*quorate, "xds", "bootstrap", "--envoy", "--listen", listen], capture_output=True, check=True)
     path = Path(os.environ["WORK"]) / "envoy.json"
     path.write_bytes(config.stdout)
-    envoy = subprocess.Popen([ENVOY, "-c", path, "--concurrency", "1", "--disable-hot-restart", "-l", "error"])
-    try:
+    command = [ENVOY, "-c", path, "--concurrency", "1", "--disable-hot-restart", "-l", "error"]
+    with Program("envoy", command, int(listen.split(":")[1]), path.parent):
         deadline = time.monotonic() + CALL_TIMEOUT
         http_request = urllib.request.Request(f"http://{listen}/", headers={"Host": "hello"})
         while True:
@@ -173,9 +174,6 @@ def test_envoy_discovers_services_with_a_certificate():
             except OSError as error:
                 assert time.monotonic() < deadline, f"Envoy did not discover the service: {error}"
                 time.sleep(0.1)
-    finally:
-        envoy.terminate()
-        envoy.wait(timeout=60)
 
 
 def test_grpcurl_lists_and_calls():

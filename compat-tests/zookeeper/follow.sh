@@ -20,7 +20,7 @@ fi
 QUORATED=$(realpath "$QUORATED")
 QUORATE=$(realpath "$QUORATE")
 work=$(mktemp -d)
-base=$((12000 + RANDOM % 1500 * 10))
+base=$(free_ports {0..2}{1..3} 2{0..2}{0,1} 2{8,9}{0,5} 30{0,5} 23{0..2})
 declare -A members
 server="" writer="" import=""
 finish() {
@@ -34,22 +34,11 @@ start_member() {
   java -Xmx300m -Dzookeeper.root.logger=ERROR,CONSOLE -cp /etc/zookeeper/conf:/usr/share/java/zookeeper.jar \
     org.apache.zookeeper.server.quorum.QuorumPeerMain "$work/member-$1/zoo.cfg" >>"$work/member-$1/log" 2>&1 &
   members[$1]=$!
+  wait_for_listener "ZooKeeper $1" "${members[$1]}" "$((base + $1))"
 }
 serves() {
   exec 3<>"/dev/tcp/127.0.0.1/$((base + $1))" && printf srvr >&3 && timeout 5 cat <&3 | grep -q '^Mode: '
 } 2>/dev/null
-# until_true WHAT COMMAND...: retries the command until it succeeds. Fails after 600 attempts.
-until_true() {
-  local what=$1
-  shift
-  for _ in $(seq 600); do
-    if "$@"; then return; fi
-    sleep 0.1
-  done
-  echo "timed out waiting until $what"
-  tail -5 "$work"/*log* "$work"/member-*/log || true
-  exit 1
-}
 
 servers="" hosts=""
 for id in 1 2 3; do
@@ -65,8 +54,8 @@ for id in 1 2 3; do
 done
 "$QUORATED" dev --port "$((base + 200))" --zookeeper-port "$((base + 230))" --data-dir "$work/quorate" >"$work/quorate.log" 2>&1 &
 server=$!
-for id in 1 2 3; do until_true "ZooKeeper $id serves" serves "$id"; done
-until_true "Quorate serves" grep -q "members run" "$work/quorate.log"
+for id in 1 2 3; do until_true 60 "ZooKeeper $id serves" serves "$id"; done
+until_true 60 "Quorate serves" grep -q "members run" "$work/quorate.log"
 export QUORATE_ENDPOINTS=127.0.0.1:$((base + 200))
 frontend=127.0.0.1:$((base + 230)),127.0.0.1:$((base + 231)),127.0.0.1:$((base + 232))
 
@@ -79,24 +68,21 @@ timeout --kill-after=5 600 /usr/bin/python3 "$here/writer.py" "$hosts" 0 "${NODE
 writer=$!
 "$QUORATE" import zookeeper --from "$hosts" --follow >"$work/import.log" 2>"$work/import.errors" &
 import=$!
-is_following() {
-  kill -0 "$import" 2>/dev/null || { cat "$work/import.log" "$work/import.errors"; echo "the import exited unexpectedly"; exit 1; }
-  grep -q "following" "$work/import.errors"
-}
-until_true "the import is following changes" is_following
+until_true 60 "the import is following changes" grep -q "following" "$work/import.errors"
 sleep $((${SECONDS_LONG:-30} / 2))
 echo "killing and restarting a ZooKeeper member"
 kill -9 "${members[2]}"
 wait "${members[2]}" 2>/dev/null || true
 start_member 2
-until_true "ZooKeeper 2 serves again" serves 2
+until_true 60 "ZooKeeper 2 serves again" serves 2
 sleep $((${SECONDS_LONG:-30} / 2))
 
+expect_running "the writer" "$writer"
 kill "$writer"
 wait_for_exit "$writer" || { cat "$work/writer.log"; exit 1; }
 echo "writes during the import: $(cat "$work/writer.log")"
 sleep 2
-is_following
+expect_running "the import" "$import"
 kill -INT "$import"
 ended=0
 wait_for_exit "$import" 120 || ended=$?

@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # Runs ZooKeeper clients in several languages against a three-member cluster: Debian's zkCli.sh and C client (packages
 # zookeeper, zookeeper-bin), node-zookeeper-client (npm), and Curator's recipes (package libcurator-recipes-java).
-# Then copies a tree to ZooKeeper and back with `quorate export` and `quorate import`. Missing clients are reported as skipped.
+# Then copies a tree to ZooKeeper and back with `quorate export` and `quorate import`. A missing client is an error.
 #
+# SKIP=names        comma-separated clients not to test: zkCli.sh, cli_mt, node, Curator, ZooKeeper
 # CURATOR_JARS=dir  use the Curator jars in this directory
 # QUORATED=path     with QUORATE=path: use these executables instead of making a debug build
 set -euo pipefail
@@ -27,29 +28,12 @@ finish() {
 }
 trap finish EXIT
 
-# is_free BASE: succeeds if all ports of a three-member cluster at BASE are unused.
-# The bases tried below are under the kernel's ephemeral port range.
-is_free() {
-  local offset
-  for offset in 0 1 80 10 11 90 20 21 100 200 201 202; do
-    if (: <"/dev/tcp/127.0.0.1/$(($1 + offset))") 2>/dev/null; then return 1; fi
-  done
-}
-for attempt in $(seq 100); do
-  base=$((12000 + RANDOM % 1500 * 10))
-  if is_free "$base"; then break; fi
-  ((attempt < 100)) || { echo "found no free ports in 100 attempts"; exit 1; }
-done
+base=$(free_ports {0..2}{0,1} {8..10}{0,5} 20{0..2} 210)
 "$QUORATED" dev --port "$base" --zookeeper-port "$((base + 200))" >"$work/server.log" 2>&1 &
 server=$!
 first=127.0.0.1:$((base + 200))
 servers=$first,127.0.0.1:$((base + 201)),127.0.0.1:$((base + 202))
-for _ in $(seq 600); do
-  if grep -q "members run" "$work/server.log"; then break; fi
-  kill -0 "$server" || { cat "$work/server.log"; exit 1; }
-  sleep 0.1
-done
-grep -q "members run" "$work/server.log" || { cat "$work/server.log"; echo "the cluster did not start within 60 s"; exit 1; }
+until_true 60 "Quorate serves" grep -q "members run" "$work/server.log"
 
 # expect NAME OUTPUT TEXT...: exits with an error unless OUTPUT contains every TEXT.
 expect() {
@@ -61,7 +45,7 @@ expect() {
   echo "$name: done"
 }
 
-if [[ -x /usr/share/zookeeper/bin/zkCli.sh ]]; then
+if uses_client zkCli.sh "apt-get install zookeeper" test -x /usr/share/zookeeper/bin/zkCli.sh; then
   output=$(timeout 120 /usr/share/zookeeper/bin/zkCli.sh -server "$servers" <<'COMMANDS' 2>&1
 create /cli one
 get -s -w /cli
@@ -86,24 +70,19 @@ COMMANDS
 )
   expect zkCli.sh "$output" "Created /cli" "type:NodeDataChanged path:/cli" "Created /cli/job-0000000000" \
     "/cli/here" "'digest,'ann:" "Node not empty: /cli" "dataVersion = 1" "[zookeeper]"
-else
-  echo "zkCli.sh: skipped (apt-get install zookeeper)"
 fi
 
-if [[ -x /usr/lib/zookeeper/bin/cli_mt ]]; then
+if uses_client cli_mt "apt-get install zookeeper-bin" test -x /usr/lib/zookeeper/bin/cli_mt; then
   output=$(printf '%s\n' "create /c" "set /c two" "get /c" "create +e /c/here" "ls /c" "sync /c" "delete /c/here" "delete /c" \
     "exists /c" quit | timeout 60 /usr/lib/zookeeper/bin/cli_mt "$servers" 2>&1 || true)
   expect cli_mt "$output" "name = /c" "two" "/c/here" "DELETED_EVENT state = CONNECTED_STATE for path /c" "Error -101 for /c"
-else
-  echo "cli_mt: skipped (apt-get install zookeeper-bin)"
 fi
 
-if command -v npm >/dev/null; then
+if uses_client node "install npm" command -v npm; then
   cp "$here/session.js" "$work/"
   (cd "$work" && npm install --silent --no-fund --no-audit node-zookeeper-client@1.1.3 >/dev/null)
-  (cd "$work" && timeout 120 node session.js "$servers")
-else
-  echo "node-zookeeper-client: skipped (no npm)"
+  output=$(cd "$work" && timeout 120 node session.js "$servers")
+  expect node "$output" "node-zookeeper-client: done"
 fi
 
 if [[ -n "${CURATOR_JARS:-}" ]]; then
@@ -111,14 +90,12 @@ if [[ -n "${CURATOR_JARS:-}" ]]; then
 elif [[ -e /usr/share/java/curator-recipes.jar ]]; then
   classes=$(printf %s: /usr/share/java/{curator-*,guava,zookeeper,zookeeper-jute,slf4j-api,slf4j-nop,log4j-1.2,metrics-core,netty-*}.jar 2>/dev/null)
 fi
-if [[ -n "${classes:-}" ]] && command -v javac >/dev/null; then
+if uses_client Curator "apt-get install libcurator-recipes-java default-jdk-headless" test -n "${classes:-}"; then
   javac -cp "$classes" -d "$work" "$here/Recipes.java"
   timeout 300 java -cp "$work:$classes" Recipes "$servers" 2>"$work/curator.log" || { tail -40 "$work/curator.log"; exit 1; }
-else
-  echo "Curator: skipped (apt-get install libcurator-recipes-java default-jdk-headless)"
 fi
 
-if [[ -e /usr/share/java/zookeeper.jar ]] && command -v java >/dev/null; then
+if uses_client ZooKeeper "apt-get install zookeeper default-jre-headless" test -e /usr/share/java/zookeeper.jar; then
   mkdir "$work/zookeeper"
   port=$((base + 210))
   printf 'dataDir=%s\nclientPort=%s\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n' "$work/zookeeper" "$port" >"$work/zoo.cfg"
@@ -132,16 +109,10 @@ if [[ -e /usr/share/java/zookeeper.jar ]] && command -v java >/dev/null; then
   for _ in $(seq 300); do
     quorate create "/moved/node-" x --sequential >/dev/null
   done
-  deadline=$((SECONDS + 60))
-  until (exec 3<>"/dev/tcp/127.0.0.1/$port") 2>/dev/null; do
-    ((SECONDS < deadline)) || { cat "$work/zookeeper.log"; echo "ZooKeeper did not start within 60 s"; exit 1; }
-    sleep 0.1
-  done
+  wait_for_listener ZooKeeper "$zookeeper" "$port"
   expect export "$(quorate export zookeeper --to "127.0.0.1:$port" --path /moved)" "302 nodes: 302 created" "equal"
   expect "export again" "$(quorate export zookeeper --to "127.0.0.1:$port" --path /moved)" "0 created, 0 changed" "equal"
   quorate delete -r /moved >/dev/null
   expect import "$(quorate import zookeeper --from "127.0.0.1:$port" --path /moved)" "302 nodes: 302 created" "equal"
   expect "import: the ACL" "$(quorate acl get /moved/child)" "anyone"
-else
-  echo "import, export: skipped (apt-get install zookeeper default-jre-headless)"
 fi
