@@ -64,6 +64,9 @@ pub fn run(
 ) -> Result<(), ServerError> {
     let Ports { base, zookeeper_base, dns_base } = first_ports;
     logging::install(false, &format!("warn,{}", quorate_consensus::LOG_FILTER));
+    if let Some(directory) = &data_dir {
+        crate::config::check_literal("--data-dir", directory)?;
+    }
     let temp_directory = match &data_dir {
         Some(_) => None,
         None => Some(TempDirectory::new().map_err(ServerError::TempDirectory)?),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::id::MemberId;
 
-use crate::config::{Config, Settings};
+use crate::config::{Config, Settings, check_literal};
 use crate::error::ServerError;
 use crate::stdout::print_output;
 use quorate_consensus::recover::{LogEnd, survivor};
@@ -17,8 +17,8 @@ use quorate_runtime::logging;
 /// directory of a new cluster's first member from it.
 ///
 /// # Errors
-/// Fails without writing anything if the old directory is in use, corrupt or not a member's data directory,
-/// or if the new directory is not empty.
+/// Fails if the old directory is in use, corrupt or not a member's data directory, or if the new directory is
+/// not empty. The old directory is never written to.
 pub fn run(
     from: &Path,
     is_dry_run: bool,
@@ -31,10 +31,19 @@ pub fn run(
         None => settings,
     };
     logging::install(settings.log_json.unwrap_or(false), "warn");
+    check_literal("--from", from)?;
     let old = Settings { member_id: Some(1), data_dir: Some(from.into()), ..Settings::default() };
     let old: Config = old.into_config()?;
     let new = if is_dry_run { None } else { Some(settings.into_config()?) };
-    let left = survivor(&old.replica)?;
+    // The new data directory must have room for the data anyway, while the temporary directory may be small.
+    let scratch = match &new {
+        Some(new) => {
+            restore::check_target(&new.replica)?;
+            new.replica.data_dir.clone()
+        }
+        None => std::env::temp_dir(),
+    };
+    let left = survivor(&old.replica, &scratch)?;
     let log_end = left.log_end;
     let made = match &new {
         None => None,

@@ -1,7 +1,8 @@
 //! Disaster recovery: rebuilds the state from one member's disk after a majority has been lost permanently.
 //!
 //! The whole log is applied, including entries not known to be committed, because they may have been
-//! acknowledged to a client.
+//! acknowledged to a client. Opening a log or a checkpoint writes to it, so recovery opens a temporary copy,
+//! and the surviving directory is only read.
 
 use std::ops::Range;
 use std::path::Path;
@@ -17,7 +18,7 @@ use crate::config::ReplicaConfig;
 use crate::startup::{self, Disk, StorageError};
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::bootstrap_file;
-use quorate_storage::data_dir::lock_data_dir;
+use quorate_storage::data_dir_copy::DataDirCopy;
 use quorate_storage::files::DiskFiles;
 use quorate_storage::log_store::{LogReader, WriterMode};
 use quorate_storage::types::{EntryPayload, TypeConfig};
@@ -54,17 +55,31 @@ pub struct LogEnd {
     pub time: Timestamp,
 }
 
-/// Loads the checkpoint in `config.data_dir` and applies the whole log to it.
+/// Loads the checkpoint in `config.data_dir` and applies the whole log to it. Meanwhile, the directory `scratch`
+/// holds a copy of the data.
 ///
 /// # Errors
 /// The directory is in use, is corrupt, or does not belong to a member.
-pub fn survivor(config: &ReplicaConfig) -> Result<Survivor, StorageError> {
+pub fn survivor(config: &ReplicaConfig, scratch: &Path) -> Result<Survivor, StorageError> {
     let directory = &config.data_dir;
     let missing = || StorageError::NoMember { directory: directory.clone() };
-    // Read the bootstrap file before taking the lock, because locking would create a missing directory.
-    let record = bootstrap_file::read(&DiskFiles, directory).map_err(BootstrapError::from)?;
-    let record = record.filter(|record| record.is_member).ok_or_else(missing)?;
-    let _lock = lock_data_dir(directory)?;
+    let copy = DataDirCopy::create(directory, scratch)?.ok_or_else(missing)?;
+    // Errors name the original's files, because the copy no longer exists when the operator reads them.
+    let in_original = |error| match error {
+        error @ StorageError::NoMember { .. } => error,
+        error => {
+            let (copy, original) = (copy.path().to_string_lossy(), directory.to_string_lossy());
+            StorageError::State(error.to_string().replace(&*copy, &original))
+        }
+    };
+    read(&ReplicaConfig { data_dir: copy.path().into(), ..config.clone() }, directory).map_err(in_original)
+}
+
+/// Reads the copy in `config.data_dir` of the data directory `directory`.
+fn read(config: &ReplicaConfig, directory: &Path) -> Result<Survivor, StorageError> {
+    let record = bootstrap_file::read(&DiskFiles, &config.data_dir).map_err(BootstrapError::from)?;
+    let record = record.filter(|record| record.is_member);
+    let record = record.ok_or_else(|| StorageError::NoMember { directory: directory.into() })?;
     let disk = Disk { writer: WriterMode::Inline, ..Disk::real() };
     let startup::Opened { mut state, applied_index, mut stores } =
         startup::open(config, &disk, false, &Metrics::new(), 0)?;

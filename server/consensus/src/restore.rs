@@ -61,10 +61,7 @@ pub fn begin(
     old: u128,
 ) -> Result<Restored, StorageError> {
     let _lock = lock_data_dir(&config.data_dir)?;
-    bootstrap::check_empty(&DiskFiles, &config.data_dir).map_err(|error| match error {
-        BootstrapError::Foreign { directory } => BootstrapError::NotEmpty { directory },
-        error => error,
-    })?;
+    check_target(config)?;
     let incarnation_id = u128::from_le_bytes(environment.entropy());
     let incarnation_ids = BTreeMap::from([(config.member.0, incarnation_id)]);
     let cluster = cluster_id::by_initial_members(&config.cluster_name, &incarnation_ids);
@@ -91,6 +88,17 @@ pub fn begin(
     let record = BootstrapRecord { cluster, id: member, incarnation_id, incarnation_ids, is_member: true };
     bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(BootstrapError::from)?;
     Ok(restored)
+}
+
+/// Checks that the new data directory is empty or does not exist.
+///
+/// # Errors
+/// The directory is not empty.
+pub fn check_target(config: &ReplicaConfig) -> Result<(), BootstrapError> {
+    bootstrap::check_empty(&DiskFiles, &config.data_dir).map_err(|error| match error {
+        BootstrapError::Foreign { directory } => BootstrapError::NotEmpty { directory },
+        error => error,
+    })
 }
 
 /// Creates an empty log that is durably marked as purged up to the checkpoint. Without that marker, the empty

@@ -8,6 +8,7 @@
 mod addresses;
 mod dns;
 mod error;
+mod paths;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -24,6 +25,7 @@ use quorate_frontends::hosts::AllowedHosts;
 use quorate_transport::security::AdminAccess;
 
 pub use self::error::ConfigError;
+pub use self::paths::check_literal;
 pub use self::settings::Settings;
 pub use self::tls::Tls;
 

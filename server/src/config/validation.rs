@@ -35,6 +35,7 @@ impl Settings {
                 return Err(invalid("member_id", "is required; give each member a unique id, 1 or greater"));
             }
         };
+        self.check_paths()?;
         let cluster_name = self.cluster_name.clone().unwrap_or_else(|| "quorate".into());
         let dns = self.dns()?;
         if self.super_digest.as_deref().is_some_and(|digest| !is_digest(digest)) {

@@ -40,7 +40,15 @@ pub enum DataDirError {
 }
 
 impl DataDirError {
-    fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
+    pub(crate) fn locked(path: &Path, mut lock: &fs::File) -> DataDirError {
+        let mut holder = String::new();
+        // The file's contents are only used in the error message. The kernel enforces the lock.
+        let known = lock.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
+        let holder = if known { holder.trim().to_string() } else { "another process".to_string() };
+        DataDirError::Locked { path: path.to_path_buf(), holder }
+    }
+
+    pub(crate) fn io(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> DataDirError {
         let path = path.to_path_buf();
         move |source| DataDirError::Io { action, path, source }
     }
@@ -65,13 +73,7 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
         .map_err(DataDirError::io("open", &lock))?;
     match file.try_lock() {
         Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            let mut holder = String::new();
-            // The file's contents are only used in the error message. The kernel enforces the lock.
-            let known = file.read_to_string(&mut holder).is_ok() && !holder.trim().is_empty();
-            let holder = if known { holder.trim().to_string() } else { "another process".to_string() };
-            return Err(DataDirError::Locked { path: path.to_path_buf(), holder });
-        }
+        Err(TryLockError::WouldBlock) => return Err(DataDirError::locked(path, &file)),
         Err(TryLockError::Error(source)) => return Err(DataDirError::io("lock", &lock)(source)),
     }
     file.set_len(0)
@@ -82,7 +84,7 @@ pub fn lock_data_dir(path: &Path) -> Result<DataDirLock, DataDirError> {
 
 /// Creates the directory with mode 0700, because it will hold session passwords and ACL-protected data. An
 /// existing directory keeps its mode, and parent directories get the default mode.
-fn make(path: &Path) -> io::Result<()> {
+pub(crate) fn make(path: &Path) -> io::Result<()> {
     if let Some(above) = path.parent() {
         fs::create_dir_all(above)?;
     }

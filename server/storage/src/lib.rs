@@ -4,6 +4,7 @@
 //! - [`checkpoint`]: the state as of one log index, in sled;
 //! - [`snapshot_store`]: a checkpoint as a single file that can be sent to a peer;
 //! - [`data_dir`], [`bootstrap_file`], [`boot_counter_file`]: the data directory's lock and identity;
+//! - [`data_dir_copy`]: a temporary copy of a data directory, for disaster recovery;
 //! - [`files`]: the file system interface, which the simulator replaces;
 //! - [`types`]: Quorate's openraft type configuration.
 
@@ -11,6 +12,7 @@ pub mod boot_counter_file;
 pub mod bootstrap_file;
 pub mod checkpoint;
 pub mod data_dir;
+pub mod data_dir_copy;
 pub mod files;
 pub mod log_store;
 pub mod snapshot_store;
