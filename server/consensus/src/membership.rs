@@ -73,7 +73,7 @@ pub enum MembershipChange {
         member: u64,
     },
     /// Replaces a member that lost its disk: adds `member`, waits for it to catch up, and swaps it for
-    /// `lost`.
+    /// `lost`. The new member votes only if `lost` did.
     Replace {
         /// The member whose disk is lost.
         lost: u64,
@@ -235,6 +235,11 @@ impl Inner {
                 if !known.contains_key(&lost) && !self.ids_used().contains(&lost) {
                     return Err(bad_arguments(format!("member {lost} is not in the cluster and never was")));
                 }
+                if lost == member {
+                    return Err(bad_arguments(format!(
+                        "member {lost} cannot replace itself; ids are never reused, choose a new one"
+                    )));
+                }
                 if lost == self.member.0 {
                     return Err(bad_arguments(format!(
                         "cannot replace member {lost}: it is the running leader, so its disk is not lost"
@@ -289,14 +294,21 @@ impl Inner {
         }
     }
 
-    /// Waits for learner `member` to catch up, then promotes it and removes `lost` in one change.
+    /// Waits for learner `member` to catch up, then gives it the role of `lost` and removes `lost` in one change.
     async fn swap_members(&self, lost: u64, member: u64) -> Result<(), Error> {
         self.wait_caught_up(member).await?;
         let remove = self.membership().membership().get_node(&lost).map(|_| lost);
         if remove.is_some() {
             self.wait_published(lost).await?;
         }
-        self.steps.take(Change::Members { promote: Some(member), remove }).await
+        let voters = self.voters();
+        let votes = match remove {
+            Some(lost) => voters.contains(&lost),
+            // The role of a member that is already removed is not recorded. An even number of voters shows that
+            // one is missing.
+            None => voters.len().is_multiple_of(2),
+        };
+        self.steps.take(Change::Members { promote: votes.then_some(member), remove }).await
     }
 
     async fn check_new(&self, member: u64, known: &BTreeMap<u64, MemberAddress>) -> Result<(), Error> {
@@ -317,7 +329,7 @@ impl Inner {
     }
 
     /// Returns all member ids ever used, as published in the tree.
-    fn ids_used(&self) -> BTreeSet<u64> {
+    pub(crate) fn ids_used(&self) -> BTreeSet<u64> {
         used_ids(&self.local.with_state(|state| state.published_members()))
     }
 
