@@ -1,4 +1,4 @@
-//! Replicated cluster metadata: the cluster version, the cluster id, and each member's boot counter.
+//! Replicated cluster metadata: the cluster version, the cluster's ids, and each member's boot counter.
 //!
 //! The record is stored as a list of [`ClusterField`]s, so that a later [cluster version](crate::cluster_version) can add a new
 //! kind of entry and older records still load. The record does not exist at cluster version 1.
@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
 
 use crate::cluster_version::ClusterVersion;
 use crate::codec::DecodeError;
@@ -27,7 +28,10 @@ pub struct ClusterRecord {
     pub cluster_version: ClusterVersion,
     /// The cluster id. It is 0 while the cluster version is 1, because that version does not store the id.
     pub id: u128,
-    /// The ids of the clusters whose snapshots this cluster was restored from, oldest first.
+    /// A random id, since cluster version 3. It tells apart clusters that share [`id`](Self::id): those that
+    /// release 0.1.0 bootstrapped under the same name.
+    pub unique_id: Option<u128>,
+    /// The ids and unique ids of the clusters whose snapshots this cluster was restored from, oldest first.
     pub ancestors: Vec<u128>,
     /// The latest known boot of each member, by member id.
     pub boots: BTreeMap<u64, Boot>,
@@ -41,6 +45,7 @@ enum ClusterField {
     Id(u128),
     Ancestor(u128),
     Boot { member: u64, start: Boot },
+    UniqueId(u128),
 }
 
 impl Default for ClusterRecord {
@@ -48,6 +53,7 @@ impl Default for ClusterRecord {
         ClusterRecord {
             cluster_version: ClusterVersion::FIRST,
             id: 0,
+            unique_id: None,
             ancestors: Vec::new(),
             boots: BTreeMap::new(),
         }
@@ -63,6 +69,7 @@ impl ClusterRecord {
         fields.extend(
             self.boots.iter().map(|(member, start)| ClusterField::Boot { member: *member, start: *start }),
         );
+        fields.extend(self.unique_id.map(ClusterField::UniqueId));
         let encode = || postcard::to_stdvec(&fields).expect("the cluster record is always serializable");
         self.cluster_version.has_cluster_record().then(encode)
     }
@@ -80,6 +87,7 @@ impl ClusterRecord {
                     record.cluster_version = ClusterVersion(cluster_version)
                 }
                 ClusterField::Id(id) => record.id = id,
+                ClusterField::UniqueId(id) => record.unique_id = Some(id),
                 ClusterField::Ancestor(id) => record.ancestors.push(id),
                 ClusterField::Boot { member, start } => {
                     record.boots.insert(member, start);
@@ -88,6 +96,15 @@ impl ClusterRecord {
         }
         Ok(record)
     }
+}
+
+/// Derives a unique id from an entry's entropy. The entropy is hashed because the id is public, while session
+/// passwords are derived from the same bytes.
+pub(crate) fn unique_id_from(entropy: &[u8; 16]) -> u128 {
+    let hash = Sha256::new().chain_update(entropy).chain_update(b"unique cluster id").finalize();
+    let mut id = [0; 16];
+    id.copy_from_slice(&hash[..16]);
+    u128::from_be_bytes(id)
 }
 
 #[cfg(test)]
@@ -99,11 +116,20 @@ mod tests {
     fn a_record_round_trips_in_the_documented_format() {
         assert_eq!(ClusterRecord::default().encode(), None);
         let boots = BTreeMap::from([(1, Boot { number: 4, mark: 8 }), (3, Boot { number: 1, mark: 9 })]);
-        let record = ClusterRecord { cluster_version: ClusterVersion(2), id: 5, ancestors: vec![9], boots };
+        let (cluster_version, ancestors) = (ClusterVersion(2), vec![9]);
+        let record = ClusterRecord { cluster_version, id: 5, ancestors, boots, ..ClusterRecord::default() };
         let bytes = record.encode().expect("cluster version 2 stores the record");
         assert_eq!(bytes, [5, 0, 2, 1, 5, 2, 9, 3, 1, 4, 8, 3, 3, 1, 9]);
         assert_eq!(ClusterRecord::decode(&bytes), Ok(record));
         assert!(ClusterRecord::decode(&bytes[..4]).is_err());
-        assert!(NEWEST_VERSION.has_cluster_record());
+        let record = ClusterRecord {
+            cluster_version: NEWEST_VERSION,
+            id: 5,
+            unique_id: Some(6),
+            ..Default::default()
+        };
+        let bytes = record.encode().expect("the newest version stores the record");
+        assert_eq!(bytes[3..], [1, 5, 4, 6]);
+        assert_eq!(ClusterRecord::decode(&bytes), Ok(record));
     }
 }

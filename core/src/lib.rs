@@ -31,6 +31,7 @@ pub mod ring;
 pub mod roles;
 mod sessions;
 pub mod settings;
+pub mod snapshot_summary;
 pub mod state;
 pub mod tenants;
 pub mod text;

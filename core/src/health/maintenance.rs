@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Cause, Finding, Severity, name_members};
-use super::view::{ClusterView, MemberView, Report};
+use super::view::{Backup, ClusterView, MemberView, Report};
 use crate::human::{duration, size};
 use crate::id::Timestamp;
 
@@ -236,18 +236,25 @@ fn releases(view: &ClusterView) -> Option<Finding> {
 }
 
 fn backups(view: &ClusterView, findings: &mut Vec<Finding>) {
-    for backup in view.backups.iter().filter(|backup| view.now.0.saturating_sub(backup.time.0) >= BACKUP_MS) {
-        let name = &backup.name;
-        let what = format!(
-            "the backup {name} in {} is out of date: it has no data after {}",
-            backup.location,
-            backup.time.in_utc()
-        );
-        let remedy = format!(
-            "find out why `quorate backup run` has stopped; if that was intended, unregister the backup with \
-             `quorate delete /quorate/backups/{name}`"
-        );
-        findings.push(Finding::new(Severity::Warning, Cause::Backup, what, remedy));
+    for Backup { name, location, time, is_inherited } in &view.backups {
+        let is_stalled = view.now.0.saturating_sub(time.0) >= BACKUP_MS;
+        let (problem, remedy) = match (is_inherited, is_stalled) {
+            (true, _) => (
+                "is of the cluster that this one was restored from".to_owned(),
+                "run `quorate backup run` with a new location",
+            ),
+            (false, true) => (
+                format!("is out of date: it has no data after {}", time.in_utc()),
+                "find out why `quorate backup run` has stopped",
+            ),
+            (false, false) => continue,
+        };
+        findings.push(Finding::new(
+            if is_stalled { Severity::Warning } else { Severity::Note },
+            Cause::Backup,
+            format!("the backup {name} in {location} {problem}"),
+            format!("{remedy}; if this backup is no longer needed, run `quorate backup retire {name}`"),
+        ));
     }
     if view.backups.is_empty() {
         let remedy =

@@ -140,6 +140,8 @@ pub struct Backup {
     pub location: String,
     /// The backup contains all changes up to this time.
     pub time: Timestamp,
+    /// Whether the backup is of the cluster that this one was restored from.
+    pub is_inherited: bool,
 }
 
 /// A link to another cluster.

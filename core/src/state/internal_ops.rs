@@ -6,8 +6,9 @@
 use bytes::Bytes;
 
 use super::{CONFIG, State, Transaction};
+use crate::cluster::unique_id_from;
 use crate::cluster_version::{self, ClusterVersion};
-use crate::command::Operation;
+use crate::command::{EntryHeader, Operation};
 use crate::id::Zxid;
 use crate::reply::WriteResult;
 use crate::settings::Setting;
@@ -61,7 +62,7 @@ impl State {
 
     /// Applies a command that updates the cluster record and takes no zxid. Returns false for any other
     /// command.
-    pub(super) fn update_cluster_record(&mut self, operation: &Operation) -> bool {
+    pub(super) fn update_cluster_record(&mut self, header: &EntryHeader, operation: &Operation) -> bool {
         match *operation {
             Operation::Upgrade { cluster_version, cluster, .. } => {
                 // The member stops before it applies an upgrade above `NEWEST_VERSION`, so the upper bound is
@@ -71,6 +72,9 @@ impl State {
                 {
                     self.cluster.cluster_version = ClusterVersion(cluster_version);
                     self.cluster.id = cluster;
+                    if self.cluster.cluster_version.has_unique_id() {
+                        self.cluster.unique_id.get_or_insert_with(|| unique_id_from(&header.entropy));
+                    }
                     self.rehash_cluster();
                 }
                 true

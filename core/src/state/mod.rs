@@ -346,7 +346,7 @@ impl State {
                 let result = self.attach(*session, password, *member, *timeout_ms);
                 return self.without_transaction(result);
             }
-            if self.update_cluster_record(operation) || self.is_noop(operation) {
+            if self.update_cluster_record(header, operation) || self.is_noop(operation) {
                 return self.without_transaction(Ok(WriteResult::Done));
             }
         }

@@ -19,7 +19,8 @@ use crate::request_table::RequestTable;
 const ZXID_JUMP: u64 = 1 << 40;
 
 /// The maximum number of ancestor cluster ids that a restored cluster retains; the oldest are dropped.
-const ANCESTORS_MAX: usize = 16;
+/// Each ancestor has up to two ids.
+const ANCESTORS_MAX: usize = 32;
 
 impl State {
     /// Returns the initial state of the new cluster `id`: the snapshot's tree, ACLs and settings, without
@@ -49,10 +50,13 @@ impl State {
         let old = if self.cluster.id == 0 { old } else { self.cluster.id };
         let mut ancestors = std::mem::take(&mut self.cluster.ancestors);
         ancestors.push(old);
+        ancestors.extend(self.cluster.unique_id.filter(|unique_id| *unique_id != old));
         ancestors.drain(..ancestors.len().saturating_sub(ANCESTORS_MAX));
         self.cluster = ClusterRecord {
             cluster_version: cluster_version::NEWEST_VERSION,
             id,
+            // The new id is already random.
+            unique_id: Some(id),
             ancestors,
             boots: BTreeMap::new(),
         };
@@ -79,6 +83,26 @@ mod tests {
 
     fn create(path: &str, mode: CreateMode) -> Operation {
         Operation::Create(Create { path: path.into(), data: None, acl: AclEntry::open(), mode })
+    }
+
+    #[test]
+    fn the_unique_id_is_drawn_once_at_version_3_and_replaced_by_a_restore() {
+        let upgrade = |state: &mut State, cluster_version, entropy| {
+            let header = EntryHeader { time: Timestamp(1), entropy: [entropy; 16] };
+            let operation = Operation::Upgrade { cluster_version, release: String::new(), cluster: 7 };
+            state.apply(&header, &Command { origin: Origin::Internal, identities: Vec::new(), operation });
+            assert_eq!(state.digest(), state.recompute_digest());
+            state.cluster().unique_id
+        };
+        let (mut one, mut other) = (State::new(), State::new());
+        assert_eq!(upgrade(&mut one, 2, 1), None);
+        let unique_id = upgrade(&mut one, 3, 2).expect("version 3 has a unique id");
+        assert_eq!(upgrade(&mut one, 3, 3), Some(unique_id), "a repeated upgrade keeps the id");
+        assert!(upgrade(&mut other, 3, 4).is_some_and(|id| id != unique_id));
+        assert_eq!(one.cluster().id, other.cluster().id);
+        let restored = one.into_restored(8, 0).expect("the state is consistent");
+        assert_eq!(restored.cluster().unique_id, Some(8));
+        assert_eq!(restored.cluster().ancestors, [7, unique_id]);
     }
 
     #[test]

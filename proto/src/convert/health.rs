@@ -97,6 +97,7 @@ fn view(response: &v1::HealthResponse) -> ClusterView {
         name: backup.name.clone(),
         location: backup.place.clone(),
         time: Timestamp(backup.time_ms),
+        is_inherited: backup.is_inherited,
     };
     let link = |link: &v1::LinkHealth| Link {
         name: link.name.clone(),

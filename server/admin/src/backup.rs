@@ -39,6 +39,17 @@ pub struct LogPart {
     pub through: u64,
     /// A summary of the state at `through`, or `None` if this member has already applied later entries.
     pub mark: Option<LogMark>,
+    /// The cluster that the entries belong to.
+    pub cluster: ClusterIds,
+}
+
+/// A cluster's ids in hexadecimal. An id that is unknown or does not exist yet is empty.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterIds {
+    /// The cluster id.
+    pub id: String,
+    /// The random id that exists since cluster version 3.
+    pub unique_id: String,
 }
 
 /// A summary of the state at one log index.
@@ -63,6 +74,9 @@ pub struct BackupProgress {
     pub zxid: u64,
     /// Where the backup is stored. For display only.
     pub place: String,
+    /// The id of the cluster that is backed up. Empty if release 0.2.0 recorded the progress.
+    #[serde(default)]
+    pub cluster_id: String,
 }
 
 /// Serves the log to `quorate backup`, and records each backup's progress. Cheap to clone.
@@ -75,6 +89,31 @@ impl Backups {
     /// Creates the handle.
     pub fn new(coordinator: Coordinator) -> Backups {
         Backups { coordinator }
+    }
+
+    /// Returns this cluster's ids.
+    pub fn cluster_ids(&self) -> ClusterIds {
+        ClusterIds {
+            id: format!("{:032x}", self.coordinator.cluster_id()),
+            unique_id: self.coordinator.unique_id().map(|id| format!("{id:032x}")).unwrap_or_default(),
+        }
+    }
+
+    /// Checks that a request which is meant for the cluster `expected` has reached that cluster.
+    ///
+    /// # Errors
+    /// `BadArguments` if an id is set in both and differs.
+    pub fn check_cluster(&self, expected: &ClusterIds) -> Result<(), Error> {
+        let own = self.cluster_ids();
+        for (field, expected, own) in
+            [("cluster_id", &expected.id, own.id), ("unique_id", &expected.unique_id, own.unique_id)]
+        {
+            if !expected.is_empty() && !own.is_empty() && *expected != own {
+                let detail = format!("{field}: the backup is of another cluster; this one is {own}");
+                return Err(Error::new(ErrorKind::BadArguments, detail));
+            }
+        }
+        Ok(())
     }
 
     /// Returns a snapshot of everything that this member has applied.
@@ -105,7 +144,8 @@ impl Backups {
             )
         });
         let (entries, through) = self.coordinator.replica().log_entries(first, applied)?;
-        Ok(LogPart { entries, through, mark: (through == applied).then_some(mark) })
+        let mark = (through == applied).then_some(mark);
+        Ok(LogPart { entries, through, mark, cluster: self.cluster_ids() })
     }
 
     /// Records the progress of the backup `name`.
@@ -124,7 +164,7 @@ impl Backups {
         let known = self.list();
         if known.len() >= BACKUPS_MAX && known.iter().all(|(known, _)| known != name) {
             let detail = format!(
-                "backup.name: the limit of {BACKUPS_MAX} backups is reached; delete old ones below {ROOT}"
+                "backup.name: the limit of {BACKUPS_MAX} backups is reached; remove one with `quorate backup retire`"
             );
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
@@ -150,6 +190,17 @@ impl Backups {
             }
         }
         Ok(())
+    }
+
+    /// Deletes the progress of the backup `name`, which ends its alert. A backup that is still running
+    /// registers again with its next report.
+    ///
+    /// # Errors
+    /// `BadArguments` if the name is not a valid label; `NoNode` if no backup has this name.
+    pub async fn retire(&self, name: &str) -> Result<(), Error> {
+        check_label("name", name)?;
+        let delete = Operation::Delete { path: format!("{ROOT}/{name}"), version: -1 };
+        self.coordinator.write(vec![Identity::superuser()], delete, None).await?.result.map(drop)
     }
 
     /// Returns the name and progress of every backup, from this member's local state.

@@ -15,12 +15,14 @@
 //! - Failures: [`serving`] tracks whether this member is current, [`fast_failover`] replaces a crashed leader early, and
 //!   `watchdog` suspends a leader that blocks writes.
 //! - Checkpoints: [`snapshots`] writes them, transfers them and purges the log. `snapshot_export` serves backups.
-//! - Monitoring: `status`, `digests`, [`health_report`], [`session_details`] and [`link_lags`].
+//! - Monitoring: `status`, `digests`, `configuration_conflicts`, [`health_report`], [`session_details`] and
+//!   [`link_lags`].
 
 pub mod bootstrap;
 pub mod cluster_clock;
 pub mod cluster_id;
 pub mod config;
+mod configuration_conflicts;
 mod digests;
 pub mod fair_queue;
 pub mod fast_failover;

@@ -153,6 +153,11 @@ impl PeerTable {
         PeerTable { own, others: Mutex::default(), changes: watch::Sender::new(0) }
     }
 
+    /// Returns the members that this member's configuration lists.
+    pub fn configured_members(&self) -> &BTreeMap<u64, MemberAddress> {
+        &self.own.initial_members
+    }
+
     /// Returns the address at which `member` last responded, or else `stored`, its address in the membership.
     pub fn address_of(&self, member: u64, stored: &str) -> String {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);

@@ -24,6 +24,25 @@ impl Coordinator {
         self.shared.replica.cluster()
     }
 
+    /// Returns the cluster's random id, which exists since cluster version 3.
+    pub fn unique_id(&self) -> Option<u128> {
+        self.with_state(|state| state.cluster().unique_id)
+    }
+
+    /// Returns the id by which linked clusters know this cluster. It is the cluster id, unless other clusters
+    /// may share that id and a unique id exists.
+    pub fn link_id(&self) -> u128 {
+        self.unique_id().filter(|_| !self.shared.replica.has_own_id()).unwrap_or_else(|| self.cluster_id())
+    }
+
+    /// Returns the ids that a link may have recorded for this cluster before a restore or an upgrade changed
+    /// its [`link_id`](Self::link_id).
+    pub fn former_link_ids(&self) -> Vec<u128> {
+        let mut former = self.with_state(|state| state.cluster().ancestors.clone());
+        former.extend(Some(self.cluster_id()).filter(|id| *id != self.link_id()));
+        former
+    }
+
     /// Returns this member's estimate of the cluster time.
     pub fn cluster_time(&self) -> Timestamp {
         self.shared.replica.time()

@@ -103,6 +103,7 @@ fn administration() -> Vec<Row> {
         row("Cluster/ListSessions", Role("operator"), ()),
         row("Cluster/Log", Role("operator"), ()),
         row("Cluster/ReportBackup", Role("operator"), ()),
+        row("Cluster/RetireBackup", Role("operator"), ()),
         row("Cluster/AddLearner", Role("admin"), ()),
         row("Cluster/Promote", Role("admin"), ()),
         row("Cluster/RemoveMember", Role("admin"), ()),

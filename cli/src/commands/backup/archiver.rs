@@ -414,8 +414,9 @@ impl<'a> Archiver<'a> {
             time_ms: coverage.time_ms,
             zxid: coverage.zxid,
             place: self.store.location(),
+            is_inherited: false,
         };
-        let request = v1::ReportBackupRequest { backup: Some(backup) };
+        let request = v1::ReportBackupRequest { backup: Some(backup), ..Default::default() };
         self.context
             .api
             .cluster(Call::IdempotentWrite, async |client| client.report_backup(request.clone()).await)

@@ -164,7 +164,7 @@ async fn add_direct_statuses(
     let requests = incomplete.map(|(member, known)| async move {
         // Check who responded, because the address may now belong to another member or cluster.
         let is_it = |status: &v1::StatusResponse| {
-            status.member_id == member.id && status.cluster_id == reporter.cluster_id
+            status.member_id == member.id && differing_ids(status, reporter).is_none()
         };
         let listed = endpoints.iter().find(|(_, status)| status.as_ref().is_ok_and(is_it));
         let listed =
@@ -227,10 +227,10 @@ async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
 fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &StatusResult) -> Option<Finding> {
     let reporter = health.status.as_ref()?;
     match status {
-        Ok(status) if status.cluster_id != reporter.cluster_id => {
+        Ok(status) if let Some((theirs, ours)) = differing_ids(status, reporter) => {
             let what = format!(
-                "the endpoints belong to different clusters: {endpoint} to {}, member {} to {}",
-                status.cluster_id, reporter.member_id, reporter.cluster_id
+                "the endpoints belong to different clusters: {endpoint} to {theirs}, member {} to {ours}",
+                reporter.member_id
             );
             let remedy = "correct the endpoints; if these members should be one cluster, keep one and add the others with empty disks";
             Some(Finding::new(Severity::Critical, Cause::Endpoint, what, remedy))
@@ -259,6 +259,17 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
             })
         }
     }
+}
+
+/// Returns the ids that tell two members' clusters apart, or `None` if both members are in the same cluster.
+fn differing_ids<'a>(
+    one: &'a v1::StatusResponse,
+    other: &'a v1::StatusResponse,
+) -> Option<(&'a str, &'a str)> {
+    [(&one.cluster_id, &other.cluster_id), (&one.unique_id, &other.unique_id)]
+        .into_iter()
+        .find(|(one, other)| !one.is_empty() && !other.is_empty() && one != other)
+        .map(|(one, other)| (one.as_str(), other.as_str()))
 }
 
 /// Adds a warning or critical finding, replacing any note with the same cause and member.

@@ -25,6 +25,11 @@ pub struct StatusArguments {}
 #[derive(Debug, Serialize)]
 struct StatusJson {
     cluster_id: String,
+    /// The random id that no other cluster has. Absent before cluster version 3.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    unique_id: String,
+    #[serde(skip)]
+    is_id_shared: bool,
     /// The id of the leader, or `None` if no leader has a quorum.
     leader: Option<u64>,
     term: u64,
@@ -97,6 +102,8 @@ struct BackupJson {
     time_ms: i64,
     zxid: u64,
     place: String,
+    /// Whether the backup is of the cluster that this one was restored from.
+    is_inherited: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -141,6 +148,8 @@ fn document(health: &v1::HealthResponse) -> StatusJson {
     let rules_version_known = complete().map(|status| status.rules_version_known.max(1)).min().unwrap_or(1);
     StatusJson {
         cluster_id: reporter.cluster_id.clone(),
+        unique_id: reporter.unique_id.clone(),
+        is_id_shared: reporter.is_id_shared,
         leader: health.leader_id,
         term: newest.term,
         zxid: complete().map(|status| status.zxid).max().unwrap_or(reporter.zxid),
@@ -161,8 +170,8 @@ fn document(health: &v1::HealthResponse) -> StatusJson {
 }
 
 fn backup_json(backup: &v1::Backup) -> BackupJson {
-    let v1::Backup { name, time_ms, zxid, place } = backup.clone();
-    BackupJson { name, time_ms, zxid, place }
+    let v1::Backup { name, time_ms, zxid, place, is_inherited } = backup.clone();
+    BackupJson { name, time_ms, zxid, place, is_inherited }
 }
 
 fn self_report_json(own: &v1::StatusResponse) -> SelfReportJson {
@@ -275,8 +284,12 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
         finding.member_id.is_some() && finding.severity() != v1::Severity::Note && !is_elsewhere
     };
     let problems = health.findings.iter().filter(is_shown).map(check::describe);
+    let cluster = match document.is_id_shared && !document.unique_id.is_empty() {
+        true => format!("{} (unique id {})", document.cluster_id, document.unique_id),
+        false => document.cluster_id.clone(),
+    };
     let mut facts = vec![
-        ("cluster", Cell::text(&document.cluster_id)),
+        ("cluster", Cell::text(cluster)),
         ("quorum", quorum),
         ("cluster version", cluster_version),
         ("clocks", clocks),
@@ -296,6 +309,10 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
         facts.push(("roles", Cell::text(text)));
     }
     facts.extend(document.backups.iter().map(|backup| {
+        if backup.is_inherited {
+            let text = format!("{} in {} is of the cluster before the restore", backup.name, backup.place);
+            return ("backup", Cell::text(text).painted(Style::warn));
+        }
         let coverage = format!(
             "{} is restorable up to {}, stored in {}",
             backup.name,

@@ -1121,6 +1121,13 @@ pub struct StatusResponse {
     /// The size of this member's log on disk.
     #[prost(uint64, tag = "25")]
     pub log_bytes: u64,
+    /// A random id that no other cluster has. Empty before cluster version 3.
+    #[prost(string, tag = "26")]
+    pub unique_id: ::prost::alloc::string::String,
+    /// Whether `cluster_id` is derived from the cluster's name alone, because release 0.1.0 bootstrapped the
+    /// cluster. Other clusters may then have the same `cluster_id`.
+    #[prost(bool, tag = "27")]
+    pub is_id_shared: bool,
 }
 /// A member's stall and peer measurements. A duration is 0 while the member makes progress or is idle.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -1307,6 +1314,9 @@ pub struct Backup {
     /// A human-readable description of the backup's location.
     #[prost(string, tag = "4")]
     pub place: ::prost::alloc::string::String,
+    /// Whether the backup is of the cluster that this one was restored from. Ignored in a report.
+    #[prost(bool, tag = "5")]
+    pub is_inherited: bool,
 }
 /// Size statistics of a member's state.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1509,6 +1519,12 @@ pub struct LogPart {
     /// The state after applying `through_index`. Absent while the stream lags behind the member's applied state.
     #[prost(message, optional, tag = "3")]
     pub mark: ::core::option::Option<LogMark>,
+    /// The id of the cluster that the entries belong to. Empty before release 0.3.0.
+    #[prost(string, tag = "4")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// That cluster's unique id. Empty before cluster version 3.
+    #[prost(string, tag = "5")]
+    pub unique_id: ::prost::alloc::string::String,
 }
 /// An entry of the log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1542,10 +1558,26 @@ pub struct ReportBackupRequest {
     /// The backup. Its `name` must be a DNS label.
     #[prost(message, optional, tag = "1")]
     pub backup: ::core::option::Option<Backup>,
+    /// If set, the report is rejected unless this is the cluster's id.
+    #[prost(string, tag = "2")]
+    pub cluster_id: ::prost::alloc::string::String,
+    /// If set, the report is rejected unless this is the cluster's unique id.
+    #[prost(string, tag = "3")]
+    pub unique_id: ::prost::alloc::string::String,
 }
 /// The response of Cluster.ReportBackup.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ReportBackupResponse {}
+/// Retires a backup's name.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetireBackupRequest {
+    /// The name under which the backup was reported.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The response of Cluster.RetireBackup.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RetireBackupResponse {}
 /// Compares digests.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct DigestRequest {
@@ -1922,7 +1954,8 @@ pub mod cluster_client {
             self.unary(AT, request).await
         }
         ///Replaces a member that has lost its disk: adds the new member as a learner and, once it has caught up,
-        ///swaps it in for the old member. Repeating the call resumes an interrupted replacement.
+        ///swaps it in for the old member, as a voter only if the old member was one. Repeating the call resumes an
+        ///interrupted replacement.
         pub async fn replace_member(
             &mut self,
             request: impl IntoRequest<super::ReplaceMemberRequest>,
@@ -1994,6 +2027,18 @@ pub mod cluster_client {
                 service: "quorate.v1.Cluster",
                 method: "ReportBackup",
                 path: "/quorate.v1.Cluster/ReportBackup",
+            };
+            self.unary(AT, request).await
+        }
+        ///Removes a backup from the cluster's metrics and status. Fails with ERROR_KIND_NO_NODE if the name is unknown.
+        pub async fn retire_backup(
+            &mut self,
+            request: impl IntoRequest<super::RetireBackupRequest>,
+        ) -> Result<Response<super::RetireBackupResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Cluster",
+                method: "RetireBackup",
+                path: "/quorate.v1.Cluster/RetireBackup",
             };
             self.unary(AT, request).await
         }
@@ -2099,7 +2144,8 @@ pub mod cluster_server {
             request: Request<super::RemoveMemberRequest>,
         ) -> Result<Response<super::MembershipResponse>, Status>;
         ///Replaces a member that has lost its disk: adds the new member as a learner and, once it has caught up,
-        ///swaps it in for the old member. Repeating the call resumes an interrupted replacement.
+        ///swaps it in for the old member, as a voter only if the old member was one. Repeating the call resumes an
+        ///interrupted replacement.
         async fn replace_member(
             &self,
             request: Request<super::ReplaceMemberRequest>,
@@ -2138,6 +2184,11 @@ pub mod cluster_server {
             &self,
             request: Request<super::ReportBackupRequest>,
         ) -> Result<Response<super::ReportBackupResponse>, Status>;
+        ///Removes a backup from the cluster's metrics and status. Fails with ERROR_KIND_NO_NODE if the name is unknown.
+        async fn retire_backup(
+            &self,
+            request: Request<super::RetireBackupRequest>,
+        ) -> Result<Response<super::RetireBackupResponse>, Status>;
         ///Compares the members' digests, to check that all hold the same data.
         async fn digest(
             &self,
@@ -2272,6 +2323,16 @@ pub mod cluster_server {
                             Ok(
                                 service
                                     .report_backup(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Cluster/RetireBackup" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .retire_backup(decode(request)?)
                                     .await?
                                     .map(Outgoing::new),
                             )

@@ -3,11 +3,13 @@
 //!
 //! - `status`: this member's report; `progress`: how long commits, replication and writes have stalled;
 //! - `probes`: test writes and messages, which find faults that an idle cluster does not show;
+//! - `configuration`: whether this member's configuration contradicts its stored membership;
 //! - `metrics`: cluster health and peer metrics for Prometheus; `gauges`: sizes, set at each scrape.
 //!
 //! Every wait in this module has a timeout, and the monitor does not access the disk. Between health checks,
 //! it writes nothing to an idle cluster's log.
 
+mod configuration;
 mod gauges;
 mod metrics;
 mod probes;
@@ -75,6 +77,8 @@ struct Observed {
     /// The leader's replication lag behind each linked cluster, in milliseconds.
     link_lags: BTreeMap<String, u64>,
     progress: ProgressTracker,
+    /// The members that `initial_cluster` lists but that run in another cluster.
+    foreign_members: Vec<u64>,
 }
 
 /// The latest observations of another member.
@@ -118,6 +122,7 @@ impl Monitor {
                 self.count_open_files(),
                 self.track_progress(),
                 self.run_probes(),
+                self.watch_configuration(),
             );
         }
     }

@@ -24,7 +24,9 @@ const REMOVED_RUNNING_MAX: usize = 16;
 impl Monitor {
     /// Returns this member's status.
     pub fn status(&self) -> v1::StatusResponse {
+        let own_id = self.backups.cluster_ids().id;
         let backups = self.backups.list().into_iter().map(|(name, backup)| v1::Backup {
+            is_inherited: !backup.cluster_id.is_empty() && backup.cluster_id != own_id,
             name,
             time_ms: backup.time_ms,
             zxid: backup.zxid,
@@ -61,14 +63,18 @@ impl Monitor {
             (self.coordinator.replica(), &self.shared, &self.coordinator.metrics().gauges);
         let sizes = self.coordinator.local().sizes();
         let certificates = monitor.certificates.get();
+        let cluster = self.backups.cluster_ids();
         let mut problems = replica.problems();
+        problems.extend(self.configuration_conflict());
         problems.extend(certificates.into_iter().flat_map(Certificates::problems));
         let [disk_free_bytes, disk_reserve_bytes] =
             gauges.disk.each_ref().map(|gauge| gauge.get().unsigned_abs());
         let [open_files, open_files_max] =
             gauges.open_files.each_ref().map(|gauge| gauge.get().unsigned_abs());
         v1::StatusResponse {
-            cluster_id: format!("{:032x}", replica.cluster()),
+            cluster_id: cluster.id,
+            unique_id: cluster.unique_id,
+            is_id_shared: !replica.has_own_id(),
             members: self.member_list(),
             committed_index: replica.committed_index(),
             problems,
@@ -172,6 +178,7 @@ impl Peer {
 /// The report then fits in one packet, so it arrives even if the network drops large packets.
 pub(super) fn into_report(mut status: v1::StatusResponse) -> v1::StatusResponse {
     status.backups.clear();
+    status.unique_id.clear();
     for member in &mut status.members {
         member.peer_address.clear();
         member.client_address.clear();

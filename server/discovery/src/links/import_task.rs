@@ -102,7 +102,7 @@ impl ImportTask {
             .unwrap_or_default();
         let request = v1::FollowRequest {
             name: self.link.own_name.clone(),
-            cluster_id: format!("{:032x}", self.links.coordinator.replica().cluster()),
+            cluster_id: format!("{:032x}", self.links.coordinator.link_id()),
             known: known
                 .iter()
                 .filter(|(_, state)| format!("{:032x}", state.cluster) == known_cluster)
@@ -155,8 +155,16 @@ impl ImportTask {
     fn verify_cluster(&self, message: &v1::FollowResponse) -> Result<(), StreamError> {
         let name = &self.link.name;
         let remote_id = &message.cluster_id;
-        let own = format!("{:032x}", self.links.coordinator.replica().cluster());
-        if *remote_id == own {
+        let coordinator = &self.links.coordinator;
+        let is_remote = |id: u128| *remote_id == format!("{id:032x}");
+        if is_remote(coordinator.cluster_id()) && !coordinator.replica().has_own_id() {
+            return Err(StreamError::Rejected(
+                "the link points to this cluster itself, or to another that release 0.1.0 bootstrapped under the same \
+                 name; to tell such clusters apart, run `quorate cluster upgrade` on both"
+                    .into(),
+            ));
+        }
+        if is_remote(coordinator.link_id()) {
             return Err(StreamError::Rejected(format!(
                 "the link points to this cluster itself; run: quorate link remove {name}"
             )));

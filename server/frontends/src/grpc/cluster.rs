@@ -16,7 +16,7 @@ use tonic::{Request, Response, Status};
 use super::caller::{ServiceContext, to_status};
 use crate::Backend;
 use crate::administration::Administration;
-use quorate_admin::backup::{BackupProgress, LogPart};
+use quorate_admin::backup::{BackupProgress, ClusterIds, LogPart};
 use quorate_admin::digests::{self, MemberDigest};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
@@ -218,10 +218,22 @@ impl v1::cluster_server::Cluster for ClusterService {
         request: Request<v1::ReportBackupRequest>,
     ) -> Result<Response<v1::ReportBackupResponse>, Status> {
         let message = self.authorise("report_backup", request, Role::Operator).await?;
-        let v1::Backup { name, time_ms, zxid, place } = message.backup.unwrap_or_default();
-        let progress = BackupProgress { time_ms, zxid, place };
-        self.backend.backups.report_backup(&name, &progress).await.map_err(to_status)?;
+        let backups = &self.backend.backups;
+        let expected = ClusterIds { id: message.cluster_id, unique_id: message.unique_id };
+        backups.check_cluster(&expected).map_err(to_status)?;
+        let v1::Backup { name, time_ms, zxid, place, .. } = message.backup.unwrap_or_default();
+        let progress = BackupProgress { time_ms, zxid, place, cluster_id: backups.cluster_ids().id };
+        backups.report_backup(&name, &progress).await.map_err(to_status)?;
         Ok(Response::new(v1::ReportBackupResponse {}))
+    }
+
+    async fn retire_backup(
+        &self,
+        request: Request<v1::RetireBackupRequest>,
+    ) -> Result<Response<v1::RetireBackupResponse>, Status> {
+        let name = self.authorise("retire_backup", request, Role::Operator).await?.name;
+        self.backend.backups.retire(&name).await.map_err(to_status)?;
+        Ok(Response::new(v1::RetireBackupResponse {}))
     }
 
     async fn digest(
@@ -336,7 +348,8 @@ fn log_part(part: &LogPart) -> v1::LogPart {
         digest: digest_bytes(mark.digest),
         rules_version: mark.cluster_version.0,
     });
-    v1::LogPart { entries: entries.collect(), through_index: part.through, mark }
+    let ClusterIds { id: cluster_id, unique_id } = part.cluster.clone();
+    v1::LogPart { entries: entries.collect(), through_index: part.through, mark, cluster_id, unique_id }
 }
 
 fn digest_bytes(digest: u128) -> Bytes {

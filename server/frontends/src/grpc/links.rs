@@ -171,7 +171,7 @@ impl v1::links_server::Links for LinksService {
         let (message, identities) = self.context.open(request, |_| &[])?;
         check_label("name", &message.name).map_err(to_status)?;
         let coordinator = self.context.coordinator.clone();
-        let own = format!("{:032x}", coordinator.cluster_id());
+        let own = format!("{:032x}", coordinator.link_id());
         let (mut known, mut known_values) = (BTreeMap::new(), BTreeMap::new());
         // The importing cluster lists the versions that it already has. Use them only if they carry this
         // cluster's id. Versions from another cluster, or from before a restore (which changes the id), are
@@ -210,9 +210,9 @@ impl v1::links_server::Links for LinksService {
 /// Splits an update into messages of about [`MESSAGE_BYTES`]. An empty update still yields one message, which
 /// serves as a heartbeat.
 fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Vec<v1::FollowResponse> {
-    let former = coordinator.with_state(|state| state.cluster().ancestors.clone());
+    let (own, former) = (coordinator.link_id(), coordinator.former_link_ids());
     let empty = || v1::FollowResponse {
-        cluster_id: format!("{:032x}", coordinator.cluster_id()),
+        cluster_id: format!("{own:032x}"),
         former_cluster_ids: former.iter().map(|id| format!("{id:032x}")).collect(),
         time_ms: coordinator.cluster_time().0,
         ..v1::FollowResponse::default()

@@ -1,0 +1,58 @@
+//! Reports a configuration that contradicts the stored membership, in the log and as a problem in the status.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Monitor;
+
+/// How often the members that are configured but not in the cluster are contacted.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a conflict is logged again while it lasts.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
+
+const REMEDY: &str = "initial_cluster applies only to an empty data directory. To form one cluster, keep one member's \
+     data, start the others with empty data directories and join = true, and run `quorate cluster add` for each";
+
+impl Monitor {
+    /// Returns a description of the conflict, if there is one.
+    pub(super) fn configuration_conflict(&self) -> Option<String> {
+        // A member that is not current may not know the latest membership.
+        if !self.is_serving() {
+            return None;
+        }
+        let replica = self.coordinator.replica();
+        let foreign = self.observed().foreign_members.clone();
+        let unknown = replica.unknown_configured_members().into_iter();
+        let foreign: Vec<String> = unknown
+            .filter(|(id, _)| foreign.contains(id))
+            .map(|(id, address)| format!("{id} ({address})"))
+            .collect();
+        let conflict = if !foreign.is_empty() {
+            format!("initial_cluster lists members that belong to another cluster: {}", foreign.join(", "))
+        } else if replica.is_alone_by_accident() {
+            "this member bootstrapped a cluster of one, but initial_cluster or join describes another"
+                .to_owned()
+        } else {
+            return None;
+        };
+        Some(format!("the configuration contradicts the stored membership: {conflict}. {REMEDY}"))
+    }
+
+    /// Checks the configuration periodically, and logs a conflict as an error.
+    pub(super) async fn watch_configuration(&self) {
+        let mut logged: Option<Instant> = None;
+        self.coordinator.until_current().await;
+        loop {
+            let foreign = self.coordinator.replica().foreign_configured_members().await;
+            self.observed().foreign_members = foreign;
+            if let Some(conflict) = self.configuration_conflict()
+                && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+            {
+                tracing::error!("{conflict}");
+                logged = Some(Instant::now());
+            }
+            self.coordinator.replica().ticker().next(CHECK_INTERVAL).await;
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! Compares `initial_cluster` with the stored membership.
+//!
+//! A member reads `initial_cluster` to bootstrap or join; afterwards the stored membership decides. The two may
+//! differ for good reasons: the list may name members that were removed, or that are about to be added. This
+//! module finds the differences that mean that the operator has several clusters instead of one.
+
+use futures_util::future::join_all;
+
+use crate::Replica;
+use crate::handshake::{self, HandshakeResponse};
+use crate::messages::Envelope;
+
+impl Replica {
+    /// Returns whether this member bootstrapped a cluster of one that never had another member, although it is
+    /// now configured to be part of a larger one. A restored cluster does not count: it always starts with one member.
+    pub fn is_alone_by_accident(&self) -> bool {
+        let (inner, own) = (&self.inner, self.inner.member.0);
+        !inner.peer_table.configured_members().keys().eq([&own])
+            && self.members().iter().map(|member| member.id.0).eq([own])
+            && inner.ids_used().iter().all(|id| *id == own)
+            && inner.local.with_state(|state| state.cluster().ancestors.is_empty())
+    }
+
+    /// Returns the members that the configuration lists but that were never in this cluster, with their peer
+    /// addresses.
+    pub fn unknown_configured_members(&self) -> Vec<(u64, String)> {
+        let mut known = self.inner.ids_used();
+        known.extend(self.members().iter().map(|member| member.id.0).chain([self.inner.member.0]));
+        let configured = self.inner.peer_table.configured_members().iter();
+        configured
+            .filter(|(id, _)| !known.contains(id))
+            .map(|(id, address)| (*id, address.peer.clone()))
+            .collect()
+    }
+
+    /// Contacts the [unknown members](Self::unknown_configured_members), and returns those that run in another
+    /// cluster.
+    pub async fn foreign_configured_members(&self) -> Vec<u64> {
+        let inner = &self.inner;
+        let probes = self.unknown_configured_members().into_iter().map(|(member, address)| async move {
+            let envelope = Envelope { cluster: inner.cluster, from: inner.member.0, to: member };
+            let greeting = handshake::base_message(inner.member.0);
+            match handshake::exchange(inner.transport.as_ref(), &address, &envelope, &greeting).await {
+                // A member that is waiting to join reports no cluster id.
+                Ok(HandshakeResponse::Greeting(theirs)) => {
+                    handshake::id_of(&theirs.cluster).filter(|id| *id != inner.cluster).map(|_| member)
+                }
+                Ok(HandshakeResponse::Old) | Err(_) => None,
+            }
+        });
+        join_all(probes).await.into_iter().flatten().collect()
+    }
+}
