@@ -16,6 +16,7 @@ use quorate_core::request::Consistency;
 use quorate_proto::keda::external_scaler_client::ExternalScalerClient;
 use quorate_proto::rpc::client::Client;
 use quorate_proto::v1;
+use quorate_proto::v1::bulk_client::BulkClient;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::links_client::LinksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
@@ -292,6 +293,20 @@ impl Api {
         self.call(call, "", async |channel| {
             let client = ClusterClient::with_interceptor(channel, authorization.clone());
             send(&mut wire.client(client)).await
+        })
+        .await
+    }
+
+    /// Calls the `Bulk` service.
+    pub async fn bulk<T>(
+        &mut self,
+        call: Call,
+        send: impl AsyncFnMut(&mut BulkClient<InterceptedService<Channel, Authorization>>) -> Result<T, Status>,
+    ) -> Outcome<T> {
+        let (mut send, wire) = (send, self.wire);
+        let authorization = self.authorization();
+        self.call(call, "", async |channel| {
+            send(&mut wire.client(BulkClient::with_interceptor(channel, authorization.clone()))).await
         })
         .await
     }

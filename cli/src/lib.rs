@@ -6,6 +6,7 @@
 
 mod api;
 mod arguments;
+mod bulk;
 mod child;
 mod clusters;
 mod commands;

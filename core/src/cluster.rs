@@ -3,7 +3,7 @@
 //! The record is stored as a list of [`ClusterField`]s, so that a later [cluster version](crate::cluster_version) can add a new
 //! kind of entry and older records still load. The record does not exist at cluster version 1.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -35,6 +35,8 @@ pub struct ClusterRecord {
     pub ancestors: Vec<u128>,
     /// The latest known boot of each member, by member id.
     pub boots: BTreeMap<u64, Boot>,
+    /// The subtrees that a [bulk write](crate::bulk) has marked as being imported. Since cluster version 3.
+    pub imports: BTreeSet<String>,
 }
 
 /// One entry of the stored cluster record.
@@ -46,6 +48,7 @@ enum ClusterField {
     Ancestor(u128),
     Boot { member: u64, start: Boot },
     UniqueId(u128),
+    Import(String),
 }
 
 impl Default for ClusterRecord {
@@ -56,6 +59,7 @@ impl Default for ClusterRecord {
             unique_id: None,
             ancestors: Vec::new(),
             boots: BTreeMap::new(),
+            imports: BTreeSet::new(),
         }
     }
 }
@@ -66,6 +70,7 @@ impl ClusterRecord {
         let mut fields =
             vec![ClusterField::ClusterVersion(self.cluster_version.0), ClusterField::Id(self.id)];
         fields.extend(self.ancestors.iter().copied().map(ClusterField::Ancestor));
+        fields.extend(self.imports.iter().cloned().map(ClusterField::Import));
         fields.extend(
             self.boots.iter().map(|(member, start)| ClusterField::Boot { member: *member, start: *start }),
         );
@@ -91,6 +96,9 @@ impl ClusterRecord {
                 ClusterField::Ancestor(id) => record.ancestors.push(id),
                 ClusterField::Boot { member, start } => {
                     record.boots.insert(member, start);
+                }
+                ClusterField::Import(path) => {
+                    record.imports.insert(path);
                 }
             }
         }

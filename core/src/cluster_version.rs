@@ -81,6 +81,12 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
+    /// Returns whether a lock guard recognizes the contenders of all lock recipes, such as kazoo's and
+    /// Curator's. Since version 3.
+    pub fn guards_all_lock_recipes(self) -> bool {
+        self.0 >= 3
+    }
+
     /// Returns whether the table of request ids is shared fairly between callers. Since version 3.
     pub fn shares_request_table(self) -> bool {
         self.0 >= 3

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::acl::{AclEntry, Identity};
+use crate::bulk::{BulkOperation, BulkWrite};
 use crate::cluster::Boot;
 use crate::codec::DecodeError;
 use crate::error::Error;
@@ -187,6 +188,8 @@ pub enum Operation {
         /// The boot counter and the random id of this boot.
         start: Boot,
     },
+    /// Write nodes together with their metadata. Since cluster version 3.
+    Bulk(BulkWrite),
 }
 
 impl Operation {
@@ -195,7 +198,8 @@ impl Operation {
         self.paths().next()
     }
 
-    /// Returns all paths that a client's write modifies. The paths of checks and guards are not included.
+    /// Returns all paths that a client's write modifies. The paths of checks and guards are not included,
+    /// nor those of a bulk write, to which quotas and path roles do not apply.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         let (own, parts): (_, &[MultiOperation]) = match self {
             Operation::Create(Create { path, .. })
@@ -210,13 +214,18 @@ impl Operation {
     }
 
     /// Returns whether the operation can make the tree larger. Such operations are rejected when the disk is
-    /// nearly full, while other writes are still accepted.
+    /// nearly full, while other writes are still accepted. Changes to roles and links do not count, so that an
+    /// admin can still revoke the rights of the client that filled it.
     pub fn grows(&self) -> bool {
         match self {
+            _ if self.path().is_some() && self.paths().all(crate::roles::is_admin_only) => false,
             Operation::Create(_) | Operation::SetData { .. } | Operation::SetAcl { .. } => true,
             Operation::Multi(operations) => operations.iter().any(|operation| {
                 matches!(operation, MultiOperation::Create(_) | MultiOperation::SetData { .. })
             }),
+            Operation::Bulk(write) => {
+                write.operations.iter().any(|operation| matches!(operation, BulkOperation::Put { .. }))
+            }
             _ => false,
         }
     }
@@ -332,8 +341,8 @@ pub fn queue_number(name: &str) -> Option<u32> {
 pub enum Guard {
     // The order of the variants is part of the stored format. Add new variants only at the end.
     /// The lock at `path` is currently held with the fencing token `token`. That is, the first
-    /// [contender](CONTENDER), or the first child if there is no contender, was created by transaction
-    /// `token`.
+    /// [contender](queue_number), or the first child if there is no contender, was created by transaction
+    /// `token`. Before cluster version 3, only names that start with [`CONTENDER`] count as contenders.
     Lock {
         /// The path of the lock node, which is the parent of the contenders.
         path: String,

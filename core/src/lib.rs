@@ -8,6 +8,7 @@ mod access;
 pub mod acl;
 mod acl_table;
 pub mod batch;
+pub mod bulk;
 pub mod change;
 mod change_log;
 pub mod cluster;

@@ -105,6 +105,11 @@ fn last_slash(path: &str) -> Option<usize> {
     path.as_bytes().iter().rposition(|byte| *byte == b'/')
 }
 
+/// Returns whether `path` is `root` or one of its descendants.
+pub fn is_within(path: &str, root: &str) -> bool {
+    root == "/" || path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}
+
 /// Joins a parent's path and a child's name.
 pub fn join(parent: &str, name: &str) -> String {
     let parent = if parent == "/" { "" } else { parent };

@@ -4,25 +4,140 @@
 //! The table is limited in age and in size. An id older than the deduplication window is rejected with
 //! `OutcomeUnknown`, and new ids are rejected while the table is full. The start of the window (`floor`)
 //! never moves backwards, so an evicted id is never mistaken for a new one, even if the window is extended.
+//!
+//! Since cluster version 3, each entry has an [`Owner`], and no owner can fill the table:
+//! - An owner may hold a fixed multiple of the space that is still free. One busy owner therefore leaves room
+//!   for all others, and several busy owners get equal shares.
+//! - Large replies may take half of the table. Beyond that, the owner with the most of them loses its oldest.
+//!   The id stays, so a retry still cannot take effect twice.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use sha2::{Digest as _, Sha256};
+
+use crate::acl::Identity;
+use crate::codec::DecodeError;
 use crate::command::RequestId;
 use crate::id::Timestamp;
 use crate::record::{RecordId, element_hash};
+use crate::reply::WriteReply;
 use crate::tree::node::Mark;
 
 /// The estimated overhead of a table entry in bytes. It counts towards the table's size limit, in addition to
 /// the reply.
 const ENTRY_BYTES: u64 = 64;
+/// An entry of more bytes than this has a large reply.
+const SMALL_ENTRY_BYTES_MAX: u64 = 512;
+/// A principal may hold this multiple of the free space, which is at most 3/4 of the table.
+const PRINCIPAL_SHARE: u64 = 3;
+/// All principals at one address may hold this multiple of the free space, which is at most 7/8 of the table.
+/// The limit exists because any client can make up new `digest` identities.
+const ADDRESS_SHARE: u64 = 7;
+/// Administrators may exceed the table's size limit by the limit divided by this number.
+const RESERVE_DIVISOR: u64 = 8;
+
+/// The client that an entry is charged to, as hashes of its identities.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Owner {
+    /// The authenticated identities, or the address of a client that has none.
+    principal: u64,
+    address: u64,
+}
+
+impl Owner {
+    /// Returns the owner of the requests that are sent with these identities.
+    pub fn of(identities: &[Identity]) -> Owner {
+        let hash = |is_address: bool| {
+            let mut hash = Sha256::new();
+            for identity in identities.iter().filter(|identity| (identity.scheme == "ip") == is_address) {
+                for part in [identity.scheme.as_bytes(), b":", identity.id.as_bytes(), b"\n"] {
+                    hash.update(part);
+                }
+            }
+            hash.finalize().iter().take(8).fold(0, |number, byte| (number << 8) | u64::from(*byte))
+        };
+        let address = hash(true);
+        let is_anonymous = identities.iter().all(|identity| identity.scheme == "ip");
+        Owner { principal: if is_anonymous { address } else { hash(false) }, address }
+    }
+
+    /// Appends the owner, which follows the reply in an entry's record.
+    pub fn encode(self, out: &mut Vec<u8>) {
+        out.extend(self.principal.to_le_bytes());
+        out.extend(self.address.to_le_bytes());
+    }
+
+    fn decode(bytes: &[u8]) -> Option<Owner> {
+        let (principal, address) = bytes.split_first_chunk::<8>()?;
+        let address = u64::from_le_bytes(address.try_into().ok()?);
+        Some(Owner { principal: u64::from_le_bytes(*principal), address })
+    }
+}
 
 /// The cached reply to one write.
 #[derive(Debug)]
 pub(crate) struct CachedRequest {
-    /// The encoded reply.
+    /// The value of the entry's record: the encoded reply, followed by the owner if there is one.
     pub reply: Box<[u8]>,
+    /// The owner. Entries from before cluster version 3 have none.
+    pub owner: Option<Owner>,
     /// Whether a checkpoint has to write the entry.
     pub mark: Mark,
+}
+
+impl CachedRequest {
+    fn bytes(&self) -> u64 {
+        ENTRY_BYTES + self.reply.len() as u64
+    }
+
+    fn is_large(&self) -> bool {
+        self.bytes() > SMALL_ENTRY_BYTES_MAX
+    }
+}
+
+/// The number of bytes that each owner holds. Owners without entries are not stored.
+#[derive(Debug, Default)]
+struct Usage(BTreeMap<u64, u64>);
+
+impl Usage {
+    fn of(&self, owner: u64) -> u64 {
+        self.0.get(&owner).copied().unwrap_or(0)
+    }
+
+    fn add(&mut self, owner: u64, bytes: i64) {
+        match self.of(owner).saturating_add_signed(bytes) {
+            0 => self.0.remove(&owner),
+            held => self.0.insert(owner, held),
+        };
+    }
+}
+
+/// An index of the entries with large replies.
+#[derive(Debug, Default)]
+struct LargeReplies {
+    bytes: u64,
+    /// The entries by principal, oldest first.
+    ids: BTreeSet<(u64, RequestId)>,
+    principals: Usage,
+    /// The pairs of `principals`, ordered by the number of bytes.
+    ranking: BTreeSet<(u64, u64)>,
+}
+
+impl LargeReplies {
+    /// Adds an entry if `bytes` is positive, and removes it otherwise.
+    fn update(&mut self, principal: u64, id: &RequestId, bytes: i64) {
+        self.bytes = self.bytes.saturating_add_signed(bytes);
+        if bytes > 0 {
+            self.ids.insert((principal, id.clone()));
+        } else {
+            self.ids.remove(&(principal, id.clone()));
+        }
+        self.ranking.remove(&(self.principals.of(principal), principal));
+        self.principals.add(principal, bytes);
+        if self.principals.of(principal) > 0 {
+            self.ranking.insert((self.principals.of(principal), principal));
+        }
+    }
 }
 
 /// The cached replies by request id, oldest first.
@@ -30,6 +145,9 @@ pub(crate) struct CachedRequest {
 pub(crate) struct RequestTable {
     entries: BTreeMap<RequestId, CachedRequest>,
     bytes: u64,
+    principals: Usage,
+    addresses: Usage,
+    large: LargeReplies,
     /// The start of the deduplication window. Request ids issued before this time may have been evicted.
     pub floor: Timestamp,
 }
@@ -60,27 +178,74 @@ impl RequestTable {
         self.entries.get_mut(id)
     }
 
-    /// Inserts the reply for a new request id.
-    pub fn insert(&mut self, id: RequestId, reply: Box<[u8]>, mark: Mark) {
-        self.bytes += ENTRY_BYTES + reply.len() as u64;
-        self.entries.insert(id, CachedRequest { reply, mark });
+    /// Returns whether `owner` may add an entry to a table that is limited to `bytes_max`.
+    pub fn admits(&self, owner: Owner, bytes_max: u64) -> bool {
+        let free = bytes_max.saturating_sub(self.bytes);
+        self.principals.of(owner.principal) < free.saturating_mul(PRINCIPAL_SHARE)
+            && self.addresses.of(owner.address) < free.saturating_mul(ADDRESS_SHARE)
     }
 
-    /// Removes and returns the oldest entry if its id was issued before the start of the deduplication
-    /// window.
-    pub fn evict(&mut self) -> Option<(RequestId, CachedRequest)> {
-        let (oldest, _) = self.entries.first_key_value()?;
-        if oldest.issued >= self.floor {
+    /// Like [`RequestTable::admits`], but includes the space that is reserved for administrators.
+    pub fn admits_admin(&self, owner: Owner, bytes_max: u64) -> bool {
+        let free = bytes_max.saturating_add(bytes_max / RESERVE_DIVISOR).saturating_sub(self.bytes);
+        self.principals.of(owner.principal) < free.saturating_mul(PRINCIPAL_SHARE)
+    }
+
+    /// Returns the entry whose large reply must be dropped before `new` is inserted into a table that is
+    /// limited to `bytes_max`, if any.
+    pub fn reply_to_drop(&self, new: &CachedRequest, bytes_max: u64) -> Option<RequestId> {
+        if !new.is_large() || self.large.bytes + new.bytes() <= bytes_max / 2 {
             return None;
         }
-        let (id, entry) = self.entries.pop_first()?;
-        self.bytes -= ENTRY_BYTES + entry.reply.len() as u64;
-        Some((id, entry))
+        let (_, principal) = self.large.ranking.last()?;
+        let earliest = RequestId { issued: Timestamp(i64::MIN), nonce: [0; 16] };
+        self.large.ids.range((*principal, earliest)..).next().map(|(_, id)| id.clone())
+    }
+
+    /// Inserts the entry for a request id that the table does not contain.
+    pub fn insert(&mut self, id: RequestId, entry: CachedRequest) {
+        self.charge(&id, &entry, 1);
+        self.entries.insert(id, entry);
+    }
+
+    /// Inserts an entry from the value of its record.
+    pub fn load(&mut self, id: RequestId, value: &[u8]) -> Result<(), DecodeError> {
+        let malformed = || DecodeError::new("cached reply of a request id");
+        let owner = match postcard::take_from_bytes::<WriteReply>(value).map_err(|_| malformed())? {
+            (_, []) => None,
+            (_, rest) => Some(Owner::decode(rest).ok_or_else(malformed)?),
+        };
+        self.insert(id, CachedRequest { reply: value.into(), owner, mark: Mark::Clean });
+        Ok(())
+    }
+
+    /// Removes and returns the entry for a request id.
+    pub fn remove(&mut self, id: &RequestId) -> Option<CachedRequest> {
+        let entry = self.entries.remove(id)?;
+        self.charge(id, &entry, -1);
+        Some(entry)
+    }
+
+    /// Returns the oldest id if it was issued before the start of the deduplication window.
+    pub fn expired(&self) -> Option<RequestId> {
+        self.entries.keys().next().filter(|oldest| oldest.issued < self.floor).cloned()
     }
 
     /// Returns all entries, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (&RequestId, &CachedRequest)> {
         self.entries.iter()
+    }
+
+    /// Adds an entry's size to the usage if `sign` is 1, and subtracts it if `sign` is −1.
+    fn charge(&mut self, id: &RequestId, entry: &CachedRequest, sign: i64) {
+        let bytes = sign * entry.bytes().cast_signed();
+        self.bytes = self.bytes.saturating_add_signed(bytes);
+        let Some(owner) = entry.owner else { return };
+        self.principals.add(owner.principal, bytes);
+        self.addresses.add(owner.address, bytes);
+        if entry.is_large() {
+            self.large.update(owner.principal, id, bytes);
+        }
     }
 }
 

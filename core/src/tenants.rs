@@ -1,14 +1,17 @@
 //! Quotas that extend ZooKeeper's: limits on the sessions, watches and writes per second in a subtree.
 //!
 //! The limits are stored in `/zookeeper/quota/PATH/quorate_limits`, next to ZooKeeper's quotas for nodes and
-//! bytes ([`crate::state`]). If nested subtrees limit the same resource, the limit of the innermost subtree
-//! applies.
+//! bytes ([`crate::state`]). If nested subtrees limit the same resource, all their limits apply. Before cluster
+//! version 3, only the innermost did.
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+use crate::acl::Identity;
 use crate::error::{Error, ErrorKind};
+use crate::path::is_within;
+use crate::roles;
 use crate::watches::ancestors;
 
 /// The parent of all quotas.
@@ -70,14 +73,29 @@ pub fn deepest<'a, V, T>(
     path: &str,
     has: impl Fn(&'a V) -> Option<T>,
 ) -> Option<(&'a str, T)> {
-    if tenants.is_empty() {
-        return None;
-    }
-    let mut above = std::iter::once(path).chain(ancestors(path));
-    above.find_map(|path| {
+    covering(tenants, path, has).next()
+}
+
+/// Like [`deepest`], but returns all such entries, nearest first.
+pub fn covering<'a, V, T>(
+    tenants: &'a BTreeMap<String, V>,
+    path: &str,
+    has: impl Fn(&'a V) -> Option<T>,
+) -> impl Iterator<Item = (&'a str, T)> {
+    let above = std::iter::once(path).chain(ancestors(path));
+    above.take_while(|_| !tenants.is_empty()).filter_map(move |path| {
         let (path, tenant) = tenants.get_key_value(path)?;
         Some((path.as_str(), has(tenant)?))
     })
+}
+
+/// Returns whether a quota on `/` lets this write pass. An exhausted quota must not stop the administration of
+/// the cluster, which includes raising that quota.
+pub fn is_exempt_at_root(path: &str, identities: &[Identity]) -> bool {
+    path == "/quorate"
+        || is_within(path, QUOTA_ROOT)
+        || roles::is_admin_only(path)
+        || identities.iter().any(|identity| identity.scheme == Identity::SUPER)
 }
 
 /// Returns the `QuotaExceeded` error for a tenant's limit on the given `resource`.

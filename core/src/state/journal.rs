@@ -19,8 +19,7 @@ use crate::command::RequestId;
 use crate::id::SessionId;
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::record::{ELEMENT_CHANGE, RecordId, element_hash, part_count};
-use crate::reply::WriteReply;
-use crate::request_table::request_element;
+use crate::request_table::{CachedRequest, request_element};
 use crate::sessions::Session;
 use crate::tree::node::{DataStorage, INLINE_DATA_MAX, Mark, Slot};
 use crate::tree::slab::SlotSet;
@@ -221,31 +220,45 @@ impl State {
         }
     }
 
-    /// Caches the reply for a request id.
-    pub(super) fn cache_request(&mut self, id: &RequestId, reply: &WriteReply) {
-        let mut encoded = Vec::with_capacity(128);
-        reply.encode(&mut encoded);
-        let hash = request_element(id, &encoded, &mut self.journal.scratch);
-        self.journal.add(hash);
+    /// Adds the entry for a new request id.
+    pub(super) fn cache_request(&mut self, id: &RequestId, entry: CachedRequest) {
         self.journal.dirty.requests.push((id.clone(), 0));
-        self.requests.insert(id.clone(), encoded.into(), self.journal.mark);
+        self.insert_request(id, entry);
+    }
+
+    /// Replaces the entry for a request id.
+    pub(super) fn replace_request(&mut self, id: &RequestId, entry: CachedRequest) {
+        self.remove_request(id);
+        self.insert_request(id, entry);
     }
 
     /// Evicts the oldest request id if it is older than the deduplication window. Returns whether an id was
     /// evicted.
     pub(super) fn evict_oldest_request(&mut self) -> bool {
-        let Some((id, entry)) = self.requests.evict() else { return false };
-        let hash = request_element(&id, &entry.reply, &mut self.journal.scratch);
+        let Some(id) = self.requests.expired() else { return false };
+        self.remove_request(&id);
+        true
+    }
+
+    fn insert_request(&mut self, id: &RequestId, entry: CachedRequest) {
+        let hash = request_element(id, &entry.reply, &mut self.journal.scratch);
+        self.journal.add(hash);
+        self.requests.insert(id.clone(), entry);
+    }
+
+    /// Removes the entry for a request id, and leaves its record dirty.
+    fn remove_request(&mut self, id: &RequestId) {
+        let Some(entry) = self.requests.remove(id) else { return };
+        let hash = request_element(id, &entry.reply, &mut self.journal.scratch);
         self.journal.subtract(hash);
         if entry.mark != self.journal.mark {
             self.journal.dirty.requests.push((id.clone(), part_count(entry.reply.len())));
             if entry.mark != Mark::Clean
                 && let Some(frozen) = &mut self.journal.frozen
             {
-                frozen.requests.save(id, || Some(entry.reply));
+                frozen.requests.save(id.clone(), || Some(entry.reply));
             }
         }
-        true
     }
 
     /// Appends a change to the change log. To bound memory during a large transaction, the log is trimmed

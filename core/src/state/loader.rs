@@ -13,14 +13,14 @@ use crate::acl_table::ID_LOADED_MAX;
 use crate::change_log::ChangeLog;
 use crate::cluster::ClusterRecord;
 use crate::codec::{DecodeError, Reader};
-use crate::command::RequestId;
+
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::record::{ELEMENT_CHANGE, PART_BYTES, RecordId, element_hash};
 use crate::reply::WriteReply;
 use crate::request_table::RequestTable;
 use crate::sessions::Session;
 use crate::tree::ROOT;
-use crate::tree::node::{Kind, Mark, Slot};
+use crate::tree::node::{Kind, Slot};
 
 /// Why records could not be loaded as a state.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -198,7 +198,7 @@ impl StateLoader {
                 self.state.sessions.insert(id, session);
                 Ok(())
             }
-            RecordId::Request(id) => self.accept_request(id, &value),
+            RecordId::Request(id) => Ok(self.state.requests.load(id, &value)?),
             RecordId::Changes(number) => self.accept_changes(number, &value),
             RecordId::Cluster => {
                 self.state.cluster = ClusterRecord::decode(&value)?;
@@ -231,12 +231,6 @@ impl StateLoader {
             return Err(LoadError::Inconsistent("a node's ACL is missing"));
         }
         self.state.acls.retain(acl);
-        Ok(())
-    }
-
-    fn accept_request(&mut self, id: RequestId, value: &[u8]) -> Result<(), LoadError> {
-        from_postcard::<WriteReply>(value, "cached reply of a request id")?;
-        self.state.requests.insert(id, value.into(), Mark::Clean);
         Ok(())
     }
 

@@ -7,12 +7,15 @@
 //! - every change to a record goes through `journal.rs` first, so that the digest and the frozen view stay
 //!   correct.
 //!
-//! Writes are in `node_ops`, `multi`, `session_ops`, `internal_ops` and `quota`; reads are in `read`. Storage
-//! is in `journal` (digest and dirty tracking), `frozen` (the view that checkpoints read), `records` and
-//! `loader`.
+//! Writes are in `node_ops`, `multi`, `bulk_write`, `session_ops`, `internal_ops` and `quota`; reads are in
+//! `read` and `bulk_read`. Storage is in `journal` (digest and dirty tracking), `frozen` (the view that
+//! checkpoints read), `records` and `loader`.
 
 mod authorization;
+mod bulk_read;
+mod bulk_write;
 mod frozen;
+mod imports;
 mod internal_ops;
 mod journal;
 mod loader;
@@ -21,10 +24,12 @@ mod multi;
 mod node_ops;
 mod prefetch;
 mod quota;
+mod quota_access;
 mod read;
 mod records;
 #[cfg(test)]
 mod request_tests;
+mod requests;
 mod restore;
 mod session_ops;
 #[cfg(test)]
@@ -43,7 +48,7 @@ use crate::change::Change;
 use crate::change_log::ChangeLog;
 use crate::cluster::ClusterRecord;
 use crate::cluster_version::ClusterVersion;
-use crate::command::{Command, EntryHeader, Operation, Origin, RequestId};
+use crate::command::{Command, EntryHeader, Operation, Origin};
 use crate::error::{Error, ErrorKind};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::injected_bugs::{InjectedBug, is_injected};
@@ -177,6 +182,7 @@ impl State {
     /// Applies one committed command.
     pub fn apply(&mut self, header: &EntryHeader, command: &Command) -> Applied {
         self.advance_time(header.time);
+        let nested_quotas = self.cluster_version().nests_quotas();
         let outcome = match &command.origin {
             Origin::Session { session, epoch, number, acknowledged } => {
                 self.apply_numbered(header, command, *session, *epoch, *number, *acknowledged)
@@ -184,6 +190,9 @@ impl State {
             Origin::Call { request: Some(request), .. } => self.apply_request(header, command, request),
             Origin::Call { request: None, .. } | Origin::Internal => Ok(self.execute(header, command)),
         };
+        if self.cluster_version().nests_quotas() != nested_quotas {
+            self.recount_quotas();
+        }
         self.finish_command();
         let zxid = self.zxid;
         match outcome {
@@ -246,9 +255,9 @@ impl State {
         self.changes.block_before(position, &self.acls, matches_path)
     }
 
-    /// Returns all TTL and container nodes.
+    /// Returns all TTL and container nodes, except those that are being imported.
     pub fn expirable_nodes(&self) -> impl Iterator<Item = ExpirableNode> {
-        self.tree.expirable().map(|slot| {
+        let nodes = self.tree.expirable().map(|slot| {
             let node = self.tree.node(slot);
             let kind = match node.kind() {
                 Kind::Ttl(ttl_ms) => Expirable::Ttl { ttl_ms },
@@ -262,7 +271,8 @@ impl State {
                 kind,
                 childless: self.tree.children_count(slot) == 0,
             }
-        })
+        });
+        nodes.filter(|node| !self.is_importing(&node.path))
     }
 
     /// Returns size statistics, for metrics and limits.
@@ -291,38 +301,6 @@ impl State {
         }
     }
 
-    /// Applies a write with a request id at most once within the deduplication window. Returns `Err` with the
-    /// outcome to report if the write was not executed, for example because it is a retry.
-    fn apply_request(
-        &mut self,
-        header: &EntryHeader,
-        command: &Command,
-        request: &RequestId,
-    ) -> Result<Executed, CommandOutcome> {
-        if let Some(known) = self.requests.get(request) {
-            return Err(CommandOutcome::Repeat(decode_reply(&known.reply)));
-        }
-        let rejected = if request.issued < self.requests.floor {
-            Some(Error::new(ErrorKind::OutcomeUnknown, "the request id is older than the window"))
-        } else if request.issued.0 > self.time.0.saturating_add(self.settings.request_window_ms.max(0)) {
-            Some(Error::new(ErrorKind::BadArguments, "the request id was issued in the future"))
-        } else if self.requests.bytes() >= self.settings.request_table_bytes {
-            Some(Error::new(ErrorKind::Overloaded, "the table of request ids is full"))
-        } else {
-            // Do not cache a retryable error, or the client's retry would get the same error back.
-            match &command.operation {
-                Operation::Rejected(error) if error.kind.is_retryable() => Some(error.clone()),
-                _ => None,
-            }
-        };
-        if let Some(error) = rejected {
-            return Err(CommandOutcome::Stale(error));
-        }
-        let executed = self.execute(header, command);
-        self.cache_request(request, &executed.reply);
-        Ok(executed)
-    }
-
     /// Executes the command's operation. The caller has already handled ordering and deduplication.
     fn execute(&mut self, header: &EntryHeader, command: &Command) -> Executed {
         let session = match command.origin {
@@ -340,10 +318,15 @@ impl State {
                 | Operation::DigestMark
                 | Operation::Upgrade { .. }
                 | Operation::Started { .. }
+                | Operation::Bulk(_)
         );
         if session.is_none() {
+            if self.is_paused(operation) {
+                return self.without_transaction(Ok(WriteResult::Done));
+            }
             if let Operation::Attach { session, password, member, timeout_ms } = operation {
-                let result = self.attach(*session, password, *member, *timeout_ms);
+                let admitted = self.check_imports(operation, &command.identities);
+                let result = admitted.and_then(|()| self.attach(*session, password, *member, *timeout_ms));
                 return self.without_transaction(result);
             }
             if self.update_cluster_record(header, operation) || self.is_noop(operation) {
@@ -388,6 +371,7 @@ impl State {
         header: &EntryHeader,
         command: &Command,
     ) -> Result<WriteResult, Error> {
+        self.check_imports(&command.operation, &command.identities)?;
         match &command.operation {
             Operation::Create(create) => self.create(transaction, create),
             Operation::Delete { path, version } => self.delete(transaction, path, *version),
@@ -399,6 +383,7 @@ impl State {
             }
             Operation::SetAcl { path, acl, version } => self.set_acl(transaction, path, acl, *version),
             Operation::Multi(operations) => self.multi(transaction, operations),
+            Operation::Bulk(write) => self.bulk_write(transaction, write),
             Operation::Rejected(error) => Err(error.clone()),
             Operation::OpenSession { timeout_ms, member } => {
                 Ok(self.open_session(&header.entropy, *timeout_ms, *member))

@@ -9,9 +9,10 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::State;
-use super::transaction::{Transaction, next_version};
+use super::transaction::Transaction;
 use crate::acl::{self, AclEntry, Permissions};
 use crate::acl_table::AclId;
+use crate::bulk::{TTL_END_MS, next_version};
 use crate::command::{CONTENDER, Create, Guard, is_contender, queue_number};
 use crate::error::{Error, ErrorKind};
 use crate::injected_bugs::{InjectedBug, is_injected};
@@ -34,8 +35,9 @@ const DELETE_PATH_BYTES_MAX: usize = 64 << 20;
 /// (`lock--…`) sort before it, and all other contenders sort after it.
 const FIRST_POSITIVE: &str = "lock-/";
 
-/// The exclusive upper limit of a TTL: 2^40 ms, about 34 years.
-const TTL_END_MS: i64 = 1 << 40;
+/// Limits how many children the lock guards of one transaction may examine. Once it is reached, another lock
+/// guard fails with [`ErrorKind::TooLarge`]. The first guard may examine a lock with any number of children.
+const GUARDED_CHILDREN_MAX: u64 = 100_000;
 
 /// Cached results of ACL checks for one caller, by ACL and requested permissions.
 pub(super) type AclCache = BTreeMap<(AclId, Permissions), bool>;
@@ -87,11 +89,11 @@ impl State {
             let detail = format!("the session has {EPHEMERALS_MAX} ephemerals, the most it can");
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
-        let growth = create.data.as_ref().map_or(0, Bytes::len) as i64;
+        let growth = create.data.as_ref().map_or(0, Bytes::len) as i64 + self.acl_quota_bytes(&acl);
         self.check_role(path, create.data.as_ref())?;
         self.check_limits(path, create.data.as_ref())?;
         self.check_sessions(path, create, transaction.session)?;
-        self.check_quota(path, 1, growth)?;
+        self.check_quota(transaction, path, 1, growth)?;
         self.check_quota_fill(transaction, path)?;
         let slot = self.insert_node(transaction, parent, path, &acl, create);
         Ok(WriteResult::Created { path: path.clone(), stat: self.tree.stat(slot) })
@@ -170,7 +172,7 @@ impl State {
         self.check_role(path, data)?;
         self.check_limits(path, data)?;
         let growth = data.map_or(0, Bytes::len) as i64 - self.tree.data_length(slot) as i64;
-        self.check_quota(path, 0, growth)?;
+        self.check_quota(transaction, path, 0, growth)?;
         expect_version(version, self.tree.node(slot).version, path)?;
         Ok(WriteResult::DataSet(self.replace_data(transaction, slot, path, data)))
     }
@@ -188,6 +190,10 @@ impl State {
         let slot = self.find(path, path)?;
         self.require(slot, Permissions::ADMIN, transaction, path)?;
         expect_version(version, self.tree.node(slot).aversion, path)?;
+        let growth =
+            self.acl_quota_bytes(&list) - self.acl_quota_bytes(self.acls.list(self.tree.node(slot).acl));
+        self.check_quota(transaction, path, 0, growth)?;
+        self.count_quota(transaction, path, 0, growth);
         self.touch_node(slot);
         let acl = self.acquire_acl(&list);
         let node = self.tree.node_mut(slot);
@@ -211,7 +217,11 @@ impl State {
     }
 
     /// Evaluates a guard. It requires READ, because its result reveals the state of the node.
-    pub(super) fn guard(&self, transaction: &Transaction<'_>, guard: &Guard) -> Result<WriteResult, Error> {
+    pub(super) fn guard(
+        &self,
+        transaction: &mut Transaction<'_>,
+        guard: &Guard,
+    ) -> Result<WriteResult, Error> {
         let (Guard::Lock { path, .. }
         | Guard::Modified { path, .. }
         | Guard::Created { path, .. }
@@ -227,6 +237,14 @@ impl State {
             (Guard::Modified { zxid, .. }, Some(slot)) => self.tree.node(slot).mzxid == *zxid,
             (Guard::Created { zxid, .. }, Some(slot)) => self.tree.node(slot).czxid == *zxid,
             (Guard::Lock { token, .. }, Some(slot)) => {
+                if self.cluster_version().guards_all_lock_recipes() {
+                    if transaction.counted >= GUARDED_CHILDREN_MAX {
+                        let detail =
+                            format!("the transaction's locks have more than {GUARDED_CHILDREN_MAX} children");
+                        return Err(Error::new(ErrorKind::TooLarge, detail));
+                    }
+                    transaction.counted += u64::from(self.tree.children_count(slot));
+                }
                 let holder = self.holder(slot);
                 holder.is_some_and(|holder| self.tree.node(holder).czxid == *token)
                     || is_injected(InjectedBug::GuardsIgnoreToken)
@@ -238,6 +256,12 @@ impl State {
     /// Returns the holder of a lock: the first contender, or the first child if no child is named like a
     /// contender.
     fn holder(&self, lock: Slot) -> Option<Slot> {
+        if self.cluster_version().guards_all_lock_recipes() {
+            // Most recipes start a contender's name with a random id, so name order is not queue order.
+            let numbered = |child| Some((queue_number(self.tree.node(child).name())?, child));
+            let first = self.tree.children(lock, None).filter_map(numbered).min_by_key(|(number, _)| *number);
+            return first.map(|(_, child)| child).or_else(|| self.tree.children(lock, None).next());
+        }
         if self.cluster.cluster_version.handles_wrapped_lock_numbers() {
             let number = |child: &Slot| {
                 Some(self.tree.node(*child).name())

@@ -2,13 +2,17 @@
 //!
 //! `/zookeeper/quota/<path>/zookeeper_limits` holds the limits of `<path>`, and its sibling `zookeeper_stats`
 //! holds the usage. Updating the usage does not change the stats node's version, fire a watch or take a zxid.
-//! If several ancestors of a node have a quota, the nearest one applies. Only hard limits reject writes.
+//! Only hard limits reject writes.
+//!
+//! Since cluster version 3, every quota above a node applies to it, including one on `/`, and an ACL other than
+//! the open one counts as bytes. Before, only the nearest quota below `/` applied, and only to data.
 
 use super::transaction::Transaction;
-use super::{QUOTA, State};
+use super::{CONFIG, QUOTA, State};
+use crate::acl::{AclEntry, Permissions};
 use crate::error::{Error, ErrorKind};
-use crate::path;
-use crate::tenants::{QUOTA_ROOT, exceeded};
+use crate::path::{self, is_within};
+use crate::tenants::{QUOTA_ROOT, exceeded, is_exempt_at_root};
 use crate::tree::node::Slot;
 
 const LIMITS: &str = "zookeeper_limits";
@@ -18,6 +22,9 @@ const STATS: &str = "zookeeper_stats";
 /// the quota's subtree. Once a transaction has counted this many nodes, creating another stats node in it
 /// fails with [`ErrorKind::TooLarge`]. The first stats node may count a subtree of any size.
 const COUNTED_MAX: u64 = 100_000;
+
+/// The number of bytes that an ACL entry counts for, in addition to its scheme and id.
+const ACL_ENTRY_BYTES: usize = 8;
 
 /// The parsed contents of a limits or stats node; −1 means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,11 +42,26 @@ struct Quota {
 
 impl State {
     /// Rejects a write that would exceed a hard limit by adding `count` nodes and `bytes` bytes at `path`.
-    pub(super) fn check_quota(&self, path: &str, count: i64, bytes: i64) -> Result<(), Error> {
+    pub(super) fn check_quota(
+        &self,
+        transaction: &Transaction<'_>,
+        path: &str,
+        count: i64,
+        bytes: i64,
+    ) -> Result<(), Error> {
         if !self.settings.enforce_quota || (count <= 0 && bytes <= 0) {
             return Ok(());
         }
-        let Some(quota) = self.quota_of(path) else { return Ok(()) };
+        for quota in self.quotas_of(path).iter().rev() {
+            let is_at_root = self.tree.node(quota.limits).parent == QUOTA;
+            if !(is_at_root && is_exempt_at_root(path, transaction.identities)) {
+                self.check_one_quota(quota, path, count, bytes)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn check_one_quota(&self, quota: &Quota, path: &str, count: i64, bytes: i64) -> Result<(), Error> {
         let limits = self.amounts(quota.limits);
         let used = match quota.stats {
             Some(stats) => self.amounts(stats),
@@ -80,7 +102,7 @@ impl State {
         ])
     }
 
-    /// Adds `count` nodes and `bytes` bytes to the usage of the quota that covers `path`.
+    /// Adds `count` nodes and `bytes` bytes to the usage of each quota that covers `path`.
     pub(super) fn count_quota(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -91,7 +113,7 @@ impl State {
         if (count, bytes) == (0, 0) {
             return;
         }
-        if let Some(Quota { stats: Some(stats), .. }) = self.quota_of(path) {
+        for stats in self.quotas_of(path).into_iter().filter_map(|quota| quota.stats) {
             let used = self.amounts(stats);
             let (count, bytes) = (used.count.saturating_add(count), used.bytes.saturating_add(bytes));
             self.write_stats(transaction, stats, count, bytes);
@@ -118,46 +140,102 @@ impl State {
         slot: Slot,
     ) -> bool {
         let Some(top) = stats_subtree(path) else { return false };
-        let (mut count, mut bytes) = (0, 0);
-        if !top.is_empty()
-            && let Some(top) = self.tree.lookup(top)
-        {
-            for slot in std::iter::once(top).chain(self.tree.descendants(top)) {
-                count += 1;
-                bytes += self.tree.data_length(slot) as i64;
-            }
-        }
+        let (count, bytes) = self.measure(top);
         transaction.counted += count as u64;
         self.write_stats(transaction, slot, count, bytes);
         true
     }
 
-    fn write_stats(&mut self, transaction: &mut Transaction<'_>, stats: Slot, count: i64, bytes: i64) {
-        let text = format!("count={count},bytes={bytes}");
-        self.write_data(transaction, stats, Some(text.as_bytes()));
+    /// Recomputes the usage of all quotas. Must be called when a new cluster version changes what is counted.
+    pub(super) fn recount_quotas(&mut self) {
+        let all = self.tree.descendants(QUOTA).filter(|slot| self.tree.node(*slot).name() == STATS);
+        for stats in all.collect::<Vec<_>>() {
+            let path = self.tree.path(stats);
+            let (count, bytes) = self.measure(stats_subtree(&path).unwrap_or_default());
+            let text = stats_text(count, bytes);
+            self.touch_node(stats);
+            self.touch_data(stats, Some(text.as_bytes()));
+            self.tree.set_data(stats, Some(text.as_bytes()));
+        }
+        self.tenants = Default::default();
+        self.reload_tenants();
     }
 
-    /// Returns the quota that applies to `path`: its own, or that of its nearest ancestor with a quota.
-    fn quota_of(&self, path: &str) -> Option<Quota> {
-        if self.tree.children_count(QUOTA) == 0 {
-            return None;
+    /// Returns the number of bytes that a node counts for.
+    pub(super) fn quota_bytes(&self, slot: Slot) -> i64 {
+        self.tree.data_length(slot) as i64 + self.acl_quota_bytes(self.acls.list(self.tree.node(slot).acl))
+    }
+
+    /// Returns the number of bytes that an ACL counts for. The open ACL is free, so that the usage of a subtree
+    /// without ACLs is the same as in ZooKeeper.
+    pub(super) fn acl_quota_bytes(&self, list: &[AclEntry]) -> i64 {
+        let is_open =
+            matches!(list, [only] if only.permissions == Permissions::ALL && only.scheme == "world");
+        if is_open || !self.cluster_version().nests_quotas() {
+            return 0;
         }
-        let mut at = QUOTA;
-        let mut deepest = None;
-        for name in path.split('/').skip(1) {
-            let Some(next) = self.tree.child(at, name) else { break };
-            at = next;
-            if let Some(limits) = self.tree.child(at, LIMITS) {
-                deepest = Some(Quota { limits, stats: self.tree.child(at, STATS) });
+        list.iter().map(|entry| (ACL_ENTRY_BYTES + entry.scheme.len() + entry.id.len()) as i64).sum()
+    }
+
+    /// Returns the number of nodes and bytes in the subtree at `top`, where "" is the root.
+    fn measure(&self, top: &str) -> (i64, i64) {
+        let is_nested = self.cluster_version().nests_quotas();
+        if (is_nested && is_uncounted(top)) || (!is_nested && top.is_empty()) {
+            return (0, 0);
+        }
+        let sum = |top: Slot| {
+            let slots = std::iter::once(top).chain(self.tree.descendants(top));
+            slots.fold((0, 0), |(count, bytes), slot| (count + 1, bytes + self.quota_bytes(slot)))
+        };
+        let (mut count, mut bytes) = self.tree.lookup(top).map_or((0, 0), sum);
+        if is_nested && matches!(top, "" | "/zookeeper") {
+            for (uncounted, uncounted_bytes) in [QUOTA, CONFIG].map(sum) {
+                (count, bytes) = (count - uncounted, bytes - uncounted_bytes);
             }
         }
-        deepest
+        (count, bytes)
+    }
+
+    fn write_stats(&mut self, transaction: &mut Transaction<'_>, stats: Slot, count: i64, bytes: i64) {
+        self.write_data(transaction, stats, Some(stats_text(count, bytes).as_bytes()));
+    }
+
+    /// Returns the quotas that apply to `path`, outermost first.
+    fn quotas_of(&self, path: &str) -> Vec<Quota> {
+        let is_nested = self.cluster_version().nests_quotas();
+        if self.tree.children_count(QUOTA) == 0 || (is_nested && is_uncounted(path)) {
+            return Vec::new();
+        }
+        let quota_at =
+            |at| Some(Quota { limits: self.tree.child(at, LIMITS)?, stats: self.tree.child(at, STATS) });
+        let below_root = path.split('/').skip(1).scan(QUOTA, |at, name| {
+            *at = self.tree.child(*at, name)?;
+            Some(*at)
+        });
+        match is_nested {
+            true => std::iter::once(QUOTA).chain(below_root).filter_map(quota_at).collect(),
+            false => below_root.filter_map(quota_at).last().into_iter().collect(),
+        }
     }
 
     fn amounts(&self, slot: Slot) -> Amounts {
         let text = self.tree.data_ref(slot).and_then(|data| std::str::from_utf8(data).ok());
         parse(text.unwrap_or(""))
     }
+}
+
+/// Returns whether `path` is the node that holds a quota's usage.
+pub(super) fn is_stats_node(path: &str) -> bool {
+    is_within(path, QUOTA_ROOT) && stats_subtree(path).is_some()
+}
+
+/// Returns whether no quota counts the node at `path`, because it is a quota or the membership.
+fn is_uncounted(path: &str) -> bool {
+    is_within(path, QUOTA_ROOT) || is_within(path, "/zookeeper/config")
+}
+
+fn stats_text(count: i64, bytes: i64) -> String {
+    format!("count={count},bytes={bytes}")
 }
 
 /// Returns the root of the subtree that a stats node describes, or `None` if `path` is not a stats node.

@@ -121,6 +121,7 @@ impl State {
     /// # Errors
     /// `NoAuth` if the caller has none of the `requested` permissions.
     fn readable(&self, path: &str, requested: Permissions, caller: &Caller<'_>) -> Result<Slot, Error> {
+        self.check_imported_path(path, caller.identities)?;
         let slot = self.find(path, path)?;
         if self.permits(slot, requested, caller.identities) && !self.hides_role(path, caller.identities) {
             Ok(slot)

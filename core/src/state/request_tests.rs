@@ -1,9 +1,11 @@
 //! Tests deduplication by request id: a write applies once within the window, and is rejected without side
 //! effects outside the window or when the table is full.
 
-use super::{CommandOutcome, State};
-use crate::acl::AclEntry;
-use crate::command::{Command, Create, EntryHeader, Operation, Origin, RequestId};
+use std::collections::BTreeMap;
+
+use super::{CommandOutcome, State, StateLoader};
+use crate::acl::{AclEntry, Identity};
+use crate::command::{Command, Create, EntryHeader, MultiOperation, Operation, Origin, RequestId};
 use crate::error::ErrorKind;
 use crate::id::{MemberId, Timestamp};
 use crate::settings::Setting;
@@ -111,4 +113,101 @@ fn a_full_table_rejects_new_ids_until_old_ones_leave_the_window() {
     assert!(matches!(call(&mut state, START, START, 0), CommandOutcome::Repeat(_)));
     assert!(matches!(call(&mut state, START + 1_001, START + 1_001, 200), CommandOutcome::Reply(_)));
     assert_eq!(state.counts().request_ids, 1);
+}
+
+/// Returns a state at cluster version 3 whose table of request ids holds `bytes`.
+fn with_shared_table(bytes: u64) -> State {
+    let mut state = State::new();
+    apply_internal(
+        &mut state,
+        START,
+        Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 },
+    );
+    apply_internal(&mut state, START, Operation::Set(Setting::RequestTableBytes(bytes)));
+    state
+}
+
+fn client(address: &str, user: &str) -> Vec<Identity> {
+    let identity = |scheme: &str, id: &str| Identity { scheme: scheme.into(), id: id.into() };
+    vec![identity("ip", address), identity("digest", user)]
+}
+
+/// Creates `nodes` nodes in one transaction, under the request id `number`.
+fn load(state: &mut State, identities: &[Identity], number: u128, nodes: usize) -> CommandOutcome {
+    let mode = CreateMode::PersistentSequential;
+    let create =
+        MultiOperation::Create(Create { path: "/n-".into(), data: None, acl: AclEntry::open(), mode });
+    let request = Some(RequestId { issued: Timestamp(START), nonce: number.to_be_bytes() });
+    let origin = Origin::Call { member: MemberId(1), ticket: 1, request };
+    let command =
+        Command { origin, identities: identities.to_vec(), operation: Operation::Multi(vec![create; nodes]) };
+    state.apply(&EntryHeader { time: Timestamp(START), entropy: [0; 16] }, &command).outcome
+}
+
+fn is_applied(outcome: &CommandOutcome) -> bool {
+    matches!(outcome, CommandOutcome::Reply(reply) if reply.result.is_ok())
+}
+
+#[test]
+fn a_bulk_load_loses_only_its_own_old_replies_and_none_of_its_ids() {
+    let mut state = with_shared_table(400_000);
+    let (loader, other) = (client("10.0.0.1", "loader"), client("10.0.0.1", "other"));
+    let CommandOutcome::Reply(others) = load(&mut state, &other, 0, 100) else {
+        panic!("the table is empty")
+    };
+    // Checkpoints are read bit by bit, so that replies are dropped from clean, dirty and frozen records.
+    let mut disk = BTreeMap::new();
+    let mut checkpoint = |state: &mut State, bytes| {
+        let chunk = state.frozen_chunk(bytes);
+        for write in &chunk {
+            match &write.value {
+                Some(value) => disk.insert(write.key.to_vec(), value.clone()),
+                None => disk.remove(&write.key[..]),
+            };
+        }
+        chunk.is_empty()
+    };
+    for number in 1..=20 {
+        assert!(is_applied(&load(&mut state, &loader, number, 1_000)), "transaction {number}");
+        if number % 3 == 0 && checkpoint(&mut state, 200_000) {
+            state.freeze();
+        }
+    }
+    while !checkpoint(&mut state, usize::MAX) {}
+    state.freeze();
+    while !checkpoint(&mut state, usize::MAX) {}
+    let mut reloaded = StateLoader::new();
+    for (key, value) in &disk {
+        reloaded.push(key, value).expect("a valid record");
+    }
+    let mut reloaded = reloaded.finish().expect("a complete checkpoint");
+    for state in [&mut state, &mut reloaded] {
+        assert_eq!(load(state, &other, 0, 100), CommandOutcome::Repeat(others.clone()));
+        assert!(
+            matches!(load(state, &loader, 20, 1_000), CommandOutcome::Repeat(reply) if reply.result.is_ok())
+        );
+        let CommandOutcome::Repeat(first) = load(state, &loader, 1, 1_000) else {
+            panic!("the id was forgotten")
+        };
+        assert_eq!(first.result.map_err(|error| error.kind), Err(ErrorKind::OutcomeUnknown));
+        assert!(is_applied(&load(state, &loader, 21, 1_000)));
+    }
+    assert_eq!((state.digest(), state.digest()), (reloaded.digest(), state.recompute_digest()));
+}
+
+#[test]
+fn no_client_fills_the_table_and_admins_have_a_reserve() {
+    let mut state = with_shared_table(50_000);
+    let mut number = 0;
+    let mut is_admitted = |identities: &[Identity]| {
+        number += 1;
+        is_applied(&load(&mut state, identities, number, 1))
+    };
+    while is_admitted(&client("10.0.0.1", "busy")) {}
+    assert!(is_admitted(&client("10.0.0.1", "neighbour")));
+    let mut made_up = 0..;
+    while is_admitted(&client("10.0.0.1", &format!("{:?}", made_up.next()))) {}
+    assert!(is_admitted(&client("10.0.0.2", "elsewhere")));
+    while is_admitted(&client(&format!("{:?}", made_up.next()), &format!("{:?}", made_up.next()))) {}
+    assert!(is_admitted(&[Identity::superuser()]));
 }

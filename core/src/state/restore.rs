@@ -59,7 +59,9 @@ impl State {
             unique_id: Some(id),
             ancestors,
             boots: BTreeMap::new(),
+            imports: std::mem::take(&mut self.cluster.imports),
         };
+        self.recount_quotas();
         // Reload the state from its records to recompute the digest.
         let mut loader = StateLoader::new();
         for record in self.all_records() {

@@ -9,7 +9,7 @@ use super::{QUOTA, State};
 use crate::command::Create;
 use crate::error::Error;
 use crate::id::SessionId;
-use crate::tenants::{LIMITS, Limits, QUOTA_ROOT, Tenants, deepest, exceeded};
+use crate::tenants::{LIMITS, Limits, QUOTA_ROOT, Tenants, covering, exceeded};
 use crate::tree::node::Kind;
 
 /// The limits parsed from the nodes below [`QUOTA_ROOT`], and the sessions that count towards them.
@@ -63,32 +63,38 @@ impl State {
         session: Option<SessionId>,
     ) -> Result<(), Error> {
         let Some(session) = session.filter(|_| create.mode.is_ephemeral()) else { return Ok(()) };
-        let Some((tenant, limit)) = deepest(&self.tenants.tenants, path, |limits| limits.sessions) else {
-            return Ok(());
-        };
-        let exceeds_limit = self
-            .tenants
-            .sessions
-            .get(tenant)
-            .is_some_and(|counts| !counts.contains_key(&session) && counts.len() as u64 >= limit);
-        if exceeds_limit && self.cluster.cluster_version.supports_tenants() {
-            return Err(exceeded(tenant, limit, "sessions with ephemeral nodes"));
+        let limited = covering(&self.tenants.tenants, path, |limits| limits.sessions);
+        for (tenant, limit) in limited.take(self.quota_levels()) {
+            let exceeds_limit = self
+                .tenants
+                .sessions
+                .get(tenant)
+                .is_some_and(|counts| !counts.contains_key(&session) && counts.len() as u64 >= limit);
+            if exceeds_limit && self.cluster.cluster_version.supports_tenants() {
+                return Err(exceeded(tenant, limit, "sessions with ephemeral nodes"));
+            }
         }
         Ok(())
+    }
+
+    /// Returns how many of the quotas above a node apply to it, counted from the nearest.
+    pub fn quota_levels(&self) -> usize {
+        if self.cluster_version().nests_quotas() { usize::MAX } else { 1 }
     }
 
     /// Updates the per-subtree session counts after a node is created or deleted.
     pub(super) fn count_session(&mut self, path: &str, kind: Kind, is_created: bool) {
         let Kind::Ephemeral(owner) = kind else { return };
-        let Some((tenant, _)) = deepest(&self.tenants.sessions, path, Some) else { return };
-        let tenant = tenant.to_owned();
-        let Some(counts) = self.tenants.sessions.get_mut(&tenant) else { return };
-        if is_created {
-            *counts.entry(owner).or_default() += 1;
-        } else if let Some(count) = counts.get_mut(&owner) {
-            *count -= 1;
-            if *count == 0 {
-                counts.remove(&owner);
+        let limited = covering(&self.tenants.sessions, path, Some).take(self.quota_levels());
+        for tenant in limited.map(|(tenant, _)| tenant.to_owned()).collect::<Vec<_>>() {
+            let Some(counts) = self.tenants.sessions.get_mut(&tenant) else { continue };
+            if is_created {
+                *counts.entry(owner).or_default() += 1;
+            } else if let Some(count) = counts.get_mut(&owner) {
+                *count -= 1;
+                if *count == 0 {
+                    counts.remove(&owner);
+                }
             }
         }
     }

@@ -12,6 +12,7 @@ use super::node_ops::AclCache;
 use super::tenant_quota::is_quota;
 use crate::acl::Identity;
 use crate::acl_table::AclId;
+use crate::bulk::next_version;
 use crate::change::{Change, ChangeKind, Value};
 use crate::change_log::VALUE_BYTES_MAX;
 use crate::command::Create;
@@ -40,7 +41,8 @@ pub(super) struct Transaction<'a> {
     /// The undo log. Only a multi has one.
     pub undo: Option<Vec<Undo>>,
     pub ended_session: Option<SessionId>,
-    /// The number of nodes that the transaction has traversed to compute the initial usage of new quotas.
+    /// The number of nodes that the transaction has traversed, to compute the initial usage of new quotas and
+    /// to find the holders of locks.
     pub counted: u64,
 }
 
@@ -89,17 +91,29 @@ impl State {
         if !is_injected(InjectedBug::CountersNotIncremented) {
             node.creates = node.creates.wrapping_add(1);
         }
+        transaction.push_undo(|| Undo::Created { slot, parent_pzxid });
+        self.finish_insert(transaction, slot, path, create.data.as_ref());
+        slot
+    }
+
+    /// Accounts for a node that was just inserted with `data`, and records its creation.
+    pub(super) fn finish_insert(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        slot: Slot,
+        path: &str,
+        data: Option<&Bytes>,
+    ) {
+        let kind = self.tree.node(slot).kind();
         self.own(kind, slot);
         self.count_session(path, kind, true);
-        transaction.push_undo(|| Undo::Created { slot, parent_pzxid });
-        self.count_quota(transaction, path, 1, data.map_or(0, <[u8]>::len) as i64);
+        self.count_quota(transaction, path, 1, self.quota_bytes(slot));
         // A quota stats node gets computed data instead of the data that the client supplied.
         let value = match self.fill_quota_stats(transaction, path, slot) {
             true => self.value_to_keep(self.tree.data(slot).as_ref()),
-            false => self.value_to_keep(create.data.as_ref()),
+            false => self.value_to_keep(data),
         };
         self.record_change(transaction, ChangeKind::Created, slot, path, value);
-        slot
     }
 
     /// Removes a childless node; all checks have passed.
@@ -109,7 +123,7 @@ impl State {
         self.touch_node(slot);
         self.touch_data(slot, None);
         self.record_change(transaction, ChangeKind::Deleted, slot, path, Value::Kept(None));
-        let data_length = self.tree.data_length(slot) as i64;
+        let bytes = self.quota_bytes(slot);
         let removed = self.tree.remove(slot);
         self.disown(removed.kind(), slot);
         self.count_session(path, removed.kind(), false);
@@ -117,7 +131,7 @@ impl State {
         let parent_pzxid = std::mem::replace(&mut node.pzxid, transaction.zxid);
         transaction.released_acls.push(removed.acl());
         transaction.push_undo(|| Undo::Removed { removed, parent, parent_pzxid });
-        self.count_quota(transaction, path, -1, -data_length);
+        self.count_quota(transaction, path, -1, -bytes);
     }
 
     /// Sets a node's data; all checks have passed.
@@ -216,7 +230,7 @@ impl State {
     }
 
     /// Records a change to a node that is currently in the tree. Returns the Stat recorded with the change.
-    fn record_change(
+    pub(super) fn record_change(
         &mut self,
         transaction: &mut Transaction<'_>,
         kind: ChangeKind,
@@ -243,7 +257,7 @@ impl State {
         stat
     }
 
-    fn value_to_keep(&self, data: Option<&Bytes>) -> Value {
+    pub(super) fn value_to_keep(&self, data: Option<&Bytes>) -> Value {
         let bytes_max = VALUE_BYTES_MAX.min(self.settings.change_value_bytes as usize);
         match data {
             Some(data) if data.len() > bytes_max => Value::NotKept,
@@ -252,7 +266,7 @@ impl State {
     }
 
     /// Adds an ephemeral node to its session. Does nothing for other kinds of nodes.
-    fn own(&mut self, kind: Kind, slot: Slot) {
+    pub(super) fn own(&mut self, kind: Kind, slot: Slot) {
         if let Kind::Ephemeral(owner) = kind {
             self.ephemerals += 1;
             if let Some(session) = self.sessions.get_mut(&owner) {
@@ -261,20 +275,12 @@ impl State {
         }
     }
 
-    fn disown(&mut self, kind: Kind, slot: Slot) {
+    pub(super) fn disown(&mut self, kind: Kind, slot: Slot) {
         if let Kind::Ephemeral(owner) = kind {
             self.ephemerals -= 1;
             if let Some(session) = self.sessions.get_mut(&owner) {
                 session.ephemerals.remove(&slot);
             }
         }
-    }
-}
-
-/// Returns the next version. Skips −1, which means "any version" in requests.
-pub(super) fn next_version(version: i32) -> i32 {
-    match version.wrapping_add(1) {
-        -1 => 0,
-        next => next,
     }
 }

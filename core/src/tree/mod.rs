@@ -219,6 +219,19 @@ impl Tree {
         Descendants { tree: self, walks: vec![self.children(top, None)] }
     }
 
+    /// Returns the descendants of `top` that follow a node in pre-order. `names` is the node's path relative to
+    /// `top`. The node need not exist.
+    pub fn descendants_after(&self, top: Slot, names: &[&str]) -> Descendants<'_> {
+        let (mut walks, mut at) = (Vec::new(), Some(top));
+        for name in names {
+            let Some(parent) = at else { break };
+            walks.push(self.children(parent, Some(name)));
+            at = self.child(parent, name);
+        }
+        walks.extend(at.map(|slot| self.children(slot, None)));
+        Descendants { tree: self, walks }
+    }
+
     /// Returns a node's metadata as clients see it.
     pub fn stat(&self, slot: Slot) -> Stat {
         let node = &self.slab[slot];
@@ -351,6 +364,16 @@ impl Tree {
             }
         }
         self.data_bytes += self.data_length(slot) as u64;
+    }
+
+    /// Changes a node's kind.
+    pub fn set_kind(&mut self, slot: Slot, kind: Kind) {
+        self.slab[slot].set_kind(kind);
+        if matches!(kind, Kind::Container | Kind::Ttl(_)) {
+            self.expirable.insert(slot);
+        } else {
+            self.expirable.remove(&slot);
+        }
     }
 
     fn link(&mut self, slot: Slot) {

@@ -2,6 +2,7 @@
 //!
 //! slab.rs stores the nodes; children.rs and index.rs find a parent's children.
 
+pub(crate) use crate::bulk::NodeKind as Kind;
 use crate::id::{SessionId, Timestamp, Zxid};
 
 /// A node's index in the slab, which also identifies the node in records.
@@ -16,19 +17,6 @@ pub(crate) const INLINE_DATA_MAX: usize = 1024;
 
 /// The size in bytes of the fixed part of a node's record.
 pub(crate) const NODE_HEAD_BYTES: usize = 2 * 4 + 6 * 8 + 3 * 4 + 2 + 2;
-
-/// The kind of a node, which determines its lifetime.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Exists until it is deleted.
-    Persistent,
-    /// Deleted when the owning session ends.
-    Ephemeral(SessionId),
-    /// Deleted some time after its last child is deleted.
-    Container,
-    /// Deleted after it has been unchanged for this many milliseconds.
-    Ttl(i64),
-}
 
 /// The dirty mark of a record: whether a checkpoint must write the record, and in which generation it was
 /// modified. Each freeze of the state starts a new generation.
@@ -131,13 +119,6 @@ impl Node {
 
     /// Like [`Node::occupy`], but stores optional inline data in the same allocation as the name.
     pub fn occupy_with(&mut self, name: &str, kind: Kind, data: Option<&[u8]>) {
-        let (bits, extra) = match kind {
-            Kind::Persistent => (0, 0),
-            Kind::Ephemeral(owner) => (1, owner.0),
-            Kind::Container => (2, 0),
-            Kind::Ttl(ttl_ms) => (3, ttl_ms as u64),
-        };
-        self.extra = extra;
         let mut text = Vec::with_capacity(name.len() + data.map_or(0, <[u8]>::len));
         text.extend_from_slice(name.as_bytes());
         text.extend_from_slice(data.unwrap_or_default());
@@ -145,7 +126,20 @@ impl Node {
         self.name_length =
             u16::try_from(name.len()).expect("a name is no longer than the maximum path length");
         let storage = if data.is_some() { DATA_INLINE } else { DATA_NULL };
-        self.flags = (self.flags & (MARK_MASK | TOUCHED)) | storage | bits;
+        self.flags = (self.flags & (MARK_MASK | TOUCHED)) | storage;
+        self.set_kind(kind);
+    }
+
+    /// Sets the node's kind.
+    pub fn set_kind(&mut self, kind: Kind) {
+        let (bits, extra) = match kind {
+            Kind::Persistent => (0, 0),
+            Kind::Ephemeral(owner) => (1, owner.0),
+            Kind::Container => (2, 0),
+            Kind::Ttl(ttl_ms) => (3, ttl_ms as u64),
+        };
+        self.extra = extra;
+        self.flags = (self.flags & !KIND_MASK) | bits;
     }
 
     /// Moves the node out and leaves the slot vacant. Preserves the slot's dirty and touched flags.

@@ -2,7 +2,7 @@
 
 use super::Watches;
 use crate::error::Error;
-use crate::tenants::{Tenants, deepest, exceeded};
+use crate::tenants::{Tenants, covering, exceeded};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SubtreeQuota {
@@ -33,11 +33,9 @@ impl Watches {
     /// # Errors
     /// [`ErrorKind::QuotaExceeded`](crate::error::ErrorKind::QuotaExceeded) if the subtree is at its limit.
     pub fn check_quota(&self, path: &str) -> Result<(), Error> {
-        match deepest(&self.below, path, Some) {
-            Some((tenant, below)) if below.count >= below.max => {
-                Err(exceeded(tenant, below.max, "watches on a member"))
-            }
-            _ => Ok(()),
+        match covering(&self.below, path, Some).find(|(_, below)| below.count >= below.max) {
+            Some((tenant, below)) => Err(exceeded(tenant, below.max, "watches on a member")),
+            None => Ok(()),
         }
     }
 
@@ -47,10 +45,12 @@ impl Watches {
     }
 
     pub(super) fn count_below(&mut self, path: &str, growth: i64) {
-        let Some((tenant, _)) = deepest(&self.below, path, Some) else { return };
-        let tenant = tenant.to_owned();
-        if let Some(below) = self.below.get_mut(&tenant) {
-            below.count = below.count.saturating_add_signed(growth);
+        let tenants: Vec<String> =
+            covering(&self.below, path, Some).map(|(tenant, _)| tenant.into()).collect();
+        for tenant in tenants {
+            if let Some(below) = self.below.get_mut(&tenant) {
+                below.count = below.count.saturating_add_signed(growth);
+            }
         }
     }
 }

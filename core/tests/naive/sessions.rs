@@ -165,6 +165,7 @@ impl Model {
                 self.put_data(transaction, "/zookeeper/config", Some(text.clone()));
                 Ok(WriteResult::DataSet(self.stat("/zookeeper/config")))
             }
+            Operation::Bulk(_) => unreachable!("the generated steps contain no bulk writes"),
             Operation::Attach { .. }
             | Operation::DigestMark
             | Operation::Upgrade { .. }

@@ -2,9 +2,10 @@
 
 use bytes::Bytes;
 use quorate_core::acl::AclEntry;
+use quorate_core::bulk::{BulkOperation, BulkWrite, NodeImage, NodeKind};
 use quorate_core::command::{Create, Guard, MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::Zxid;
+use quorate_core::id::{SessionId, Timestamp, Zxid};
 use quorate_core::znode::CreateMode;
 
 use super::words::Words;
@@ -32,8 +33,50 @@ pub fn operation(verb: &str, words: &mut Words) -> Option<Operation> {
             let parts = std::iter::from_fn(|| words.next_part());
             Operation::Multi(parts.map(multi_operation).collect())
         }
+        "bulk" => {
+            let zxid_floor = Zxid(words.number("floor").unwrap_or(0));
+            let parts = std::iter::from_fn(|| words.next_part());
+            Operation::Bulk(BulkWrite { zxid_floor, operations: parts.map(bulk_operation).collect() })
+        }
         _ => return None,
     })
+}
+
+fn bulk_operation(mut words: Words) -> BulkOperation {
+    let (verb, path, updates_parent) = (words.next(), words.next(), words.flag("update-parent"));
+    let operation = match verb.as_str() {
+        "put" => BulkOperation::Put { node: node_image(path, &mut words), updates_parent },
+        "delete" => BulkOperation::Delete { path, updates_parent },
+        "begin-import" => BulkOperation::BeginImport { path },
+        "end-import" => BulkOperation::EndImport { path },
+        _ => panic!("unknown bulk operation: {verb}"),
+    };
+    words.finish();
+    operation
+}
+
+fn node_image(path: String, words: &mut Words) -> NodeImage {
+    let kind = match (words.number("owner"), words.number("ttl"), words.flag("container")) {
+        (Some(owner), _, _) => NodeKind::Ephemeral(SessionId(owner)),
+        (_, Some(ttl_ms), _) => NodeKind::Ttl(ttl_ms),
+        (_, _, true) => NodeKind::Container,
+        _ => NodeKind::Persistent,
+    };
+    let (czxid, ctime) = (words.number("czxid").unwrap_or(0), words.number("ctime").unwrap_or(0));
+    NodeImage {
+        path,
+        data: data(words),
+        acl: acl(words),
+        kind,
+        czxid: Zxid(czxid),
+        mzxid: Zxid(words.number("mzxid").unwrap_or(czxid)),
+        pzxid: Zxid(words.number("pzxid").unwrap_or(czxid)),
+        ctime: Timestamp(ctime),
+        mtime: Timestamp(words.number("mtime").unwrap_or(ctime)),
+        version: words.number("version").unwrap_or(0),
+        aversion: words.number("aversion").unwrap_or(0),
+        sequence: words.number("sequence").unwrap_or(0),
+    }
 }
 
 fn multi_operation(mut words: Words) -> MultiOperation {

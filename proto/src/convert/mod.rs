@@ -14,6 +14,7 @@
 //!
 //! Paths and limits are not validated here, but by the core and by the server's admission checks.
 
+mod bulk;
 pub mod errors;
 pub mod events;
 pub mod health;

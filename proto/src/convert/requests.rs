@@ -139,7 +139,8 @@ pub fn write_request(number: WriteNumber, operation: Operation) -> Result<v1::Re
         | Operation::PublishConfig { .. }
         | Operation::DigestMark
         | Operation::Upgrade { .. }
-        | Operation::Started { .. } => {
+        | Operation::Started { .. }
+        | Operation::Bulk(_) => {
             return Err(WireError::Malformed {
                 field: "operation",
                 problem: "is internal and cannot be sent on a session",

@@ -172,7 +172,7 @@ impl Replica {
             capacity: capacity.subscribe(),
             write_rejection: write_rejection.clone(),
             queue: queued,
-            throttle: Throttle::new(wiring.local.tenants()),
+            throttle: Throttle::new(wiring.local.clone()),
         };
         let inner = Arc::new(Inner {
             member: wiring.member,

@@ -1,4 +1,8 @@
 //! Enforces write rate quotas. The leader applies them, so each limit holds for the whole cluster.
+//!
+//! A write that the caller is not authorized to make does not use the quota of the path's owners. It is still
+//! proposed, because a write in flight may be about to grant the permission. Such writes share a second bucket
+//! of the same size. When that is empty, they are rejected with the error that the leader's state predicts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,21 +10,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_core::command::{Command, Operation, Origin};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::tenants::{Tenants, deepest};
+use quorate_core::tenants::{Tenants, covering, is_exempt_at_root};
+use quorate_state::local_state::LocalState;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// One token bucket per path with a write quota. The burst size is one second's worth of writes.
+/// Token buckets for the paths with a write quota. The burst size is one second's worth of writes.
 #[derive(Debug)]
 pub(super) struct Throttle {
+    local: Arc<LocalState>,
     tenants: watch::Receiver<Arc<Tenants>>,
-    /// For each path, the remaining tokens and the time of the last refill.
-    tokens: BTreeMap<String, (f64, Instant)>,
+    /// The remaining tokens and the time of the last refill, by path and by whether the writes are authorized.
+    tokens: BTreeMap<(String, bool), (f64, Instant)>,
 }
 
 impl Throttle {
-    pub fn new(tenants: watch::Receiver<Arc<Tenants>>) -> Throttle {
-        Throttle { tenants, tokens: BTreeMap::new() }
+    pub fn new(local: Arc<LocalState>) -> Throttle {
+        Throttle { tenants: local.tenants(), local, tokens: BTreeMap::new() }
     }
 
     /// Replaces commands that exceed their rate limit with rejections.
@@ -34,7 +40,7 @@ impl Throttle {
     /// Reloads the quotas and drops unused buckets. Returns `None` if no write rate is limited.
     fn now(&mut self) -> Option<Arc<Tenants>> {
         let tenants = self.tenants.borrow_and_update().clone();
-        self.tokens.retain(|path, _| tenants.get(path).is_some_and(|limits| limits.writes.is_some()));
+        self.tokens.retain(|(path, _), _| tenants.get(path).is_some_and(|limits| limits.writes.is_some()));
         tenants.values().any(|limits| limits.writes.is_some()).then_some(tenants)
     }
 
@@ -44,30 +50,40 @@ impl Throttle {
         if command.origin == Origin::Internal {
             return encoded;
         }
+        let Command { operation, identities, .. } = &command;
+        if !operation.paths().any(|path| covering(tenants, path, |limits| limits.writes).next().is_some()) {
+            return encoded;
+        }
+        let (levels, authorized) = self
+            .local
+            .with_state(|state| (state.quota_levels(), state.authorize_write(operation, identities)));
+        let is_authorized = authorized.is_ok();
         // A transaction takes one token from the bucket of each quota that covers one of its paths. If any of
         // those buckets is empty, it is rejected and takes no tokens.
-        let limited: BTreeMap<&str, _> = command
-            .operation
-            .paths()
-            .filter_map(|path| deepest(tenants, path, |limits| limits.writes))
-            .collect();
+        let mut limited = BTreeMap::new();
+        for path in operation.paths() {
+            let quotas = covering(tenants, path, |limits| limits.writes).take(levels);
+            limited
+                .extend(quotas.filter(|(tenant, _)| *tenant != "/" || !is_exempt_at_root(path, identities)));
+        }
         let Some((path, limit)) =
-            limited.iter().find(|(path, limit)| *self.refill(path, **limit as f64) < 1.0)
+            limited.iter().find(|(path, limit)| *self.refill(path, is_authorized, **limit) < 1.0)
         else {
             for (path, limit) in limited {
-                *self.refill(path, limit as f64) -= 1.0;
+                *self.refill(path, is_authorized, limit) -= 1.0;
             }
             return encoded;
         };
         let detail = format!("the quota of {path} allows {limit} writes a second; retry with backoff");
-        command.operation = Operation::Rejected(Error::new(ErrorKind::Overloaded, detail));
+        command.operation =
+            Operation::Rejected(authorized.err().unwrap_or(Error::new(ErrorKind::Overloaded, detail)));
         command.encoded()
     }
 
-    /// Refills the bucket of `path` for the elapsed time, and returns its tokens.
-    fn refill(&mut self, path: &str, limit: f64) -> &mut f64 {
-        let now = Instant::now();
-        let (tokens, since) = self.tokens.entry(path.into()).or_insert((limit, now));
+    /// Refills a bucket of `path` for the elapsed time, and returns its tokens.
+    fn refill(&mut self, path: &str, is_authorized: bool, limit: u64) -> &mut f64 {
+        let (now, limit) = (Instant::now(), limit as f64);
+        let (tokens, since) = self.tokens.entry((path.into(), is_authorized)).or_insert((limit, now));
         *tokens = (*tokens + limit * (now - *since).as_secs_f64()).min(limit);
         *since = now;
         tokens
@@ -78,39 +94,77 @@ impl Throttle {
 mod tests {
     use std::time::Duration;
 
-    use quorate_core::command::MultiOperation;
+    use quorate_core::acl::{AclEntry, Identity};
+    use quorate_core::command::{Create, EntryHeader, MultiOperation};
     use quorate_core::id::MemberId;
+    use quorate_core::state::State;
+    use quorate_core::znode::CreateMode;
 
     use super::*;
 
+    fn command(identities: &[Identity], operation: Operation) -> Command {
+        let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+        Command { origin, identities: identities.to_vec(), operation }
+    }
+
+    /// Returns a throttle for 10 writes a second at `/a`, 100 at `/a/wide`, and 10 at `/closed`, which only the
+    /// superuser may write.
+    fn throttle() -> Throttle {
+        let mut state = State::new();
+        let mut apply = |operation| state.apply(&EntryHeader::default(), &command(&[], operation));
+        apply(Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 });
+        let create = |path: String, data: &str, acl| {
+            Operation::Create(Create {
+                path,
+                data: Some(data.to_owned().into()),
+                acl,
+                mode: CreateMode::Persistent,
+            })
+        };
+        apply(create("/closed".into(), "", AclEntry::readable()));
+        for (path, limits) in [("/a", "writes=10"), ("/a/wide", "writes=100"), ("/closed", "writes=10")] {
+            apply(create(format!("/zookeeper/quota{path}"), "", AclEntry::open()));
+            apply(create(format!("/zookeeper/quota{path}/quorate_limits"), limits, AclEntry::open()));
+        }
+        Throttle::new(Arc::new(LocalState::new(MemberId(1), state, 1)))
+    }
+
+    /// Sends 100 writes of the space-separated `paths`, and returns the errors of those that are rejected.
+    fn rejections(throttle: &mut Throttle, identities: &[Identity], paths: &str) -> Vec<ErrorKind> {
+        let set = |path: &str| MultiOperation::SetData { path: path.into(), data: None, version: -1 };
+        let operation = Operation::Multi(paths.split(' ').map(set).collect());
+        let mut groups = [vec![command(identities, operation).encoded(); 100]];
+        throttle.admit_all(&mut groups);
+        let rejection = |encoded: &Bytes| match Command::decode(encoded).expect("a command").operation {
+            Operation::Rejected(error) => Some(error.kind),
+            _ => None,
+        };
+        groups[0].iter().filter_map(rejection).collect()
+    }
+
     #[tokio::test(start_paused = true)]
     async fn writes_per_second_are_limited_per_path() {
-        let tenants = Arc::new(Tenants::from([("/a".into(), "writes=10".parse().expect("limits"))]));
-        let (_sender, receiver) = watch::channel(tenants);
-        let mut throttle = Throttle::new(receiver);
-        let mut passed = |path: &str, tries: u32| {
-            let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
-            let delete = |path: &str| MultiOperation::Delete { path: path.into(), version: -1 };
-            let operation = match path.contains(' ') {
-                true => Operation::Multi(path.split(' ').map(delete).collect()),
-                false => Operation::Delete { path: path.into(), version: -1 },
-            };
-            let mut encoded = Vec::new();
-            Command { origin, identities: Vec::new(), operation }.encode(&mut encoded);
-            let encoded = Bytes::from(encoded);
-            let tenants = throttle.now().expect("there is a limit");
-            (0..tries).filter(|_| throttle.admit(&tenants, encoded.clone()) == encoded).count()
-        };
-        assert_eq!((passed("/a/b", 100), passed("/other", 100)), (10, 100));
+        let mut throttle = throttle();
+        let mut passed = |paths: &str| 100 - rejections(&mut throttle, &[], paths).len();
+        assert_eq!((passed("/a/b"), passed("/other")), (10, 100));
         tokio::time::advance(Duration::from_millis(500)).await;
-        assert_eq!(passed("/a", 100), 5);
+        assert_eq!(passed("/a"), 5);
         tokio::time::advance(Duration::from_secs(60)).await;
-        assert_eq!(passed("/a", 100), 10);
+        assert_eq!(passed("/a"), 10);
         tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(passed("/other /a/b /a/c"), 10, "a transaction counts once, whichever path comes first");
+        tokio::time::advance(Duration::from_secs(1)).await;
+        assert_eq!(passed("/a/wide/b"), 10, "a deeper quota does not lift its parent's");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn unauthorized_writes_do_not_use_the_quota() {
+        let mut throttle = throttle();
+        assert_eq!(rejections(&mut throttle, &[], "/closed"), [ErrorKind::NoAuth; 90]);
+        assert_eq!(rejections(&mut throttle, &[], "/closed/missing"), [ErrorKind::NoNode; 100]);
         assert_eq!(
-            passed("/other /a/b /a/c", 100),
-            10,
-            "a transaction counts once, whichever path comes first"
+            rejections(&mut throttle, &[Identity::superuser()], "/closed"),
+            [ErrorKind::Overloaded; 90]
         );
     }
 }

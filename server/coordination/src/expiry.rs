@@ -14,7 +14,7 @@ use std::time::Duration;
 use quorate_core::command::{CloseReason, Operation};
 use quorate_core::id::Zxid;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use quorate_core::state::{Expirable, ExpirableNode};
+use quorate_core::state::{Expirable, ExpirableNode, State};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::Coordinator;
@@ -153,6 +153,11 @@ impl Coordinator {
     /// Proposes the expiry of timed-out sessions, provided that a quorum currently responds.
     async fn expire_sessions(&self, term: u64) {
         let (local, deadlines) = (&self.shared.local, &self.shared.deadlines);
+        if local.with_state(State::is_importing_all) {
+            // Clients cannot connect during the import. Every session gets its full timeout afterwards.
+            deadlines.clear();
+            return;
+        }
         if !local.with_applied_state(|index, state| deadlines.any_timed_out(index, state.sessions())) {
             return;
         }

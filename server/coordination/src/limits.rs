@@ -158,14 +158,14 @@ impl Limits {
         Ok(())
     }
 
-    fn check_data(&self, bytes: usize) -> Result<(), Error> {
+    pub(super) fn check_data(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.znode_bytes {
             return Err(too_large("bytes of data", bytes, self.znode_bytes));
         }
         Ok(())
     }
 
-    fn check_acl(&self, entries: usize) -> Result<(), Error> {
+    pub(super) fn check_acl(&self, entries: usize) -> Result<(), Error> {
         if entries > self.acl_entries {
             return Err(too_large("entries of acl", entries, self.acl_entries));
         }

@@ -13,6 +13,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use quorate_core::acl::Identity;
+use quorate_core::bulk::{BulkOperation, BulkWrite};
 use quorate_core::command::{Command, Operation, Origin, RequestId};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
@@ -59,6 +60,11 @@ impl Coordinator {
     /// Rejects a write that exceeds a limit or lacks a required role, before it reaches the log.
     async fn admit(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
         self.shared.limits.check(operation)?;
+        if let Operation::Bulk(write) = operation {
+            // Older members cannot decode a bulk write, so it must not reach the log before the upgrade.
+            self.shared.local.with_state(|state| state.authorize_bulk_write(identities))?;
+            self.check_bulk(write)?;
+        }
         if roles::touches_admin_only(operation) {
             // Box this rarely used future, because it would otherwise enlarge the future of every write.
             Box::pin(self.authorize_role_write(identities)).await?;
@@ -67,6 +73,22 @@ impl Coordinator {
             self.check_admin(identities, "quotas")?;
         }
         Ok(())
+    }
+
+    /// Rejects a bulk write that exceeds one of the limits of ordinary writes.
+    fn check_bulk(&self, write: &BulkWrite) -> Result<(), Error> {
+        let limits = &self.shared.limits;
+        limits.check_operations(write.operations.len())?;
+        (0..).zip(&write.operations).try_for_each(|(index, operation)| {
+            let checked = limits.check_path(operation.path()).and_then(|()| match operation {
+                BulkOperation::Put { node, .. } => {
+                    limits.check_acl(node.acl.len())?;
+                    limits.check_data(node.data.as_ref().map_or(0, |data| data.len()))
+                }
+                _ => Ok(()),
+            });
+            checked.map_err(|error| error.at_operation(index))
+        })
     }
 
     /// Rejects a caller without the `admin` role, if this member requires roles for administration.
@@ -87,10 +109,16 @@ impl Coordinator {
         request: Option<RequestId>,
         attaching: Option<AttachParams>,
     ) -> CallResult {
+        if matches!(operation, Operation::OpenSession { .. } | Operation::Attach { .. }) {
+            // Apply makes the same check. This one keeps reconnecting clients from filling the log.
+            self.shared.local.with_state(|state| state.check_imports(&operation, &identities))?;
+        }
         let fence = self.fence.filter(|_| !is_injected(InjectedBug::UnfencedLeaderWrites));
         let is_resent = request.is_some() && fence.is_none();
         let origin = Origin::Call { member: self.shared.member, ticket, request };
-        let command = Command { origin, identities, operation }.encoded();
+        let unencoded = Command { origin, identities, operation };
+        let (command, identities) = (unencoded.encoded(), unencoded.identities);
+        drop(unencoded.operation);
         self.shared.limits.check_encoded(command.len())?;
         self.ensure_serving().await?;
         if let Some(why) = self.shared.replica.write_rejection() {
@@ -109,7 +137,14 @@ impl Coordinator {
                 error = self.term_ended(term) => Err(error),
             };
         }
-        self.shared.replica.try_propose(command)?;
+        if let Err(full) = self.shared.replica.try_propose(command.clone()) {
+            if !self.shared.local.with_state(|state| state.has_role(&identities, Role::Admin)) {
+                return Err(full);
+            }
+            // Sessions wait for room in the queue, so they can keep it full. An admin's write waits with them.
+            let queued = Box::pin(timeout(CALL_TIMEOUT, self.shared.replica.propose(vec![command])));
+            queued.await.unwrap_or(Err(full))?;
+        }
         let committed =
             timeout(CALL_TIMEOUT, response).instrument(trace_span!(target: TARGET, "commit and apply"));
         match committed.await {

@@ -497,6 +497,362 @@ impl ErrorKind {
         }
     }
 }
+/// A node with all the metadata that is stored for it.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct NodeImage {
+    /// The path of the node.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The data; absent means null.
+    #[prost(bytes = "bytes", optional, tag = "2")]
+    pub data: ::core::option::Option<::prost::bytes::Bytes>,
+    /// The ACL, without masked digests. If it is absent, all clients get all permissions.
+    #[prost(message, optional, tag = "3")]
+    pub acl: ::core::option::Option<Acl>,
+    /// The transaction that created the node. Every zxid is at most 2^62.
+    #[prost(uint64, tag = "7")]
+    pub czxid: u64,
+    /// The transaction that last set the data.
+    #[prost(uint64, tag = "8")]
+    pub mzxid: u64,
+    /// The transaction that last created or deleted a child.
+    #[prost(uint64, tag = "9")]
+    pub pzxid: u64,
+    /// When the node was created.
+    #[prost(int64, tag = "10")]
+    pub ctime_ms: i64,
+    /// When the data was last set.
+    #[prost(int64, tag = "11")]
+    pub mtime_ms: i64,
+    /// The data version.
+    #[prost(int32, tag = "12")]
+    pub version: i32,
+    /// The ACL version.
+    #[prost(int32, tag = "13")]
+    pub aversion: i32,
+    /// The number of children ever created, which is the next sequence number.
+    #[prost(int32, tag = "14")]
+    pub sequence: i32,
+    /// The kind of node. If none is set, the node is persistent.
+    #[prost(oneof = "node_image::Kind", tags = "4, 5, 6")]
+    pub kind: ::core::option::Option<node_image::Kind>,
+}
+/// Nested message and enum types in `NodeImage`.
+pub mod node_image {
+    /// The kind of node. If none is set, the node is persistent.
+    #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum Kind {
+        /// The node is ephemeral, and belongs to this session.
+        #[prost(uint64, tag = "4")]
+        EphemeralOwner(u64),
+        /// The node is a container if this is true.
+        #[prost(bool, tag = "5")]
+        Container(bool),
+        /// The node has this TTL: 0 \< ttl_ms \< 2^40.
+        #[prost(int64, tag = "6")]
+        TtlMs(i64),
+    }
+}
+/// The request for Bulk.Describe.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeBulkRequest {}
+/// The limits of the member that responded, and the state of the cluster.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DescribeBulkResponse {
+    /// The cluster version.
+    #[prost(uint32, tag = "1")]
+    pub cluster_version: u32,
+    /// The zxid of the last transaction.
+    #[prost(uint64, tag = "2")]
+    pub zxid: u64,
+    /// The subtrees that are marked as being imported.
+    #[prost(string, repeated, tag = "3")]
+    pub imports: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The maximum size of a request.
+    #[prost(uint64, tag = "4")]
+    pub request_bytes: u64,
+    /// The maximum number of operations in a request.
+    #[prost(uint64, tag = "5")]
+    pub operations: u64,
+    /// The maximum size of a node's data.
+    #[prost(uint64, tag = "6")]
+    pub znode_bytes: u64,
+    /// The maximum length of a path.
+    #[prost(uint64, tag = "7")]
+    pub path_bytes: u64,
+    /// The maximum number of names in a path.
+    #[prost(uint64, tag = "8")]
+    pub path_depth: u64,
+    /// The maximum number of entries in an ACL.
+    #[prost(uint64, tag = "9")]
+    pub acl_entries: u64,
+    /// Whether the caller may write roles and links, which needs the role `admin` even if administration is open.
+    #[prost(bool, tag = "10")]
+    pub may_write_roles: bool,
+}
+/// One operation of a bulk write.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BulkOperation {
+    /// Whether creating or deleting the node advances the parent's sequence counter and pzxid, as an ordinary
+    /// write does. Leave it false if the parent is written from an image that accounts for this child.
+    #[prost(bool, tag = "15")]
+    pub updates_parent: bool,
+    /// Exactly one of these fields is set.
+    #[prost(oneof = "bulk_operation::Operation", tags = "1, 2, 3, 4")]
+    pub operation: ::core::option::Option<bulk_operation::Operation>,
+}
+/// Nested message and enum types in `BulkOperation`.
+pub mod bulk_operation {
+    /// Exactly one of these fields is set.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Operation {
+        /// Creates the node exactly as given. An existing node gets the data, ACL and kind, and the higher of each
+        /// counter, version and zxid; a change of its data or ACL always raises the version. Within an import, a
+        /// node with another czxid is replaced instead.
+        ///
+        /// Skipped if the parent is missing or ephemeral, if the owning session does not exist, or if either node
+        /// is ephemeral and the path is not being imported.
+        #[prost(message, tag = "1")]
+        Put(super::NodeImage),
+        /// Deletes the node at this path, if it exists. Skipped if the node has children, or if it is ephemeral and
+        /// the path is not being imported.
+        #[prost(string, tag = "2")]
+        Delete(::prost::alloc::string::String),
+        /// Marks the subtree at this path as being imported. Clients cannot read or write it, and its nodes do not
+        /// expire. While `/` is marked, sessions cannot be opened or resumed, and do not expire.
+        #[prost(string, tag = "3")]
+        BeginImport(::prost::alloc::string::String),
+        /// Removes the mark that `begin_import` set on the same path.
+        #[prost(string, tag = "4")]
+        EndImport(::prost::alloc::string::String),
+    }
+}
+/// The request for Bulk.Write.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BulkWriteRequest {
+    /// The operations, in order.
+    #[prost(message, repeated, tag = "1")]
+    pub operations: ::prost::alloc::vec::Vec<BulkOperation>,
+    /// The write's zxid is higher than this zxid, and than every zxid in the operations.
+    #[prost(uint64, tag = "2")]
+    pub zxid_floor: u64,
+    /// An idempotency key that makes retries safe.
+    #[prost(message, optional, tag = "14")]
+    pub request_id: ::core::option::Option<RequestId>,
+}
+/// A bulk write was applied.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BulkWriteResponse {
+    /// The zxid of the write.
+    #[prost(uint64, tag = "1")]
+    pub zxid: u64,
+    /// The indexes of the operations that were skipped.
+    #[prost(uint32, repeated, tag = "2")]
+    pub skipped: ::prost::alloc::vec::Vec<u32>,
+}
+/// The request for Bulk.Read.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BulkReadRequest {
+    /// The root of the subtree. If it does not exist, the page is empty.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// Continue after the node with this path, which is usually the last of the previous page.
+    #[prost(string, optional, tag = "2")]
+    pub after: ::core::option::Option<::prost::alloc::string::String>,
+    /// The maximum number of nodes, up to 2,000. 0 means 2,000. A page also ends after about 1 MiB.
+    #[prost(uint32, tag = "3")]
+    pub limit: u32,
+}
+/// One page of a subtree.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct BulkReadResponse {
+    /// The nodes: parents before their children, and siblings in name order.
+    #[prost(message, repeated, tag = "1")]
+    pub nodes: ::prost::alloc::vec::Vec<NodeImage>,
+    /// Whether more nodes follow.
+    #[prost(bool, tag = "2")]
+    pub more: bool,
+}
+/// The request for Bulk.ListDeletions.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListDeletionsRequest {
+    /// The root of the subtree.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// List only deletions after this zxid.
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    /// The `next` of the previous page; absent for the first page.
+    #[prost(message, optional, tag = "3")]
+    pub before: ::core::option::Option<Position>,
+}
+/// One page of deletions.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListDeletionsResponse {
+    /// The deletions, newest first. May be empty even if more pages follow.
+    #[prost(message, repeated, tag = "1")]
+    pub deletions: ::prost::alloc::vec::Vec<Deletion>,
+    /// Where the next page starts; absent on the last page.
+    #[prost(message, optional, tag = "2")]
+    pub next: ::core::option::Option<Position>,
+    /// Whether the cluster has forgotten some of the changes after `since`.
+    #[prost(bool, tag = "3")]
+    pub incomplete: bool,
+}
+/// A node that was deleted.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Deletion {
+    /// The path of the node.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The node's last Stat.
+    #[prost(message, optional, tag = "2")]
+    pub stat: ::core::option::Option<Stat>,
+    /// The transaction that deleted the node.
+    #[prost(uint64, tag = "3")]
+    pub zxid: u64,
+}
+/// The client of Bulk.
+pub mod bulk_client {
+    use crate::rpc::prelude::*;
+    /// Marker type that selects this service for [`Client`].
+    #[derive(Debug)]
+    pub enum BulkMethods {}
+    ///Reads and writes nodes together with their metadata.
+    pub type BulkClient<T> = Client<BulkMethods, T>;
+    impl<T> Client<BulkMethods, T>
+    where
+        T: GrpcService<Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
+        <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
+    {
+        ///Returns the limits of a bulk write and the imports in progress. Fails if the caller cannot make bulk
+        ///writes: with UNIMPLEMENTED below cluster version 3, and with PERMISSION_DENIED without the role.
+        pub async fn describe(
+            &mut self,
+            request: impl IntoRequest<super::DescribeBulkRequest>,
+        ) -> Result<Response<super::DescribeBulkResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Bulk",
+                method: "Describe",
+                path: "/quorate.v1.Bulk/Describe",
+            };
+            self.unary(AT, request).await
+        }
+        ///Applies operations in order, under one zxid. An invalid operation rejects the whole request. An operation
+        ///that conflicts with the tree is skipped.
+        pub async fn write(
+            &mut self,
+            request: impl IntoRequest<super::BulkWriteRequest>,
+        ) -> Result<Response<super::BulkWriteResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Bulk",
+                method: "Write",
+                path: "/quorate.v1.Bulk/Write",
+            };
+            self.unary(AT, request).await
+        }
+        ///Reads one page of a subtree, including ephemeral nodes. Each page is linearizable by itself.
+        pub async fn read(
+            &mut self,
+            request: impl IntoRequest<super::BulkReadRequest>,
+        ) -> Result<Response<super::BulkReadResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Bulk",
+                method: "Read",
+                path: "/quorate.v1.Bulk/Read",
+            };
+            self.unary(AT, request).await
+        }
+        ///Lists one page of the deletions in a subtree that the cluster still remembers, newest first.
+        pub async fn list_deletions(
+            &mut self,
+            request: impl IntoRequest<super::ListDeletionsRequest>,
+        ) -> Result<Response<super::ListDeletionsResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Bulk",
+                method: "ListDeletions",
+                path: "/quorate.v1.Bulk/ListDeletions",
+            };
+            self.unary(AT, request).await
+        }
+    }
+}
+/// The server side of Bulk.
+pub mod bulk_server {
+    use crate::rpc::prelude::*;
+    /// The service's full name.
+    pub const SERVICE_NAME: &str = "quorate.v1.Bulk";
+    ///Reads and writes nodes together with their metadata.
+    #[async_trait]
+    pub trait Bulk: Send + Sync + 'static {
+        ///Returns the limits of a bulk write and the imports in progress. Fails if the caller cannot make bulk
+        ///writes: with UNIMPLEMENTED below cluster version 3, and with PERMISSION_DENIED without the role.
+        async fn describe(
+            &self,
+            request: Request<super::DescribeBulkRequest>,
+        ) -> Result<Response<super::DescribeBulkResponse>, Status>;
+        ///Applies operations in order, under one zxid. An invalid operation rejects the whole request. An operation
+        ///that conflicts with the tree is skipped.
+        async fn write(
+            &self,
+            request: Request<super::BulkWriteRequest>,
+        ) -> Result<Response<super::BulkWriteResponse>, Status>;
+        ///Reads one page of a subtree, including ephemeral nodes. Each page is linearizable by itself.
+        async fn read(
+            &self,
+            request: Request<super::BulkReadRequest>,
+        ) -> Result<Response<super::BulkReadResponse>, Status>;
+        ///Lists one page of the deletions in a subtree that the cluster still remembers, newest first.
+        async fn list_deletions(
+            &self,
+            request: Request<super::ListDeletionsRequest>,
+        ) -> Result<Response<super::ListDeletionsResponse>, Status>;
+    }
+    /// Serves an implementation of [`Bulk`].
+    pub type BulkServer<T> = Server<BulkMethods, T>;
+    /// The table of the service's methods.
+    #[derive(Debug)]
+    pub enum BulkMethods {}
+    impl<T: Bulk> Methods<T> for BulkMethods {
+        const NAME: &'static str = SERVICE_NAME;
+        fn find(path: &str) -> Option<Method<T>> {
+            Some(
+                match path {
+                    "/quorate.v1.Bulk/Describe" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service.describe(decode(request)?).await?.map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Bulk/Write" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(service.write(decode(request)?).await?.map(Outgoing::new))
+                        }))
+                    }
+                    "/quorate.v1.Bulk/Read" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(service.read(decode(request)?).await?.map(Outgoing::new))
+                        }))
+                    }
+                    "/quorate.v1.Bulk/ListDeletions" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .list_deletions(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    _ => return None,
+                },
+            )
+        }
+    }
+}
 /// Creates a node.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Create {

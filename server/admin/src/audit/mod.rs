@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use prometheus::IntCounter;
 use quorate_core::acl::Identity;
+use quorate_core::bulk::BulkOperation;
 use quorate_core::command::{CloseReason, Command, Create, MultiOperation, Operation, Origin};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{MemberId, SessionId, Timestamp};
@@ -240,6 +241,7 @@ fn entry<'a>(command: &'a Command, rejection: &Option<&Error>, time: Timestamp) 
         Operation::SetData { path, .. } => ("set", Some(path)),
         Operation::SetAcl { path, .. } => ("set_acl", Some(path)),
         Operation::Multi(_) => ("transaction", None),
+        Operation::Bulk(_) => ("bulk_write", None),
         Operation::Rejected(_) => ("refused", None),
         Operation::OpenSession { .. } => ("open_session", None),
         Operation::Attach { .. } => ("resume_session", None),
@@ -257,6 +259,7 @@ fn entry<'a>(command: &'a Command, rejection: &Option<&Error>, time: Timestamp) 
     };
     let operations = match &command.operation {
         Operation::Multi(operations) => operations.iter().filter_map(part).collect(),
+        Operation::Bulk(write) => write.operations.iter().map(bulk_part).collect(),
         _ => Vec::new(),
     };
     let who = match command.origin {
@@ -273,6 +276,17 @@ fn entry<'a>(command: &'a Command, rejection: &Option<&Error>, time: Timestamp) 
         outcome: outcome(*rejection),
         ..Entry::default()
     })
+}
+
+/// Describes one operation of a bulk write.
+fn bulk_part(operation: &BulkOperation) -> Part<'_> {
+    let what = match operation {
+        BulkOperation::Put { .. } => "put",
+        BulkOperation::Delete { .. } => "delete",
+        BulkOperation::BeginImport { .. } => "begin_import",
+        BulkOperation::EndImport { .. } => "end_import",
+    };
+    Part { what, path: operation.path() }
 }
 
 /// Describes one operation of a transaction. Returns `None` for checks and guards, which change nothing.

@@ -6,6 +6,7 @@
 //! - [`registry`], [`ring`]: service discovery and consistent hashing;
 //! - [`prober`]: the network I/O of health checks;
 //! - [`links`]: links to other clusters;
+//! - [`bulk`]: nodes together with their metadata, for restores and imports;
 //! - [`cluster`]: membership, digests, snapshots and sessions;
 //! - `stale_streams`: ends streams while this member is stale;
 //! - [`request_metrics`]: counts all calls;
@@ -14,6 +15,7 @@
 //!
 //! The services only translate requests. The [`Backend`] executes them.
 
+pub mod bulk;
 pub mod caller;
 pub mod cluster;
 pub mod elections;
@@ -139,6 +141,10 @@ pub async fn serve(
             registry::RegistryService::new(context.clone())
         ))
         .add_service(limited!(v1::ring_server::RingServer, ring::RingService::new(context.clone())))
+        .add_service(limited!(
+            v1::bulk_server::BulkServer,
+            bulk::BulkService::new(context.clone(), administration.clone())
+        ))
         .add_service(limited!(
             AggregatedDiscoveryServiceServer,
             XdsService::new(context.clone(), administration.xds.clone())

@@ -138,11 +138,14 @@ impl LocalState {
         }
         let caller = Caller { identities, session: Some(session) };
         for (kind, path) in watches {
+            if inner.state.authorize_watch(path, identities).is_err() {
+                continue;
+            }
             let exists = ReadRequest::Exists { path: path.clone(), watch: None };
             let stat = match inner.state.read(&exists, &caller) {
                 Ok(ReadResult::Exists(stat)) => Ok(Some(stat)),
                 // If the caller may not read the node, report no missed event. The watch is still registered.
-                Err(error) if error.kind == ErrorKind::NoAuth => Err(()),
+                Err(error) if matches!(error.kind, ErrorKind::NoAuth | ErrorKind::Unavailable) => Err(()),
                 // Treat an invalid path as a missing node.
                 Ok(_) | Err(_) => Ok(None),
             };
@@ -309,6 +312,7 @@ impl Inner {
         match request {
             ReadRequest::AddWatch { id, path, kind, since, with_value } => {
                 quorate_core::path::validate(path)?;
+                self.state.authorize_watch(path, caller.identities)?;
                 self.check_new_watch(watcher, path, *kind)?;
                 if let Some(since) = since
                     && self.replay(outbox, caller, *id, path, *kind, *since, *with_value)?
@@ -332,6 +336,7 @@ impl Inner {
             _ => {
                 let result = self.state.read(request, caller);
                 if let Some((id, path, kind)) = watch_to_register(request, &result) {
+                    self.state.authorize_watch(path, caller.identities)?;
                     self.check_new_watch(watcher, path, kind)?;
                     self.watches.add(watcher, id, path, kind, false);
                 }

@@ -169,6 +169,8 @@ fn weight_of_operation(operation: &Operation) -> usize {
         | Operation::DigestMark
         | Operation::Upgrade { .. }
         | Operation::Started { .. } => 0,
+        // A session never sends a bulk write.
+        Operation::Bulk(_) => 0,
     }
 }
 

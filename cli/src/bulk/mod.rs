@@ -1,0 +1,201 @@
+//! A client of the `Bulk` service, which reads and writes nodes together with their metadata.
+//!
+//! [`Loader`] collects operations into requests that fit the member's limits. Subtree restores and all imports
+//! use it.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use quorate_core::bulk::{BulkOperation, NodeImage};
+use quorate_core::cluster_version::ClusterVersion;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
+use quorate_core::roles;
+use quorate_proto::v1;
+
+use crate::api::{Api, Call};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+/// The maximum number of operations in one request. Other writes wait while a request is applied.
+const BATCH_OPERATIONS_MAX: usize = 1_000;
+/// The size in bytes at which a request is sent. A single node may be larger.
+const BATCH_BYTES: usize = 512 << 10;
+/// An upper bound in bytes on the encoded size of an operation, without its path, data and ACL.
+const OPERATION_BYTES: usize = 128;
+/// The part of the request size limit that is left for the caller's identities and the request id.
+const ENVELOPE_BYTES: usize = 2 << 10;
+/// The shortest timeout of a request. It lets a long copy outlast a leader election.
+const TIMEOUT_MIN: Duration = Duration::from_secs(30);
+
+/// Reads nodes with their metadata, and writes them in batches, in the order in which they were pushed.
+#[derive(Debug)]
+pub struct Loader {
+    api: Api,
+    cluster: v1::DescribeBulkResponse,
+    batch: Vec<BulkOperation>,
+    batch_bytes: usize,
+    zxid_floor: Zxid,
+    skipped: Vec<String>,
+}
+
+/// The position of a reader in a subtree of the cluster. See [`Loader::next_node`].
+#[derive(Debug)]
+pub struct Scan {
+    request: v1::BulkReadRequest,
+    page: VecDeque<v1::NodeImage>,
+    has_more: bool,
+}
+
+impl Scan {
+    /// Starts at the node `top`.
+    pub fn new(top: &str) -> Scan {
+        let request = v1::BulkReadRequest { path: top.to_owned(), after: None, limit: 0 };
+        Scan { request, page: VecDeque::new(), has_more: true }
+    }
+}
+
+impl Loader {
+    /// Connects to the cluster. Fails with `Unimplemented` if the cluster does not support bulk writes, and
+    /// with `NoAuth` if the caller may not make them.
+    pub async fn connect(context: &Context) -> Outcome<Loader> {
+        let mut api = context.duplicate()?.api;
+        let described =
+            api.bulk(Call::Read, async |client| client.describe(v1::DescribeBulkRequest {}).await).await;
+        let cluster = described?.into_inner();
+        api.extend_timeout(TIMEOUT_MIN);
+        Ok(Loader {
+            api,
+            cluster,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            zxid_floor: Zxid(0),
+            skipped: Vec::new(),
+        })
+    }
+
+    /// Returns the subtrees that were marked as being imported when the loader connected.
+    pub fn imports(&self) -> &[String] {
+        &self.cluster.imports
+    }
+
+    /// Checks that the cluster would accept `node` from this caller. The error names the path.
+    pub fn check(&self, node: &NodeImage) -> Result<(), Error> {
+        let limits = &self.cluster;
+        for (field, found, limit) in [
+            ("bytes of path", node.path.len(), limits.path_bytes),
+            ("elements of path", node.path.matches('/').count(), limits.path_depth),
+            ("bytes of data", node.data.as_ref().map_or(0, |data| data.len()), limits.znode_bytes),
+            ("entries of acl", node.acl.len(), limits.acl_entries),
+            ("bytes of request", ENVELOPE_BYTES + node_bytes(node), limits.request_bytes),
+        ] {
+            if found as u64 > limit {
+                let detail = format!("{}: {field}: {found}, at most {limit}", node.path);
+                return Err(Error::new(ErrorKind::TooLarge, detail));
+            }
+        }
+        self.check_access(&node.path)?;
+        node.validate(ClusterVersion(limits.cluster_version))
+    }
+
+    /// Checks that this caller may write or delete the node at `path`.
+    pub fn check_access(&self, path: &str) -> Result<(), Error> {
+        if roles::is_admin_only(path) && !self.cluster.may_write_roles {
+            return Err(Error::new(
+                ErrorKind::NoAuth,
+                format!("{path}: only the role admin may write this node"),
+            ));
+        }
+        Ok(())
+    }
+
+    /// Queues an operation. Sends the earlier operations first if they fill a request.
+    pub async fn push(&mut self, operation: BulkOperation) -> Outcome {
+        let bytes = match &operation {
+            BulkOperation::Put { node, .. } => node_bytes(node),
+            other => OPERATION_BYTES + other.path().len(),
+        };
+        let bytes_max = BATCH_BYTES.min((self.cluster.request_bytes as usize).saturating_sub(ENVELOPE_BYTES));
+        let operations_max = BATCH_OPERATIONS_MAX.min(self.cluster.operations as usize);
+        if self.batch_bytes + bytes > bytes_max || self.batch.len() >= operations_max {
+            self.flush().await?;
+        }
+        self.batch.push(operation);
+        self.batch_bytes += bytes;
+        Ok(())
+    }
+
+    /// Makes the next request raise the cluster's zxid above `zxid`.
+    pub fn raise_zxid(&mut self, zxid: Zxid) {
+        self.zxid_floor = self.zxid_floor.max(zxid);
+    }
+
+    /// Sends the queued operations, and waits until they are applied. After an error they stay queued.
+    pub async fn flush(&mut self) -> Outcome {
+        if self.batch.is_empty() && self.zxid_floor.0 <= self.cluster.zxid {
+            return Ok(());
+        }
+        let request = v1::BulkWriteRequest {
+            operations: self.batch.iter().cloned().map(Into::into).collect(),
+            zxid_floor: self.zxid_floor.0,
+            request_id: self.api.request_id().await?,
+        };
+        let written =
+            self.api.bulk(Call::IdempotentWrite, async |client| client.write(request.clone()).await).await;
+        let response = written?.into_inner();
+        let skipped = response.skipped.iter().filter_map(|index| self.batch.get(*index as usize));
+        self.skipped.extend(skipped.map(|operation| operation.path().to_owned()));
+        self.cluster.zxid = response.zxid;
+        self.batch.clear();
+        self.batch_bytes = 0;
+        Ok(())
+    }
+
+    /// Returns the paths of the operations that the cluster has skipped since the previous call.
+    pub fn take_skipped(&mut self) -> Vec<String> {
+        std::mem::take(&mut self.skipped)
+    }
+
+    /// Reads one node.
+    pub async fn node(&mut self, path: &str) -> Outcome<Option<NodeImage>> {
+        let mut scan = Scan::new(path);
+        scan.request.limit = 1;
+        self.next_node(&mut scan).await
+    }
+
+    /// Reads the next node of a subtree: parents before their children, and siblings in name order.
+    pub async fn next_node(&mut self, scan: &mut Scan) -> Outcome<Option<NodeImage>> {
+        if scan.page.is_empty() && scan.has_more {
+            let read =
+                self.api.bulk(Call::Read, async |client| client.read(scan.request.clone()).await).await;
+            let page = read?.into_inner();
+            scan.request.after = page.nodes.last().map(|node| node.path.clone());
+            (scan.page, scan.has_more) = (page.nodes.into(), page.more);
+        }
+        let node = scan.page.pop_front().map(NodeImage::try_from).transpose();
+        node.map_err(|error| Failure::other(format!("the member sent an invalid node: {error}")))
+    }
+
+    /// Returns the deletions in the subtree at `top` after the transaction `since`, newest first, and whether the
+    /// cluster has forgotten some.
+    pub async fn deletions(&mut self, top: &str, since: Zxid) -> Outcome<(Vec<v1::Deletion>, bool)> {
+        let mut request = v1::ListDeletionsRequest { path: top.to_owned(), since: since.0, before: None };
+        let mut deletions = Vec::new();
+        loop {
+            let listed =
+                self.api.bulk(Call::Read, async |client| client.list_deletions(request.clone()).await).await;
+            let page = listed?.into_inner();
+            deletions.extend(page.deletions);
+            if page.next.is_none() {
+                return Ok((deletions, page.incomplete));
+            }
+            request.before = page.next;
+        }
+    }
+}
+
+/// Returns an upper bound on the encoded size of the operation that writes `node`.
+fn node_bytes(node: &NodeImage) -> usize {
+    let acl_bytes: usize = node.acl.iter().map(|entry| 16 + entry.scheme.len() + entry.id.len()).sum();
+    OPERATION_BYTES + node.path.len() + node.data.as_ref().map_or(0, |data| data.len()) + acl_bytes
+}

@@ -1,0 +1,266 @@
+//! The bulk write: an administrator's transaction that writes nodes together with their metadata.
+//!
+//! Subtree restores and imports use it to make exact copies (docs/bulk-write.md). It ignores ACLs, path roles
+//! and quota limits. Since cluster version 3. [`crate::state`] applies it.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use crate::acl::{self, AclEntry};
+use crate::cluster_version::ClusterVersion;
+use crate::error::{Error, ErrorKind};
+use crate::id::{SessionId, Timestamp, Zxid};
+use crate::path;
+use crate::reply::WriteResult;
+use crate::znode::Stat;
+
+/// The highest zxid that a bulk write may contain. The limit leaves room for all later transactions.
+pub const ZXID_MAX: Zxid = Zxid(1 << 62);
+
+/// The maximum number of subtrees that can be marked as being imported.
+pub const IMPORTS_MAX: usize = 256;
+
+/// The exclusive upper limit of a TTL: 2^40 ms, about 34 years.
+pub(crate) const TTL_END_MS: i64 = 1 << 40;
+
+/// One transaction of bulk operations, which are applied in order.
+///
+/// An invalid operation rejects the whole transaction. An operation that conflicts with the current tree is
+/// skipped and [reported](skipped), and the others still take effect.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BulkWrite {
+    /// The transaction's zxid is higher than this zxid, and than every zxid in the operations.
+    pub zxid_floor: Zxid,
+    /// The operations.
+    pub operations: Vec<BulkOperation>,
+}
+
+/// One operation of a [`BulkWrite`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum BulkOperation {
+    // The order of the variants is part of the stored format. Add new variants only at the end.
+    /// Create a node exactly as given, or [merge](NodeImage::merged_into) it into the existing node. Within
+    /// an import, a node with another czxid is replaced instead.
+    ///
+    /// Skipped if the parent is missing or ephemeral, if the owning session does not exist, or if either
+    /// node is ephemeral and the path is not being imported.
+    Put {
+        /// The node.
+        node: NodeImage,
+        /// Whether creating the node advances the parent's sequence counter and pzxid. Pass `false` if the
+        /// parent is written from an image that already accounts for this child.
+        updates_parent: bool,
+    },
+    /// Delete a node, if it exists. Skipped if the node has children, or if it is ephemeral and the path is
+    /// not being imported.
+    Delete {
+        /// The path of the node.
+        path: String,
+        /// Whether the deletion advances the parent's pzxid.
+        updates_parent: bool,
+    },
+    /// Mark a subtree as being imported. Clients cannot read or write it, and its nodes do not expire. While
+    /// `/` is marked, sessions cannot be opened or resumed, and do not expire.
+    BeginImport {
+        /// The root of the subtree. The node need not exist.
+        path: String,
+    },
+    /// Remove the mark that [`BulkOperation::BeginImport`] set on the same path, if there is one.
+    EndImport {
+        /// The root of the subtree.
+        path: String,
+    },
+}
+
+/// A node with all the metadata that is stored for it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NodeImage {
+    /// The path of the node.
+    pub path: String,
+    /// The node's data. `None` is null, which differs from empty data.
+    pub data: Option<Bytes>,
+    /// The ACL, which is stored as given.
+    pub acl: Vec<AclEntry>,
+    /// The kind of node.
+    pub kind: NodeKind,
+    /// The transaction that created the node.
+    pub czxid: Zxid,
+    /// The transaction that last set the node's data.
+    pub mzxid: Zxid,
+    /// The transaction that last created or deleted a child.
+    pub pzxid: Zxid,
+    /// When the node was created.
+    pub ctime: Timestamp,
+    /// When the node's data was last set.
+    pub mtime: Timestamp,
+    /// The data version.
+    pub version: i32,
+    /// The ACL version.
+    pub aversion: i32,
+    /// The number of children ever created, which is the next sequence number.
+    pub sequence: i32,
+}
+
+/// The kind of a node, which determines its lifetime.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum NodeKind {
+    // The order of the variants is part of the stored format. Add new variants only at the end.
+    /// Exists until it is deleted.
+    #[default]
+    Persistent,
+    /// Deleted when the owning session ends.
+    Ephemeral(SessionId),
+    /// Deleted some time after its last child is deleted.
+    Container,
+    /// Deleted after it has been unchanged for this many milliseconds.
+    Ttl(i64),
+}
+
+impl NodeKind {
+    /// Returns whether the node is deleted when its session ends.
+    pub fn is_ephemeral(self) -> bool {
+        matches!(self, NodeKind::Ephemeral(_))
+    }
+}
+
+impl BulkOperation {
+    /// Returns the path that the operation refers to.
+    pub fn path(&self) -> &str {
+        match self {
+            BulkOperation::Put { node, .. } => &node.path,
+            BulkOperation::Delete { path, .. }
+            | BulkOperation::BeginImport { path }
+            | BulkOperation::EndImport { path } => path,
+        }
+    }
+}
+
+impl NodeImage {
+    /// Builds an image from what a client can read. A Stat does not show whether a node is a container or has
+    /// a TTL, so such a node becomes persistent.
+    pub fn from_stat(path: String, data: Option<Bytes>, acl: Vec<AclEntry>, stat: &Stat) -> NodeImage {
+        let kind = match stat.ephemeral_owner {
+            SessionId(0) => NodeKind::Persistent,
+            owner => NodeKind::Ephemeral(owner),
+        };
+        let Stat { czxid, mzxid, pzxid, ctime, mtime, version, aversion, .. } = *stat;
+        let sequence = sequence_of(stat);
+        NodeImage { path, data, acl, kind, czxid, mzxid, pzxid, ctime, mtime, version, aversion, sequence }
+    }
+
+    /// Returns the highest of the node's zxids.
+    pub fn last_zxid(&self) -> Zxid {
+        self.czxid.max(self.mzxid).max(self.pzxid)
+    }
+
+    /// Checks that a cluster at `cluster_version` can store this node.
+    ///
+    /// # Errors
+    /// `BadArguments` or `InvalidAcl`, naming the path and the field.
+    pub fn validate(&self, cluster_version: ClusterVersion) -> Result<(), Error> {
+        path::validate(&self.path)?;
+        let invalid =
+            |kind, problem: &str| Err(Error::new(kind, format!("{}: {problem}", path::excerpt(&self.path))));
+        if self.path == "/zookeeper/config" {
+            return invalid(ErrorKind::BadArguments, "only the cluster writes this node");
+        }
+        if path::is_reserved(&self.path) && self.kind != NodeKind::Persistent {
+            return invalid(ErrorKind::BadArguments, "a reserved node must be persistent");
+        }
+        if matches!(self.kind, NodeKind::Ttl(ttl_ms) if !(1..TTL_END_MS).contains(&ttl_ms)) {
+            return invalid(ErrorKind::BadArguments, "ttl_ms must be between 1 and 2^40 - 1");
+        }
+        if self.last_zxid() > ZXID_MAX {
+            return invalid(ErrorKind::BadArguments, "a zxid must be at most 2^62");
+        }
+        // Without identities, this also rejects the scheme `auth`, which is never stored.
+        match acl::resolve(&self.acl, &[], cluster_version) {
+            Ok(_) => Ok(()),
+            Err(error) => invalid(error.kind, &error.detail),
+        }
+    }
+
+    /// Returns the result of writing this image over the node `live`, in the transaction `zxid` at `time`.
+    ///
+    /// The data, ACL and kind are the image's. Each counter, version and zxid is the higher of the two. A
+    /// change of the data or the ACL always raises its version, so that a compare-and-set that was prepared
+    /// before the write fails. An image of a later state of the same node is therefore stored unchanged.
+    pub fn merged_into(&self, live: &NodeImage, zxid: Zxid, time: Timestamp) -> NodeImage {
+        let version = merged_version(self.version, live.version, self.data != live.data);
+        let (mzxid, mtime) = if self.mzxid > live.mzxid {
+            (self.mzxid, self.mtime)
+        } else if version != live.version {
+            (zxid, time)
+        } else {
+            (live.mzxid, live.mtime)
+        };
+        let created = if self.czxid >= live.czxid { self } else { live };
+        NodeImage {
+            czxid: created.czxid,
+            ctime: created.ctime,
+            mzxid,
+            mtime,
+            pzxid: self.pzxid.max(live.pzxid),
+            version,
+            aversion: merged_version(self.aversion, live.aversion, self.acl != live.acl),
+            sequence: later(self.sequence, live.sequence),
+            ..self.clone()
+        }
+    }
+}
+
+/// Returns the sequence counter of the node with this Stat. The cversion is twice the counter minus the
+/// number of children, modulo 2³², so the result is exact for counters below 2³¹.
+pub fn sequence_of(stat: &Stat) -> i32 {
+    (stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2).cast_signed()
+}
+
+/// Returns the later of two values of a counter that wraps around.
+pub fn later(first: i32, second: i32) -> i32 {
+    if first.wrapping_sub(second) > 0 { first } else { second }
+}
+
+/// Returns the next version. Skips −1, which means "any version" in requests.
+pub fn next_version(version: i32) -> i32 {
+    match version.wrapping_add(1) {
+        -1 => 0,
+        next => next,
+    }
+}
+
+fn merged_version(image: i32, live: i32, is_changed: bool) -> i32 {
+    later(image, if is_changed { next_version(live) } else { live })
+}
+
+/// Returns the indexes of the operations that a bulk write skipped.
+///
+/// The result of a bulk write is `Done` if it skipped nothing. Otherwise it is a `Multi` with `Checked` for
+/// each skipped operation and `Done` for the others.
+pub fn skipped(result: &WriteResult) -> Vec<u32> {
+    let WriteResult::Multi(results) = result else { return Vec::new() };
+    (0..)
+        .zip(results)
+        .filter(|(_, result)| **result == WriteResult::Checked)
+        .map(|(index, _)| index)
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_sequence_counter_is_recovered_from_a_wrapped_cversion() {
+        for (sequence, num_children) in [(0_i32, 1), (4, 3), (1 << 30, 0), (i32::MAX, 7)] {
+            let cversion = sequence.wrapping_mul(2).wrapping_sub(num_children);
+            assert_eq!(sequence_of(&Stat { cversion, num_children, ..Stat::default() }), sequence);
+        }
+    }
+
+    #[test]
+    fn a_version_that_has_wrapped_counts_as_later() {
+        assert_eq!(merged_version(i32::MAX, i32::MIN, false), i32::MIN);
+        assert_eq!(merged_version(i32::MIN, i32::MAX, true), i32::MIN);
+        assert_eq!(merged_version(-5, -2, true), 0);
+    }
+}

@@ -1,0 +1,233 @@
+//! Applies a [bulk write](crate::bulk). All operations are validated before the first one changes anything,
+//! so there is no undo log.
+
+use super::State;
+use super::quota::is_stats_node;
+use super::transaction::Transaction;
+use crate::acl::Identity;
+use crate::bulk::{BulkOperation, BulkWrite, IMPORTS_MAX, NodeImage, ZXID_MAX};
+use crate::change::ChangeKind;
+use crate::error::{Error, ErrorKind};
+use crate::id::Zxid;
+use crate::path;
+use crate::reply::WriteResult;
+use crate::roles::{self, Role};
+use crate::tree::NewNode;
+use crate::tree::node::{Kind, Slot};
+
+impl State {
+    /// Checks that the cluster supports bulk writes, and that the caller is an admin if the cluster has any.
+    /// Whether a cluster without admins accepts administrative requests is the frontend's decision.
+    ///
+    /// # Errors
+    /// `Unimplemented` below cluster version 3; `NoAuth` if the caller lacks the role.
+    pub fn authorize_bulk_write(&self, identities: &[Identity]) -> Result<(), Error> {
+        if !self.cluster_version().supports_bulk_write() {
+            let detail = "a bulk write needs cluster version 3: run `quorate cluster upgrade`";
+            return Err(Error::new(ErrorKind::Unimplemented, detail));
+        }
+        let admins = self.tree.lookup(&Role::Admin.path()).and_then(|slot| self.tree.data_ref(slot));
+        let has_admins = admins.is_some_and(|data| roles::lines(data).next().is_some());
+        if has_admins && !self.has_role(identities, Role::Admin) {
+            return Err(Error::new(ErrorKind::NoAuth, "a bulk write needs the role admin"));
+        }
+        Ok(())
+    }
+
+    /// Applies the operations in order. [`crate::bulk::skipped`] describes the result.
+    pub(super) fn bulk_write(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        write: &BulkWrite,
+    ) -> Result<WriteResult, Error> {
+        self.authorize_bulk_write(transaction.identities)?;
+        let floor = self.validate_bulk_write(transaction.identities, write)?;
+        transaction.zxid = transaction.zxid.max(Zxid(floor.0 + 1));
+        let mut results = Vec::with_capacity(write.operations.len());
+        for operation in &write.operations {
+            let is_applied = match operation {
+                BulkOperation::Put { node, updates_parent } => self.put(transaction, node, *updates_parent),
+                BulkOperation::Delete { path, updates_parent } => {
+                    self.bulk_delete(transaction, path, *updates_parent)
+                }
+                BulkOperation::BeginImport { path } => {
+                    self.cluster.imports.insert(path.clone());
+                    self.rehash_cluster();
+                    true
+                }
+                BulkOperation::EndImport { path } => {
+                    self.cluster.imports.remove(path);
+                    self.rehash_cluster();
+                    true
+                }
+            };
+            results.push(if is_applied { WriteResult::Done } else { WriteResult::Checked });
+        }
+        Ok(if results.contains(&WriteResult::Checked) {
+            WriteResult::Multi(results)
+        } else {
+            WriteResult::Done
+        })
+    }
+
+    /// Validates all operations, and returns the highest zxid that the write contains.
+    fn validate_bulk_write(&self, identities: &[Identity], write: &BulkWrite) -> Result<Zxid, Error> {
+        if write.zxid_floor > ZXID_MAX {
+            return Err(Error::new(ErrorKind::BadArguments, "zxid_floor must be at most 2^62"));
+        }
+        let (mut floor, mut imports) = (write.zxid_floor, self.cluster.imports.len());
+        for (index, operation) in (0..).zip(&write.operations) {
+            self.validate_bulk_operation(identities, operation).map_err(|error| error.at_operation(index))?;
+            match operation {
+                BulkOperation::Put { node, .. } => floor = floor.max(node.last_zxid()),
+                BulkOperation::BeginImport { path } if !self.cluster.imports.contains(path) => imports += 1,
+                _ => {}
+            }
+        }
+        if imports > IMPORTS_MAX {
+            let detail = format!("subtrees being imported: {imports}, at most {IMPORTS_MAX}");
+            return Err(Error::new(ErrorKind::TooLarge, detail));
+        }
+        Ok(floor)
+    }
+
+    fn validate_bulk_operation(
+        &self,
+        identities: &[Identity],
+        operation: &BulkOperation,
+    ) -> Result<(), Error> {
+        let path = operation.path();
+        path::validate(path)?;
+        // Roles and links are restricted to admins even where administration is open to all callers.
+        if roles::is_admin_only(path) {
+            self.require_role(Role::Admin, identities, path)?;
+        }
+        match operation {
+            BulkOperation::Put { node, .. } => {
+                node.validate(self.cluster_version())?;
+                self.check_role(path, node.data.as_ref())?;
+                self.check_limits(path, node.data.as_ref())
+            }
+            BulkOperation::Delete { .. } if path::is_reserved(path) => {
+                Err(Error::new(ErrorKind::BadArguments, format!("{path} is reserved")))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Creates or updates a node. Returns false, without changing anything, on a conflict.
+    fn put(&mut self, transaction: &mut Transaction<'_>, image: &NodeImage, updates_parent: bool) -> bool {
+        let is_imported = self.is_importing(&image.path);
+        if let Kind::Ephemeral(owner) = image.kind
+            && !(is_imported && self.sessions.contains_key(&owner))
+        {
+            return false;
+        }
+        let Some(slot) = self.tree.lookup(&image.path) else {
+            return self.put_missing(transaction, image, updates_parent);
+        };
+        let live = self.image(slot, image.path.clone());
+        if (live.kind.is_ephemeral() && !is_imported)
+            || (image.kind.is_ephemeral() && self.tree.children_count(slot) > 0)
+        {
+            return false;
+        }
+        let mut image = image.clone();
+        if is_stats_node(&image.path) {
+            image.data.clone_from(&live.data);
+        }
+        // Within an import, another czxid means that the source deleted the node and created it again.
+        let is_replaced = is_imported && image.czxid != live.czxid;
+        if !is_replaced || path::is_reserved(&image.path) {
+            image = image.merged_into(&live, transaction.zxid, transaction.time);
+        }
+        if image != live {
+            self.overwrite(transaction, slot, &live, &image);
+        }
+        true
+    }
+
+    fn put_missing(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        image: &NodeImage,
+        updates_parent: bool,
+    ) -> bool {
+        let Ok((parent_path, name)) = path::split_last(&image.path) else { return false };
+        let parent = self.tree.lookup(parent_path);
+        let Some(parent) = parent.filter(|parent| !self.tree.node(*parent).kind().is_ephemeral()) else {
+            return false;
+        };
+        let (kind, data) = (image.kind, image.data.as_deref());
+        self.touch_node(parent);
+        let slot = self.tree.take_slot();
+        self.touch_node(slot);
+        self.touch_data(slot, data);
+        let acl = self.acquire_acl(&image.acl);
+        self.tree
+            .insert(slot, &NewNode { parent, name, kind, acl, data, zxid: image.czxid, time: image.ctime });
+        self.set_metadata(slot, image);
+        if updates_parent {
+            let parent = self.tree.node_mut(parent);
+            (parent.pzxid, parent.creates) = (transaction.zxid, parent.creates.wrapping_add(1));
+        }
+        self.finish_insert(transaction, slot, &image.path, image.data.as_ref());
+        true
+    }
+
+    /// Changes the node in `slot` from `live` to `image`. Data watches fire unless only the ACL, the kind or
+    /// the metadata of children changes.
+    fn overwrite(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        slot: Slot,
+        live: &NodeImage,
+        image: &NodeImage,
+    ) {
+        let (path, bytes_before) = (image.path.as_str(), self.quota_bytes(slot));
+        self.touch_node(slot);
+        if image.data != live.data {
+            self.write_data(transaction, slot, image.data.as_deref());
+        }
+        if image.acl != live.acl {
+            let acl = self.acquire_acl(&image.acl);
+            transaction.released_acls.push(std::mem::replace(&mut self.tree.node_mut(slot).acl, acl));
+        }
+        if image.kind != live.kind {
+            self.disown(live.kind, slot);
+            self.count_session(path, live.kind, false);
+            self.tree.set_kind(slot, image.kind);
+            self.own(image.kind, slot);
+            self.count_session(path, image.kind, true);
+        }
+        self.set_metadata(slot, image);
+        self.count_quota(transaction, path, 0, self.quota_bytes(slot) - bytes_before);
+        if (&image.data, image.mzxid, image.version) != (&live.data, live.mzxid, live.version) {
+            let value = self.value_to_keep(image.data.as_ref());
+            self.record_change(transaction, ChangeKind::DataChanged, slot, path, value);
+        }
+    }
+
+    fn set_metadata(&mut self, slot: Slot, image: &NodeImage) {
+        let node = self.tree.node_mut(slot);
+        (node.czxid, node.mzxid, node.pzxid) = (image.czxid, image.mzxid, image.pzxid);
+        (node.ctime, node.mtime) = (image.ctime, image.mtime);
+        (node.version, node.aversion, node.creates) = (image.version, image.aversion, image.sequence);
+    }
+
+    /// Deletes a node if it exists. Returns false, without changing anything, on a conflict.
+    fn bulk_delete(&mut self, transaction: &mut Transaction<'_>, path: &str, updates_parent: bool) -> bool {
+        let Some(slot) = self.tree.lookup(path) else { return true };
+        let node = self.tree.node(slot);
+        if self.tree.children_count(slot) > 0 || (node.kind().is_ephemeral() && !self.is_importing(path)) {
+            return false;
+        }
+        let parent = node.parent;
+        let pzxid = self.tree.node(parent).pzxid;
+        self.remove_node(transaction, slot, path);
+        if !updates_parent {
+            self.tree.node_mut(parent).pzxid = pzxid;
+        }
+        true
+    }
+}

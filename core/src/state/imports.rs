@@ -1,0 +1,96 @@
+//! Keeps clients away from subtrees that are marked as being imported, so that none of them acts on a partial
+//! copy. A [bulk write](crate::bulk) sets and removes the marks.
+//!
+//! The superuser is exempt. A mark on `/` does not cover `/quorate` and `/zookeeper`, which administration
+//! needs.
+
+use super::State;
+use crate::acl::Identity;
+use crate::command::{CloseReason, Guard, MultiOperation, Operation};
+use crate::error::{Error, ErrorKind};
+use crate::path::{self, is_within};
+
+/// The subtrees that a mark on `/` leaves accessible.
+const SYSTEM_ROOTS: [&str; 2] = ["/quorate", "/zookeeper"];
+
+impl State {
+    /// Returns whether the whole tree is being imported. Sessions then neither attach nor expire.
+    pub fn is_importing_all(&self) -> bool {
+        self.cluster.imports.contains("/")
+    }
+
+    /// Returns whether `path` is in a subtree that is being imported.
+    pub fn is_importing(&self, path: &str) -> bool {
+        self.cluster.imports.iter().any(|root| is_within(path, root))
+    }
+
+    /// Returns whether `operation` is an expiry that must wait until an import is complete.
+    pub(super) fn is_paused(&self, operation: &Operation) -> bool {
+        match operation {
+            Operation::CloseSession { reason: CloseReason::Expired { .. }, .. } => self.is_importing_all(),
+            Operation::ExpireNode { path, .. } => self.is_importing(path),
+            _ => false,
+        }
+    }
+
+    /// Rejects a client's write if it refers to a subtree that is being imported.
+    ///
+    /// # Errors
+    /// `Unavailable` for a write to the subtree; `Overloaded` for opening or resuming a session.
+    pub fn check_imports(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+        if self.cluster.imports.is_empty() {
+            return Ok(());
+        }
+        let check = |path: &str| self.check_imported_path(path, identities);
+        match operation {
+            // Not `Unavailable`, which makes a frontend wait for a leader and try again.
+            Operation::OpenSession { .. } | Operation::Attach { .. } if self.is_importing_all() => {
+                Err(incomplete(ErrorKind::Overloaded, "/"))
+            }
+            Operation::DeleteRecursive { path, .. } => {
+                check(path)?;
+                self.cluster
+                    .imports
+                    .iter()
+                    .filter(|root| is_within(root, path))
+                    .try_for_each(|root| check(root))
+            }
+            Operation::Multi(parts) => parts.iter().try_for_each(|part| check(path_of(part))),
+            other => other.paths().try_for_each(check),
+        }
+    }
+
+    /// Rejects a client's access to `path` if it is being imported.
+    pub(super) fn check_imported_path(&self, path: &str, identities: &[Identity]) -> Result<(), Error> {
+        let is_covered = |root: &&String| match root.as_str() {
+            "/" => !SYSTEM_ROOTS.iter().any(|system| is_within(path, system)),
+            root => is_within(path, root),
+        };
+        match self.cluster.imports.iter().find(is_covered) {
+            Some(root) if !identities.iter().any(|identity| identity.scheme == Identity::SUPER) => {
+                Err(incomplete(ErrorKind::Unavailable, root))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn path_of(operation: &MultiOperation) -> &str {
+    match operation {
+        MultiOperation::Create(create) => &create.path,
+        MultiOperation::Delete { path, .. }
+        | MultiOperation::SetData { path, .. }
+        | MultiOperation::Check { path, .. }
+        | MultiOperation::Guard(
+            Guard::Lock { path, .. }
+            | Guard::Modified { path, .. }
+            | Guard::Created { path, .. }
+            | Guard::Absent { path },
+        ) => path,
+    }
+}
+
+fn incomplete(kind: ErrorKind, root: &str) -> Error {
+    let root = path::excerpt(root);
+    Error::new(kind, format!("the import of {root} is not complete; if it was interrupted, run it again"))
+}

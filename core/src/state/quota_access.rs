@@ -1,0 +1,98 @@
+//! Predicts whether a client is allowed to write or watch a path, so that quotas can authorize first and charge
+//! second. Apply never uses the prediction: it makes its own checks.
+
+use super::State;
+use super::node_ops::at;
+use crate::acl::{self, Identity, Permissions};
+use crate::command::{MultiOperation, Operation};
+use crate::error::{Error, ErrorKind};
+use crate::path;
+use crate::roles::{self, Role};
+use crate::tenants::deepest;
+use crate::tree::node::Slot;
+use crate::watches::ancestors;
+
+impl State {
+    /// Checks the ACLs and roles of the current state against a write.
+    ///
+    /// A node that does not exist yet may be created by a write that is still in flight. It counts as
+    /// writable if the caller may create nodes below its nearest existing ancestor.
+    ///
+    /// # Errors
+    /// The error that the write would get now, which is usually `NoAuth`.
+    pub fn authorize_write(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
+        let check = |path: &str, permission| self.authorize_path(path, permission, identities);
+        match operation {
+            Operation::Create(create) => check(&create.path, Permissions::CREATE),
+            Operation::Delete { path, .. } | Operation::DeleteRecursive { path, .. } => {
+                check(path, Permissions::DELETE)
+            }
+            Operation::SetData { path, .. } => check(path, Permissions::WRITE),
+            Operation::SetAcl { path, .. } => check(path, Permissions::ADMIN),
+            Operation::Multi(parts) => (0..).zip(parts).try_for_each(|(index, part)| {
+                let checked = match part {
+                    MultiOperation::Create(create) => check(&create.path, Permissions::CREATE),
+                    MultiOperation::Delete { path, .. } => check(path, Permissions::DELETE),
+                    MultiOperation::SetData { path, .. } => check(path, Permissions::WRITE),
+                    MultiOperation::Check { .. } | MultiOperation::Guard(_) => Ok(()),
+                };
+                checked.map_err(|error| error.at_operation(index))
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Checks that a new watch on `path` may count towards a watch quota, if one covers the path. The caller must
+    /// be allowed to read the node or, if it does not exist, its nearest existing ancestor.
+    ///
+    /// # Errors
+    /// `NoAuth`, naming the path.
+    pub fn authorize_watch(&self, path: &str, identities: &[Identity]) -> Result<(), Error> {
+        if deepest(self.tenants(), path, |limits| limits.watches).is_none() {
+            return Ok(());
+        }
+        let nearest = std::iter::once(path).chain(ancestors(path)).find_map(|path| self.tree.lookup(path));
+        let is_readable = nearest.is_some_and(|slot| self.acl_permits(slot, Permissions::READ, identities));
+        if is_readable && self.roles_permit_read(path, identities) {
+            Ok(())
+        } else {
+            Err(at(ErrorKind::NoAuth, path))
+        }
+    }
+
+    /// Checks that the caller has `permission` for the node at `path`. CREATE and DELETE are permissions on the
+    /// parent.
+    ///
+    /// # Errors
+    /// The same as [`State::authorize_write`].
+    pub fn authorize_path(
+        &self,
+        path: &str,
+        permission: Permissions,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        if roles::is_admin_only(path) && self.cluster_version().supports_roles() {
+            return self.require_role(Role::Admin, identities, path);
+        }
+        let is_on_parent = permission.intersects(Permissions::CREATE.union(Permissions::DELETE));
+        let subject = if is_on_parent { path::split_last(path)?.0 } else { path };
+        let roles_permit = self.check_role_permissions(path, permission, identities).is_ok();
+        let Some(slot) = self.tree.lookup(subject) else {
+            let nearest = ancestors(subject).find_map(|ancestor| self.tree.lookup(ancestor));
+            let may_create =
+                nearest.is_some_and(|slot| self.acl_permits(slot, Permissions::CREATE, identities));
+            return if may_create && roles_permit { Ok(()) } else { Err(at(ErrorKind::NoNode, path)) };
+        };
+        match (self.permits(slot, permission, identities), roles_permit) {
+            (true, true) => Ok(()),
+            (true, false) if permission == Permissions::CREATE && self.tree.lookup(path).is_some() => {
+                Err(at(ErrorKind::NodeExists, path))
+            }
+            _ => Err(at(ErrorKind::NoAuth, path)),
+        }
+    }
+
+    fn acl_permits(&self, slot: Slot, permission: Permissions, identities: &[Identity]) -> bool {
+        acl::permits(self.acls.list(self.tree.node(slot).acl), permission, identities)
+    }
+}

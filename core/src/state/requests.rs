@@ -1,0 +1,97 @@
+//! Applies writes that have a request id at most once, using the [request table](crate::request_table).
+
+use super::{CommandOutcome, Executed, State, decode_reply};
+use crate::acl::Identity;
+use crate::command::{Command, EntryHeader, Operation, RequestId};
+use crate::error::{Error, ErrorKind};
+use crate::reply::WriteReply;
+use crate::request_table::{CachedRequest, Owner};
+use crate::roles::Role;
+
+impl State {
+    /// Applies a write with a request id at most once within the deduplication window. Returns `Err` with the
+    /// outcome to report if the write was not executed, for example because it is a retry.
+    pub(super) fn apply_request(
+        &mut self,
+        header: &EntryHeader,
+        command: &Command,
+        request: &RequestId,
+    ) -> Result<Executed, CommandOutcome> {
+        if let Some(known) = self.requests.get(request) {
+            return Err(CommandOutcome::Repeat(decode_reply(&known.reply)));
+        }
+        let owner = self.cluster_version().shares_request_table().then(|| Owner::of(&command.identities));
+        self.admit_request(command, request, owner).map_err(CommandOutcome::Stale)?;
+        let executed = self.execute(header, command);
+        let entry = self.request_entry(&executed.reply, owner);
+        while let Some(id) = self.requests.reply_to_drop(&entry, self.settings.request_table_bytes) {
+            self.drop_reply(&id);
+        }
+        self.cache_request(request, entry);
+        Ok(executed)
+    }
+
+    /// Rejects a new request without caching the rejection.
+    fn admit_request(
+        &self,
+        command: &Command,
+        request: &RequestId,
+        owner: Option<Owner>,
+    ) -> Result<(), Error> {
+        if request.issued < self.requests.floor {
+            return Err(Error::new(ErrorKind::OutcomeUnknown, "the request id is older than the window"));
+        }
+        if request.issued.0 > self.time.0.saturating_add(self.settings.request_window_ms.max(0)) {
+            return Err(Error::new(ErrorKind::BadArguments, "the request id was issued in the future"));
+        }
+        self.check_request_space(&command.identities, owner)?;
+        // Do not cache a retryable error, or the client's retry would get the same error back.
+        match &command.operation {
+            Operation::Rejected(error) if error.kind.is_retryable() => Err(error.clone()),
+            operation => self.check_imports(operation, &command.identities),
+        }
+    }
+
+    fn check_request_space(&self, identities: &[Identity], owner: Option<Owner>) -> Result<(), Error> {
+        let bytes_max = self.settings.request_table_bytes;
+        let detail = match owner {
+            None if self.requests.bytes() < bytes_max => return Ok(()),
+            None => "the table of request ids is full",
+            Some(owner) if self.requests.admits(owner, bytes_max) => return Ok(()),
+            Some(owner)
+                if self.requests.admits_admin(owner, bytes_max) && self.has_role(identities, Role::Admin) =>
+            {
+                return Ok(());
+            }
+            Some(_) => {
+                "this client has used its share of the table of request ids; retry later, or write in a session"
+            }
+        };
+        Err(Error::new(ErrorKind::Overloaded, detail))
+    }
+
+    fn request_entry(&self, reply: &WriteReply, owner: Option<Owner>) -> CachedRequest {
+        let mut encoded = Vec::with_capacity(128);
+        reply.encode(&mut encoded);
+        if let Some(owner) = owner {
+            owner.encode(&mut encoded);
+        }
+        CachedRequest { reply: encoded.into(), owner, mark: self.journal.mark }
+    }
+
+    /// Replaces a large cached reply with a short error that tells a retrying client what happened.
+    fn drop_reply(&mut self, id: &RequestId) {
+        let Some(old) = self.requests.get(id) else { return };
+        let WriteReply { zxid, result } = decode_reply(&old.reply);
+        let error = match result {
+            Ok(_) => {
+                let detail =
+                    format!("the write succeeded at zxid {zxid}, but its response is no longer retained");
+                Error::new(ErrorKind::OutcomeUnknown, detail)
+            }
+            Err(error) => Error { detail: String::new(), ..error },
+        };
+        let entry = self.request_entry(&WriteReply { zxid, result: Err(error) }, old.owner);
+        self.replace_request(id, entry);
+    }
+}
