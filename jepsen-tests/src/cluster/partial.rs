@@ -21,6 +21,16 @@ impl Cluster {
         self.set_peer_routes(id, NetworkConditions::cut())
     }
 
+    /// Silently drops the connections that peers open to a member, as a firewall on its peer port does. The
+    /// member's own connections to its peers keep working.
+    ///
+    /// # Errors
+    /// [`ClusterError::Network`] if the cluster was started without a virtual network.
+    pub fn firewall(&self, id: u64) -> Result<(), ClusterError> {
+        self.network()?.firewall(id);
+        Ok(())
+    }
+
     /// Drops packets above 1,400 bytes between a member and its peers, as a wrong MTU does. A connection stalls
     /// at its first large message, and connections with only small messages keep working.
     ///

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jepsen_tests::cluster::admin::{channel, http_get};
+use jepsen_tests::cluster::admin::{channel, http_get, status};
 use jepsen_tests::cluster::{Cluster, Options, PortBlock};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
@@ -57,6 +57,20 @@ async fn end_of<M>(mut stream: Streaming<M>) -> Status {
         }
     };
     timeout(TIMEOUT, end).await.expect("the stream ends")
+}
+
+/// Creates a node, and asserts that the watch is still open and reports it.
+async fn create_and_observe(
+    cluster: &Cluster,
+    stream: &mut Streaming<v1::WatchResponse>,
+) -> Result<(), Failure> {
+    assert!(cluster.quorate(&["create", "/after"]).await?.status.success());
+    loop {
+        let response = stream.message().await.expect("the watch is open").expect("the stream has not ended");
+        if matches!(response.news, Some(v1::watch_response::News::Event(_))) {
+            return Ok(());
+        }
+    }
 }
 
 /// A ZooKeeper client that never pings.
@@ -156,17 +170,45 @@ fn an_election_disconnects_no_client_but_a_removal_does() -> Result<(), Failure>
         assert!(zookeeper.reads().await);
         cluster.leader_except(Some(old)).await?;
         cluster.resume(old)?;
-        assert!(cluster.quorate(&["create", "/after"]).await?.status.success());
-        let is_event =
-            |response: v1::WatchResponse| matches!(response.news, Some(v1::watch_response::News::Event(_)));
-        while !is_event(stream.message().await.expect("the watch is open").expect("the stream has not ended"))
-        {
-        }
+        create_and_observe(&cluster, &mut stream).await?;
         assert!(zookeeper.reads().await);
 
         cluster.remove_running(member).await?;
         assert_eq!(end_of(stream).await.code(), Code::Unavailable);
         assert!(!is_ready(&cluster, member).await);
+        Ok(())
+    })
+}
+
+#[test]
+fn a_firewalled_leader_is_replaced_before_its_followers_are_stale() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(3).with_fault_injection()).await?;
+        let old = cluster.leader().await?;
+        let mut client = znodes(&cluster, old % 3 + 1).await;
+        let mut stream = watch(&mut client).await.expect("the watch is registered");
+        cluster.firewall(old)?;
+        cluster.leader_except(Some(old)).await?;
+        create_and_observe(&cluster, &mut stream).await
+    })
+}
+
+#[test]
+fn a_new_member_does_not_serve_its_empty_tree() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(1).with_fault_injection()).await?;
+        cluster.add_slot(2, true)?;
+        // The member can join, but receives no log entries.
+        cluster.firewall(2)?;
+        cluster.launch(2)?;
+        let member = cluster.member(2);
+        let add = ["cluster", "add", "2", "--peer", &member.peer, "--client", &member.client];
+        assert!(cluster.quorate(&add).await?.status.success());
+        eventually("the member has started", async || {
+            status(&member.client).await.is_ok_and(|status| status.member_id == 2)
+        })
+        .await;
+        assert_eq!(get_root(&mut znodes(&cluster, 2).await, Level::Session).await, Err(Code::Unavailable));
         Ok(())
     })
 }

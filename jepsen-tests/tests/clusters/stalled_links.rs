@@ -105,6 +105,26 @@ fn a_large_write_on_slow_links_is_replicated_once() -> Result<(), Failure> {
 }
 
 #[test]
+fn a_promotion_waits_for_a_learner_on_a_slow_link() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(1).with_fault_injection()).await?;
+        write(&connect(&cluster, &[1]).await?, "/large", 900_000).await?;
+        let learner = cluster.add_slot(2, true)?;
+        let (peer, client) = (learner.peer.clone(), learner.client.clone());
+        // The one large entry takes seven seconds, during which the learner's log does not advance.
+        cluster.limit_bandwidth(&[2], 1_000_000)?;
+        cluster.launch(2)?;
+        for command in
+            [&["cluster", "add", "2", "--peer", &peer, "--client", &client][..], &["cluster", "promote", "2"]]
+        {
+            let output = cluster.quorate(command).await?;
+            assert!(output.status.success(), "{output:?}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn a_leader_that_loses_large_packets_is_replaced_and_returns_after_the_repair() -> Result<(), Failure> {
     run_local(async {
         let (mut cluster, [leader, follower, _]) = start(Options::members(3)).await?;

@@ -61,6 +61,8 @@ struct Trigger {
 pub(super) struct Connections {
     open: HashMap<ConnectionId, Connection>,
     triggers: Vec<Trigger>,
+    /// The host that accepts no peer connections, although it can open them.
+    firewalled: Option<u8>,
     dropped_total: usize,
 }
 
@@ -94,7 +96,13 @@ impl Connections {
     }
 
     pub(super) fn is_dropped(&self, id: ConnectionId) -> bool {
-        self.open.get(&id).is_some_and(|connection| connection.is_dropped)
+        self.open.get(&id).is_some_and(|connection| {
+            connection.is_dropped || (connection.kind.is_some() && self.firewalled == Some(id.route.1))
+        })
+    }
+
+    pub(super) fn firewall(&mut self, host: u8) {
+        self.firewalled = Some(host);
     }
 
     /// Drops the open connections of a kind on a route, and returns their number.
@@ -121,6 +129,7 @@ impl Connections {
     /// Lets dropped connections carry data again, and cancels pending triggers.
     pub(super) fn heal(&mut self) {
         self.triggers.clear();
+        self.firewalled = None;
         self.open.values_mut().for_each(|connection| connection.is_dropped = false);
     }
 

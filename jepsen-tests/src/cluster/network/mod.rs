@@ -187,6 +187,10 @@ impl Network {
         self.connections().drop_after((self.host(from), self.host(to)), kind, after_bytes);
     }
 
+    pub(super) fn firewall(&self, id: u64) {
+        self.connections().firewall(self.host(id));
+    }
+
     /// Returns how many connections have been dropped since the network was created.
     pub fn dropped_connections(&self) -> usize {
         self.connections().dropped_total()
