@@ -225,6 +225,7 @@ mod files {
                     .into()
             }
             "CertificateExpired" => "the client certificate has expired: renew it".into(),
+            "CertificateRevoked" => "the client certificate has been revoked: request a new one".into(),
             other => format!("the member rejected the TLS handshake: {other}"),
         })
     }

@@ -86,7 +86,7 @@ impl FromStr for Permissions {
 pub struct AclEntry {
     /// The permissions granted.
     pub permissions: Permissions,
-    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509`, `spiffe` or `sasl`.
+    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509`, `spiffe`, `sasl` or `link`.
     pub scheme: String,
     /// The id within the scheme, such as `anyone`, `user:base64(sha1(user:password))` or `10.0.0.0/8`.
     pub id: String,
@@ -124,6 +124,11 @@ impl Identity {
     /// Returns the identity of the superuser, which passes every ACL check.
     pub fn superuser() -> Identity {
         Identity { scheme: Identity::SUPER.into(), id: String::new() }
+    }
+
+    /// Returns the identity of the linked cluster `name`.
+    pub fn of_link(name: &str) -> Identity {
+        Identity { scheme: "link".into(), id: name.into() }
     }
 
     /// Returns the id in a form that is safe to display: for `digest`, the user name without the hash.
@@ -264,6 +269,9 @@ fn is_valid(entry: &AclEntry, cluster_version: ClusterVersion) -> bool {
         "digest" => entry.id.split(':').count() == 2 && !entry.id.ends_with(':'),
         "ip" => parse_network(&entry.id).is_some(),
         "x509" => !entry.id.is_empty(),
+        "link" => {
+            cluster_version.authorizes_links() && crate::registry::names::check_label("id", &entry.id).is_ok()
+        }
         "sasl" => cluster_version.supports_sasl(),
         "spiffe" => cluster_version.supports_spiffe() && is_spiffe_pattern(&entry.id),
         _ => false,

@@ -172,6 +172,7 @@ fn with_tls(settings: Settings, certificates: &Development, id: u64) -> Settings
         tls_certificate: Some(certificate),
         tls_key: Some(key),
         tls_client_ca: Some(certificates.ca()),
+        tls_peer_ca: Some(certificates.ca()),
         admin_access: Some(AdminAccess::Roles),
         super_identities: Some(certificates.client_identity()),
         ..settings

@@ -36,6 +36,8 @@ pub struct Frontends {
     console: console::ConsoleFrontend,
     /// Gives the HTTP frontend access to the backend. Set once the member has started.
     backend: Arc<OnceLock<Backend>>,
+    /// Gives the HTTP frontend access to the statistics of the ZooKeeper frontend.
+    admin_server: Arc<OnceLock<zookeeper::ZooKeeperFrontend>>,
     /// The handles of the tasks that reject clients during bootstrap. Dropping them stops those tasks.
     rejecting: (oneshot::Sender<()>, Vec<TaskGuard>),
     tasks: Vec<TaskGuard>,
@@ -52,10 +54,12 @@ impl Frontends {
     ) -> Result<Frontends, ServerError> {
         let switch = &platform.switch;
         let backend = Arc::new(OnceLock::new());
+        let admin_server = Arc::new(OnceLock::new());
         let probes = http::HttpFrontend {
             metrics: metrics.clone(),
             backend: backend.clone(),
             switch: switch.clone(),
+            zookeeper: admin_server.clone(),
             stopping,
         };
         let console = console::ConsoleFrontend {
@@ -90,7 +94,16 @@ impl Frontends {
             ));
         }
         let Listeners { zookeeper, dns, .. } = listeners;
-        Ok(Frontends { clients, zookeeper, dns, console, backend, rejecting: (started, rejecting), tasks })
+        Ok(Frontends {
+            clients,
+            zookeeper,
+            dns,
+            console,
+            backend,
+            admin_server,
+            rejecting: (started, rejecting),
+            tasks,
+        })
     }
 
     /// Starts serving clients, and returns the tasks of all frontends.
@@ -128,7 +141,10 @@ impl Frontends {
             administration,
             config.zookeeper_connections,
             config.zookeeper_reconfig,
+            config.zookeeper.clone(),
+            environment.clone(),
         );
+        self.admin_server.get_or_init(|| frontend.clone());
         for (listener, acceptor) in self.zookeeper {
             tasks.push(TaskGuard::spawn("zookeeper", zookeeper::serve(frontend.clone(), listener, acceptor)));
         }

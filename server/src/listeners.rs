@@ -35,7 +35,10 @@ impl Listeners {
         let peers = listen("peer_listen", &config.peer_listen).await?;
         let http = listen("http_listen", &config.http_listen).await?;
         let mut listeners = Listeners {
-            clients: Listener::for_clients(clients, acceptors.for_port(Port::Clients, tls.clients)),
+            clients: Listener::for_clients(
+                clients,
+                acceptors.for_port(Port::Clients, tls.clients).closed_if(!tls.accepts_clients),
+            ),
             peers: Listener::unlimited(peers, acceptors.for_port(Port::Members, tls.members)),
             http: Listener::unlimited(http, acceptors.for_port(Port::Http, tls.http)),
             console: None,

@@ -65,6 +65,10 @@ struct CreateArguments {
     /// as --tls-server-name.
     #[arg(long, alias = "their-tls-server-name", value_name = "NAME", default_value = "")]
     remote_tls_server_name: String,
+    /// Import only these: service:NAME, service:NAMESPACE/*, config:PREFIX, service:* or config:*. Default:
+    /// everything that the remote cluster exports, unless a role or ACL restricts it in the local cluster.
+    #[arg(long, value_delimiter = ',', value_name = "KIND:NAME,…")]
+    accept: Vec<String>,
     /// Replace an existing link with the same name.
     #[arg(long)]
     replace: bool,
@@ -107,6 +111,8 @@ struct LinkJson {
     lag_ms: Option<u64>,
     endpoints: Vec<String>,
     own_name: String,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    accept: Vec<String>,
     services: u32,
     instances: u32,
     stale_services: u32,
@@ -158,6 +164,7 @@ async fn create(arguments: CreateArguments, context: &mut Context) -> Outcome {
         own_name: arguments.own_name,
         authorities: authorities.unwrap_or_default(),
         server_name: arguments.remote_tls_server_name,
+        accept: arguments.accept,
     };
     let credentials = context.api.credentials();
     let request = v1::CreateLinkRequest { link: Some(link), replace: arguments.replace, credentials };
@@ -207,6 +214,7 @@ async fn read(context: &mut Context) -> Outcome<LinksJson> {
             lag_ms: status.lag_ms,
             endpoints: link.endpoints,
             own_name: link.own_name,
+            accept: link.accept,
             services: status.services,
             instances: status.instances,
             stale_services: status.stale_services,
@@ -259,6 +267,7 @@ async fn show(context: &mut Context, name: &str) -> Outcome {
         let facts = [
             ("endpoints", link.endpoints.join(", ")),
             ("imports as", link.own_name.clone()),
+            ("accepts", link.accept.join(", ")),
             ("cluster", link.cluster_id.clone()),
             ("since", since.unwrap_or_default()),
             ("last endpoint", link.endpoint.clone()),

@@ -1,4 +1,4 @@
-//! `quorate tls`: creates a CA and certificates, for teams that have no CA of their own.
+//! `quorate tls`: creates a CA, and issues and revokes certificates, for teams that have no CA of their own.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
 
-/// Create a CA and TLS certificates.
+/// Create a CA, and create and revoke TLS certificates.
 #[derive(Args, Debug)]
 pub struct TlsCommandArguments {
     #[command(subcommand)]
@@ -22,6 +22,7 @@ pub struct TlsCommandArguments {
 enum TlsCommand {
     CreateCa(CreateCaArguments),
     CreateCert(CreateCertArguments),
+    Revoke(RevokeArguments),
 }
 
 /// Create a CA: the certificate ca.pem, for all members and clients, and the signing key ca-key.pem.
@@ -50,6 +51,22 @@ struct CreateCertArguments {
     days: u32,
     /// Directory that contains ca.pem and ca-key.pem, and receives the new files.
     #[arg(long, global = true, default_value = ".")]
+    dir: PathBuf,
+}
+
+/// Add certificates to crl.pem, the revocation list of the CA in --dir.
+///
+/// Copy the list to the file that tls_crl names on each member. Without certificates, the command creates an
+/// empty list or renews the existing one.
+#[derive(Args, Debug)]
+struct RevokeArguments {
+    /// Certificates to revoke (PEM files).
+    certificates: Vec<PathBuf>,
+    /// Days until the list is due for an update.
+    #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+    /// Directory that contains ca.pem and ca-key.pem.
+    #[arg(long, default_value = ".")]
     dir: PathBuf,
 }
 
@@ -88,8 +105,15 @@ struct CreatedJson {
     identity: Option<String>,
 }
 
+#[derive(Debug, Serialize)]
+struct RevokedJson {
+    list: PathBuf,
+    revoked: Vec<PathBuf>,
+}
+
 pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
     let (created, pair) = match arguments.command {
+        TlsCommand::Revoke(arguments) => return revoke(arguments, context),
         TlsCommand::CreateCa(arguments) => {
             let (_, own) = CertificateAuthority::create(&arguments.name, arguments.days).map_err(failure)?;
             (CreatedJson { identity: None, ..files(&arguments.dir, "ca") }, own)
@@ -102,10 +126,7 @@ pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
                 OwnerArguments::Client { name } => (name.clone(), Owner::Client(name)),
                 OwnerArguments::Operator { name } => (name.clone(), Owner::Operator(name)),
             };
-            let ca = files(&arguments.dir, "ca");
-            let own = Pair { certificate: read(&ca.certificate)?, key: read(&ca.key)? };
-            let pair = CertificateAuthority::load(&own)
-                .and_then(|authority| authority.issue(&owner, arguments.days));
+            let pair = load_ca(&arguments.dir)?.issue(&owner, arguments.days);
             (
                 CreatedJson { identity: Some(owner.uri()), ..files(&arguments.dir, &name) },
                 pair.map_err(failure)?,
@@ -126,6 +147,38 @@ pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
         }
         Table::facts(style, &facts)
     })
+}
+
+fn revoke(arguments: RevokeArguments, context: &Context) -> Outcome {
+    let (ca, path) = (load_ca(&arguments.dir)?, arguments.dir.join("crl.pem"));
+    // Lock the CA's key, so that two concurrent commands do not lose each other's entries.
+    let lock = std::fs::File::open(files(&arguments.dir, "ca").key)?;
+    lock.lock()?;
+    let about = |path: &Path, error: CaError| Failure::usage(format!("{}: {error}", path.display()));
+    let previous = path.try_exists()?.then(|| read_text(&path)).transpose()?;
+    let mut list =
+        ca.revoke(previous.as_deref(), &[], arguments.days).map_err(|error| about(&path, error))?;
+    for certificate in &arguments.certificates {
+        let longer = ca.revoke(Some(&list), &[&read_text(certificate)?], arguments.days);
+        list = longer.map_err(|error| about(certificate, error))?;
+    }
+    // Replace the file in one step, because members may be reading it.
+    let partial = arguments.dir.join("crl.pem.partial");
+    std::fs::write(&partial, list)?;
+    std::fs::File::open(&partial)?.sync_all()?;
+    std::fs::rename(&partial, &path)?;
+    let document = RevokedJson { list: path, revoked: arguments.certificates };
+    context.output.show(&document, |style| {
+        let list = ("revocation list", Cell::text(document.list.to_string_lossy()));
+        let revoked = document.revoked.iter().map(|path| ("revoked", Cell::text(path.to_string_lossy())));
+        Table::facts(style, &std::iter::once(list).chain(revoked).collect::<Vec<_>>())
+    })
+}
+
+fn load_ca(directory: &Path) -> Outcome<CertificateAuthority> {
+    let ca = files(directory, "ca");
+    CertificateAuthority::load(&Pair { certificate: read(&ca.certificate)?, key: read(&ca.key)? })
+        .map_err(failure)
 }
 
 fn files(directory: &Path, name: &str) -> CreatedJson {

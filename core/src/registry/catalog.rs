@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
+use super::import::{Parts, parse_node_name};
 use super::layout::{RegistryPath, classify};
 use super::service::{Entry, PolicyEntry, Service};
 use super::{Import, Instance, Policy, ServiceName};
@@ -44,6 +45,8 @@ struct Tracked {
     unreadable: BTreeMap<String, Zxid>,
     /// The state of each import, by link name.
     imports: BTreeMap<String, ImportState>,
+    /// The decoded nodes of each import, by link name.
+    import_parts: BTreeMap<String, Parts>,
     /// The names of the clusters that may import the service.
     exports: BTreeSet<String>,
 }
@@ -68,7 +71,7 @@ struct Pending {
     unreadable: BTreeMap<String, Option<Zxid>>,
     policy: Option<Option<Arc<PolicyEntry>>>,
     exists: Option<bool>,
-    /// The changed imports by link name, each with whether it is marked stale; `None` for a deleted import.
+    /// The changed import nodes by name, each with whether it is marked stale; `None` for a deleted node.
     imports: BTreeMap<String, Option<(Import, bool)>>,
     stale: BTreeMap<String, Option<Timestamp>>,
     exports: BTreeMap<String, bool>,
@@ -267,6 +270,7 @@ impl Catalog {
             exists: false,
             unreadable: BTreeMap::new(),
             imports: BTreeMap::new(),
+            import_parts: BTreeMap::new(),
             exports: BTreeSet::new(),
         });
         let old = tracked.current.clone();
@@ -319,48 +323,39 @@ impl Catalog {
 impl Tracked {
     /// Converts the pending changes of imports into pending changes of instance entries.
     fn merge_imports(&mut self, pending: &mut Pending) {
-        let mut imports = std::mem::take(&mut pending.imports);
         let mut stale = std::mem::take(&mut pending.stale);
-        let links: BTreeSet<String> = imports.keys().chain(stale.keys()).cloned().collect();
-        for link in links {
-            let import = imports.remove(&link);
-            let known = self.imports.get(&link);
-            let since = known.and_then(|known| known.stale_since);
-            let stale_since = match (stale.remove(&link), &import) {
+        // The changed links, each with whether its main node has a child, if that node was read.
+        let mut links: BTreeMap<String, Option<bool>> =
+            stale.keys().map(|link| (link.clone(), None)).collect();
+        for (node, import) in std::mem::take(&mut pending.imports) {
+            let Some((link, part)) = parse_node_name(&node) else { continue };
+            let (import, has_child) = import.unzip();
+            let is_marked = links.entry(link.into()).or_default();
+            if part == 0 {
+                *is_marked = has_child;
+            }
+            self.import_parts.entry(link.into()).or_default().set(link, part, import);
+        }
+        self.import_parts.retain(|_, parts| !parts.is_empty());
+        for (link, is_marked) in links {
+            let since = self.imports.remove(&link).and_then(|known| known.stale_since);
+            let stale_since = match (stale.remove(&link), is_marked) {
                 (Some(marked_since), _) => marked_since,
                 // The import has a `stale` child, but the catalog did not see that child being created. Use
                 // timestamp 0 if the creation time is unknown.
-                (None, Some(Some((_, true)))) => since.or(Some(Timestamp(0))),
-                (None, Some(Some((_, false)))) => None,
-                (None, _) => since,
+                (None, Some(true)) => since.or(Some(Timestamp(0))),
+                (None, Some(false)) => None,
+                (None, None) => since,
             };
-            let is_stale = stale_since.is_some();
             let old = self.current.entries().iter();
             let old = old.filter(|entry| entry.is_imported() && entry.instance.cluster == link);
-            match import {
-                Some(import) => {
-                    pending.entries.extend(old.map(|entry| (entry.instance.id.clone(), None)));
-                    self.imports.remove(&link);
-                    let Some((import, _)) = import else { continue };
-                    let (cluster, version, instances) =
-                        (import.cluster, import.version, import.instances.len());
-                    self.imports
-                        .insert(link.clone(), ImportState { cluster, version, instances, stale_since });
-                    let new =
-                        import.instances.into_iter().map(|imported| imported.into_entry(&link, is_stale));
-                    pending
-                        .entries
-                        .extend(new.map(|entry| (entry.instance.id.clone(), Some(Arc::new(entry)))));
-                }
-                None => {
-                    let Some(known) = self.imports.get_mut(&link) else { continue };
-                    known.stale_since = stale_since;
-                    let marked = old.map(|entry| Entry { is_stale, ..Entry::clone(entry) });
-                    pending
-                        .entries
-                        .extend(marked.map(|entry| (entry.instance.id.clone(), Some(Arc::new(entry)))));
-                }
-            }
+            pending.entries.extend(old.map(|entry| (entry.instance.id.clone(), None)));
+            let Some(parts) = self.import_parts.get(&link) else { continue };
+            let Some((cluster, version)) = parts.source() else { continue };
+            let entries = parts.entries(stale_since.is_some());
+            self.imports
+                .insert(link, ImportState { cluster, version, instances: entries.len(), stale_since });
+            pending.entries.extend(entries.into_iter().map(|(id, entry)| (id, Some(entry))));
         }
     }
 }

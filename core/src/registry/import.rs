@@ -1,7 +1,9 @@
-//! Instances imported from a linked cluster. One node holds all instances of a service from one link:
+//! Instances imported from a linked cluster. One node holds a service's instances from one link, and numbered
+//! siblings hold those that do not fit:
 //!
 //! ```text
 //!   /quorate/registry/<namespace>/<service>/imports/<link>          an [`Import`]
+//!                                          /imports/<link>.<n>      another [`Import`], with further instances
 //!                                          /imports/<link>/stale    created when the other cluster becomes unreachable
 //!                                          /exports/<name>          the cluster linked as <name> may import this service
 //! ```
@@ -9,8 +11,12 @@
 //! An imported instance is an ordinary [`Entry`]. Its id ends with a dot and the link's name
 //! (`orders-1.west`). Locally registered ids cannot contain a dot, so the ids never collide.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
+use super::names::check_label;
 use super::{Entry, Instance, Mode};
 use crate::id::{SessionId, Zxid};
 
@@ -57,5 +63,68 @@ impl Imported {
             owner: SessionId(0),
             is_stale,
         }
+    }
+}
+
+/// Returns the name of the node that stores one part of an import. Part 0 is the main node.
+pub fn node_name(link: &str, part: u32) -> String {
+    if part == 0 { link.to_owned() } else { format!("{link}.{part}") }
+}
+
+/// Parses the result of [`node_name`] into the link and the part number.
+pub fn parse_node_name(name: &str) -> Option<(&str, u32)> {
+    let (link, part) = match name.split_once('.') {
+        Some((link, part)) => (link, part.parse().ok()?),
+        None => (name, 0),
+    };
+    (check_label("link", link).is_ok() && node_name(link, part) == name).then_some((link, part))
+}
+
+/// The decoded nodes of one service's import from one link.
+#[derive(Debug, Default)]
+pub(super) struct Parts {
+    /// The exporting cluster and the service's version there, or `None` if the main node is missing.
+    source: Option<(u128, u64)>,
+    entries: BTreeMap<u32, Vec<Arc<Entry>>>,
+}
+
+impl Parts {
+    /// Replaces one part, or removes it if `import` is `None`.
+    pub(super) fn set(&mut self, link: &str, part: u32, import: Option<Import>) {
+        if part == 0 {
+            self.source = import.as_ref().map(|import| (import.cluster, import.version));
+        }
+        match import {
+            Some(import) => {
+                let entries = import.instances.into_iter().map(|one| Arc::new(one.into_entry(link, false)));
+                self.entries.insert(part, entries.collect());
+            }
+            None => drop(self.entries.remove(&part)),
+        }
+    }
+
+    /// Returns whether none of the import's nodes exists.
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the exporting cluster and the service's version there, if the main node exists.
+    pub(super) fn source(&self) -> Option<(u128, u64)> {
+        self.source
+    }
+
+    /// Returns the instances of all parts by id. An instance that is moving between two parts is taken from
+    /// the lower one.
+    pub(super) fn entries(&self, is_stale: bool) -> BTreeMap<String, Arc<Entry>> {
+        let marked = |entry: &Arc<Entry>| match is_stale {
+            true => Arc::new(Entry { is_stale, ..Entry::clone(entry) }),
+            false => entry.clone(),
+        };
+        self.entries
+            .values()
+            .rev()
+            .flatten()
+            .map(|entry| (entry.instance.id.clone(), marked(entry)))
+            .collect()
     }
 }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use super::import::parse_node_name;
 use super::names::check_label;
 use crate::error::Error;
 
@@ -134,7 +135,7 @@ pub enum RegistryPath<'a> {
     Policy(ServiceName),
     /// The parent of a service's imports, or of its exports.
     Links(ServiceName),
-    /// The instances imported over the named link.
+    /// Instances imported over a link. The name is [that of the link or of a part](super::import::node_name).
     Import(ServiceName, &'a str),
     /// The marker that the cluster at the other end of the named link is unreachable.
     Stale(ServiceName, &'a str),
@@ -162,7 +163,7 @@ pub fn classify(path: &str) -> RegistryPath<'_> {
         ["policy"] => RegistryPath::Policy(name),
         ["imports" | "exports"] => RegistryPath::Links(name),
         ["instances", id] if is_label(id) => RegistryPath::Instance(name, id),
-        ["imports", link] if is_label(link) => RegistryPath::Import(name, link),
+        ["imports", node] if parse_node_name(node).is_some() => RegistryPath::Import(name, node),
         ["imports", link, "stale"] if is_label(link) => RegistryPath::Stale(name, link),
         ["exports", to] if is_label(to) => RegistryPath::Export(name, to),
         ["instances", _] | [_] => RegistryPath::Unrecognized(name),

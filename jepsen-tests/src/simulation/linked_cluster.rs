@@ -87,11 +87,13 @@ fn response(version: u64, is_first: bool) -> v1::FollowResponse {
         service: Some(v1::ServiceVersion { namespace: "default".into(), service: EXPORTED.into(), version }),
         unchanged: false,
         instances: vec![instance.into()],
+        restricted: false,
     };
     let value = v1::ExportedValue {
         value: Some(v1::ValueVersion { name: EXPORTED.into(), version }),
         unchanged: false,
         revisions: vec![v1::ValueRevision { revision: version as u32, data: version.to_string().into() }],
+        restricted: false,
     };
     v1::FollowResponse {
         cluster_id: format!("{NODE:032x}"),

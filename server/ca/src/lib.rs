@@ -4,6 +4,8 @@
 //! or operator's certificate contains the identity that ACLs and roles refer to. All identities are SPIFFE
 //! URIs.
 
+mod revocation;
+
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -25,6 +27,9 @@ pub enum CaError {
     /// The name is not valid in a SPIFFE URI.
     #[error("invalid name {0:?}: use only letters, digits, '-', '_' and '.'")]
     Name(String),
+    /// A certificate or revocation list is malformed, or comes from another CA.
+    #[error("the {0} is not a PEM file that this CA has issued")]
+    Foreign(&'static str),
     /// rcgen rejected a key, certificate or host name.
     #[error(transparent)]
     Unusable(#[from] rcgen::Error),
@@ -106,6 +111,8 @@ fn create(path: &Path, mode: u32, contents: &str) -> std::io::Result<()> {
 #[derive(Debug)]
 pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
+    /// The CA's own certificate, as PEM.
+    certificate: String,
 }
 
 impl CertificateAuthority {
@@ -119,7 +126,13 @@ impl CertificateAuthority {
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
         let key = KeyPair::generate()?;
         let own = Pair { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() };
-        Ok((CertificateAuthority { issuer: Issuer::new(parameters, key) }, own))
+        Ok((
+            CertificateAuthority {
+                issuer: Issuer::new(parameters, key),
+                certificate: own.certificate.clone(),
+            },
+            own,
+        ))
     }
 
     /// Loads an existing CA from its certificate and key.
@@ -128,7 +141,7 @@ impl CertificateAuthority {
     /// Fails if `own` is not a valid CA certificate and key.
     pub fn load(own: &Pair) -> Result<CertificateAuthority, CaError> {
         let issuer = Issuer::from_ca_cert_pem(&own.certificate, KeyPair::from_pem(&own.key)?)?;
-        Ok(CertificateAuthority { issuer })
+        Ok(CertificateAuthority { issuer, certificate: own.certificate.clone() })
     }
 
     /// Issues a certificate for `owner` that is valid for `days` days.

@@ -14,6 +14,7 @@ pub mod check_targets;
 pub mod connection;
 pub mod deadlines;
 pub mod expiry;
+pub mod exports;
 mod first_upgrade;
 pub mod heartbeat;
 mod leader;

@@ -65,6 +65,7 @@ impl Coordinator {
             self.shared.local.with_state(|state| state.authorize_bulk_write(identities))?;
             self.check_bulk(write)?;
         }
+        self.authorize_export_changes(operation, identities)?;
         if roles::touches_admin_only(operation) {
             // Box this rarely used future, because it would otherwise enlarge the future of every write.
             Box::pin(self.authorize_role_write(identities)).await?;

@@ -2,6 +2,7 @@
 //!
 //! - `/healthz`: the process is running and its disk has not failed;
 //! - `/commands/ruok`: the same check, for probes written for ZooKeeper;
+//! - `/commands/…`: other commands of ZooKeeper's AdminServer ([`admin_server`]);
 //! - `/v1/prometheus/targets`: service instances for Prometheus to scrape ([`targets`]);
 //! - `/readyz`: this member is [current](quorate_coordination::serving) and is not stopping.
 //!
@@ -20,6 +21,7 @@ use tokio::sync::watch;
 use crate::Backend;
 use crate::hosts::{self, AllowedHosts};
 use crate::targets;
+use crate::zookeeper::{ZooKeeperFrontend, admin_server};
 use quorate_runtime::metrics::Metrics;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
@@ -31,6 +33,8 @@ pub struct HttpFrontend {
     pub metrics: Metrics,
     /// The member's components. Unset until the member has joined its cluster.
     pub backend: Arc<OnceLock<Backend>>,
+    /// The ZooKeeper frontend. Unset until the member has joined its cluster.
+    pub zookeeper: Arc<OnceLock<ZooKeeperFrontend>>,
     /// Reports which peers the member is waiting for before it has joined.
     pub switch: PeerSwitch,
     /// Becomes true when shutdown begins. A dropped sender also means shutdown.
@@ -44,6 +48,8 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: HttpFronte
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/commands/ruok", get(zookeeper_ruok))
+        .route("/commands", get(admin_server::list))
+        .route("/commands/{name}", get(admin_server::run))
         .route("/v1/prometheus/targets", get(targets::targets))
         .with_state(frontend)
         .layer(middleware::from_fn_with_state(hosts, hosts::guard));

@@ -14,6 +14,7 @@ mod settings;
 mod tests;
 mod tls;
 mod validation;
+mod zookeeper;
 
 use std::path::PathBuf;
 
@@ -22,6 +23,7 @@ use quorate_coordination::auth::Authenticator;
 use quorate_coordination::limits::Limits;
 use quorate_frontends::dns::responder::DnsSettings;
 use quorate_frontends::hosts::AllowedHosts;
+use quorate_frontends::zookeeper::settings::ZooKeeperSettings;
 use quorate_transport::security::AdminAccess;
 
 pub use self::error::ConfigError;
@@ -70,6 +72,8 @@ pub struct Config {
     pub zookeeper_connections: usize,
     /// Whether ZooKeeper clients may change the membership with `reconfig`.
     pub zookeeper_reconfig: bool,
+    /// The other settings of the ZooKeeper frontend.
+    pub zookeeper: ZooKeeperSettings,
     /// Limits on client requests and sessions, such as sizes and timeouts.
     pub limits: Limits,
     /// The disk space to keep free, in bytes.

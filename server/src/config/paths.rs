@@ -17,6 +17,12 @@ impl Settings {
             ("tls_certificate", &self.tls_certificate),
             ("tls_key", &self.tls_key),
             ("tls_client_ca", &self.tls_client_ca),
+            ("zookeeper_jaas_file", &self.zookeeper_jaas_file),
+            ("tls_peer_ca", &self.tls_peer_ca),
+            ("tls_peer_certificate", &self.tls_peer_certificate),
+            ("tls_peer_key", &self.tls_peer_key),
+            ("tls_link_cas", &self.tls_link_cas),
+            ("tls_crl", &self.tls_crl),
         ];
         paths
             .into_iter()

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_core::text::decode;
+use quorate_transport::security::cipher_suites::TlsVersion;
 use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
 use serde::Deserialize;
 
@@ -34,6 +35,9 @@ pub struct Settings {
     /// Address to listen on for gRPC clients.
     #[arg(long, env = "QUORATE_CLIENT_LISTEN")]
     pub client_listen: Option<String>,
+    /// Accept gRPC clients on client_listen. If false, only the admin socket accepts them. Default: true.
+    #[arg(long, env = "QUORATE_GRPC_CLIENTS", num_args = 0..=1, default_missing_value = "true")]
+    pub grpc_clients: Option<bool>,
     /// Address to listen on for other members.
     #[arg(long, env = "QUORATE_PEER_LISTEN")]
     pub peer_listen: Option<String>,
@@ -81,6 +85,18 @@ pub struct Settings {
     /// Allow ZooKeeper clients to change the membership with reconfig.
     #[arg(long, env = "QUORATE_ZOOKEEPER_RECONFIG", num_args = 0..=1, default_missing_value = "true")]
     pub zookeeper_reconfig: Option<bool>,
+    /// Maximum size of a ZooKeeper request, in bytes (jute.maxbuffer). Default: 1048575, or enough for znode_bytes.
+    #[arg(long, env = "QUORATE_ZOOKEEPER_FRAME_BYTES")]
+    pub zookeeper_frame_bytes: Option<usize>,
+    /// Comma-separated four-letter commands to enable. Default: all.
+    #[arg(long, env = "QUORATE_ZOOKEEPER_COMMANDS")]
+    pub zookeeper_commands: Option<String>,
+    /// JAAS file whose Server section configures SASL for ZooKeeper clients.
+    #[arg(long, env = "QUORATE_ZOOKEEPER_JAAS_FILE")]
+    pub zookeeper_jaas_file: Option<PathBuf>,
+    /// Comma-separated schemes, such as sasl. A ZooKeeper client must have an identity of one of them.
+    #[arg(long, env = "QUORATE_ZOOKEEPER_REQUIRED_AUTH")]
+    pub zookeeper_required_auth: Option<String>,
     /// TLS mode for gRPC clients.
     #[arg(long, env = "QUORATE_CLIENT_TLS", value_enum)]
     pub client_tls: Option<TlsMode>,
@@ -96,7 +112,7 @@ pub struct Settings {
     /// PEM file with the private key of tls_certificate.
     #[arg(long, env = "QUORATE_TLS_KEY")]
     pub tls_key: Option<PathBuf>,
-    /// PEM file with the CAs that sign client and member certificates.
+    /// PEM file with the CAs that sign client certificates.
     #[arg(long, env = "QUORATE_TLS_CLIENT_CA")]
     pub tls_client_ca: Option<PathBuf>,
     /// Whether a TLS client certificate is required (need), optional (want) or not requested (none).
@@ -106,6 +122,27 @@ pub struct Settings {
     /// `spiffe://*/quorate/CLUSTER_NAME/member/*`.
     #[arg(long, env = "QUORATE_TLS_PEER_NAMES")]
     pub tls_peer_names: Option<String>,
+    /// PEM file with the CAs that sign member certificates. Default: tls_client_ca.
+    #[arg(long, env = "QUORATE_TLS_PEER_CA")]
+    pub tls_peer_ca: Option<PathBuf>,
+    /// PEM file with the certificate for connections between members. Default: tls_certificate.
+    #[arg(long, env = "QUORATE_TLS_PEER_CERTIFICATE")]
+    pub tls_peer_certificate: Option<PathBuf>,
+    /// PEM file with the private key of tls_peer_certificate.
+    #[arg(long, env = "QUORATE_TLS_PEER_KEY")]
+    pub tls_peer_key: Option<PathBuf>,
+    /// Directory with the CAs of each linked cluster, in a file named LINK.pem.
+    #[arg(long, env = "QUORATE_TLS_LINK_CAS")]
+    pub tls_link_cas: Option<PathBuf>,
+    /// File with certificate revocation lists, as PEM or DER.
+    #[arg(long, env = "QUORATE_TLS_CRL")]
+    pub tls_crl: Option<PathBuf>,
+    /// Oldest accepted TLS version. Default: 1.2.
+    #[arg(long, env = "QUORATE_TLS_MIN_VERSION", value_enum)]
+    pub tls_min_version: Option<TlsVersion>,
+    /// Comma-separated IANA names of the enabled cipher suites. Default: all supported ones.
+    #[arg(long, env = "QUORATE_TLS_CIPHER_SUITES")]
+    pub tls_cipher_suites: Option<String>,
     /// Address to advertise to other members, if it differs from peer_listen.
     #[arg(long, env = "QUORATE_PEER_ADVERTISE")]
     pub peer_advertise: Option<String>,
@@ -220,6 +257,18 @@ impl Settings {
             tls_key: self.tls_key.or(base.tls_key),
             tls_client_ca: self.tls_client_ca.or(base.tls_client_ca),
             tls_client_auth: self.tls_client_auth.or(base.tls_client_auth),
+            grpc_clients: self.grpc_clients.or(base.grpc_clients),
+            zookeeper_frame_bytes: self.zookeeper_frame_bytes.or(base.zookeeper_frame_bytes),
+            zookeeper_commands: self.zookeeper_commands.or(base.zookeeper_commands),
+            zookeeper_jaas_file: self.zookeeper_jaas_file.or(base.zookeeper_jaas_file),
+            zookeeper_required_auth: self.zookeeper_required_auth.or(base.zookeeper_required_auth),
+            tls_peer_ca: self.tls_peer_ca.or(base.tls_peer_ca),
+            tls_peer_certificate: self.tls_peer_certificate.or(base.tls_peer_certificate),
+            tls_peer_key: self.tls_peer_key.or(base.tls_peer_key),
+            tls_link_cas: self.tls_link_cas.or(base.tls_link_cas),
+            tls_crl: self.tls_crl.or(base.tls_crl),
+            tls_min_version: self.tls_min_version.or(base.tls_min_version),
+            tls_cipher_suites: self.tls_cipher_suites.or(base.tls_cipher_suites),
             peer_advertise: self.peer_advertise.or(base.peer_advertise),
             client_advertise: self.client_advertise.or(base.client_advertise),
             heartbeat_ms: self.heartbeat_ms.or(base.heartbeat_ms),

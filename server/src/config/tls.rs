@@ -1,8 +1,9 @@
 //! Validates the TLS settings of all ports.
 
-use quorate_transport::security::TlsMode;
+use quorate_transport::security::cipher_suites::CipherSuites;
 use quorate_transport::security::files::TlsFiles;
 use quorate_transport::security::member_names::MemberNames;
+use quorate_transport::security::{ClientAuth, TlsMode};
 
 use super::error::invalid;
 use super::{ConfigError, Settings};
@@ -14,6 +15,8 @@ pub struct Tls {
     pub files: Option<TlsFiles>,
     /// The TLS mode for gRPC clients.
     pub clients: TlsMode,
+    /// Whether the gRPC port accepts clients at all.
+    pub accepts_clients: bool,
     /// The TLS mode between members.
     pub members: TlsMode,
     /// The TLS mode for metrics and health probes.
@@ -22,20 +25,39 @@ pub struct Tls {
     pub member_names: MemberNames,
 }
 
+/// Splits a comma-separated list of identities. A comma within a certificate's subject, as in
+/// `x509:CN=ann,O=Acme`, does not end the identity.
+pub(super) fn split_identities(text: &str) -> Vec<String> {
+    let mut identities: Vec<String> = Vec::new();
+    for part in text.split(',') {
+        let is_attribute = part.split_once('=').is_some_and(|(name, _)| !name.contains(':'));
+        match identities.last_mut() {
+            Some(last) if last.starts_with("x509:") && (is_attribute || last.ends_with('\\')) => {
+                *last += &format!(",{part}")
+            }
+            _ => identities.push(part.trim().to_owned()),
+        }
+    }
+    identities
+}
+
 impl Settings {
     /// Validates the TLS settings. Certificate files must be set if, and only if, some port uses TLS.
     pub(super) fn tls(&self, cluster_name: &str) -> Result<Tls, ConfigError> {
         let member_names = match &self.tls_peer_names {
+            Some(text) if text == "*" && self.tls_peer_ca.is_some() => MemberNames::any(),
             Some(text) => MemberNames::parse(text).map_err(|reason| invalid("tls_peer_names", reason))?,
             None => MemberNames::of_cluster(cluster_name),
         };
         let mut tls = Tls {
             files: None,
             clients: self.client_tls.unwrap_or_default(),
+            accepts_clients: self.grpc_clients.unwrap_or(true),
             members: self.peer_tls.unwrap_or_default(),
             http: self.http_tls.unwrap_or_default(),
             member_names,
         };
+        self.check_dependent_keys(&tls)?;
         let ports = [
             ("client_tls", tls.clients != TlsMode::Off),
             ("peer_tls", tls.members != TlsMode::Off),
@@ -48,7 +70,16 @@ impl Settings {
                 tls.files = Some(TlsFiles {
                     certificate: certificate.clone(),
                     key: key.clone(),
+                    peer_identity: self.tls_peer_certificate.clone().zip(self.tls_peer_key.clone()),
                     authorities: self.tls_client_ca.clone(),
+                    peer_authorities: self.tls_peer_ca.clone(),
+                    link_authorities: self.tls_link_cas.clone(),
+                    revocations: self.tls_crl.clone(),
+                    cipher_suites: CipherSuites::select(
+                        self.tls_min_version.unwrap_or_default(),
+                        self.tls_cipher_suites.as_deref(),
+                    )
+                    .map_err(|reason| invalid("tls_cipher_suites", reason))?,
                     client_auth: self.tls_client_auth.unwrap_or_default(),
                 });
             }
@@ -60,6 +91,7 @@ impl Settings {
                     ("tls_certificate", certificate),
                     ("tls_key", key),
                     ("tls_client_ca", &self.tls_client_ca),
+                    ("tls_crl", &self.tls_crl),
                 ];
                 if let Some((key, _)) = files.into_iter().find(|(_, file)| file.is_some()) {
                     return Err(invalid(
@@ -70,5 +102,38 @@ impl Settings {
             }
         }
         Ok(tls)
+    }
+
+    /// Rejects keys that would have no effect without another key.
+    fn check_dependent_keys(&self, tls: &Tls) -> Result<(), ConfigError> {
+        let verifies_clients = tls.clients != TlsMode::Off && self.tls_client_auth != Some(ClientAuth::None);
+        let has_peer_tls = tls.members != TlsMode::Off;
+        let (has_certificate, has_key) = (self.tls_peer_certificate.is_some(), self.tls_peer_key.is_some());
+        let rules = [
+            (
+                "tls_peer_certificate",
+                has_certificate,
+                has_key && has_peer_tls,
+                "requires tls_peer_key and peer_tls",
+            ),
+            ("tls_peer_key", has_key, has_certificate, "requires tls_peer_certificate"),
+            ("tls_peer_ca", self.tls_peer_ca.is_some(), has_peer_tls, "requires peer_tls"),
+            (
+                "tls_link_cas",
+                self.tls_link_cas.is_some(),
+                verifies_clients,
+                "requires client_tls with client certificates",
+            ),
+            (
+                "console_listen",
+                self.console_listen.is_some(),
+                tls.accepts_clients,
+                "requires grpc_clients = true",
+            ),
+        ];
+        match rules.into_iter().find(|(_, is_set, is_met, _)| *is_set && !is_met) {
+            Some((key, _, _, reason)) => Err(invalid(key, reason)),
+            None => Ok(()),
+        }
     }
 }

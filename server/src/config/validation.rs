@@ -20,6 +20,7 @@ use super::addresses::{
     advertised_address, fill_addresses, is_loopback, parse_initial_members, zookeeper_address,
 };
 use super::error::invalid;
+use super::tls::split_identities;
 use super::{Config, ConfigError, Console, Settings};
 
 impl Settings {
@@ -42,6 +43,7 @@ impl Settings {
             return Err(invalid("super_digest", INVALID_DIGEST));
         }
         let tls = self.tls(&cluster_name)?;
+        let zookeeper = self.zookeeper()?;
         let data_dir = self.data_dir.ok_or_else(|| {
             invalid("data_dir", "is required; set it to the directory for this member's data")
         })?;
@@ -125,8 +127,9 @@ impl Settings {
         if limits.request_bytes > 64 << 20 || limits.znode_bytes > limits.request_bytes {
             return Err(invalid("request_bytes", "must satisfy znode_bytes <= request_bytes <= 64 MiB"));
         }
-        let supers = self.super_identities.as_deref().unwrap_or_default().split(',').map(str::trim);
-        let supers = supers.filter(|text| !text.is_empty()).map(roles::parse).collect::<Result<Vec<_>, _>>();
+        let supers = split_identities(self.super_identities.as_deref().unwrap_or_default());
+        let supers: Result<Vec<_>, _> =
+            supers.iter().filter(|text| !text.is_empty()).map(|text| roles::parse(text)).collect();
         let supers = supers.map_err(|error| invalid("super_identities", error.detail))?;
         let checkpoints = Checkpoints {
             log_bytes: self.checkpoint_log_mb.map_or(Checkpoints::default().log_bytes, |mb| mb << 20),
@@ -164,6 +167,7 @@ impl Settings {
             tls,
             zookeeper_connections: self.zookeeper_connections.unwrap_or(60),
             zookeeper_reconfig: self.zookeeper_reconfig.unwrap_or(false),
+            zookeeper,
             limits,
             disk_reserve_bytes: self.disk_reserve_mb.unwrap_or(256) << 20,
             authenticator: Authenticator::new(self.super_digest.map(SecretDigest), supers),

@@ -1,11 +1,13 @@
 //! Warnings for the `zoo.cfg` keys that Quorate ignores.
 
 /// Prefixes of known ZooKeeper keys, each with an explanation of what Quorate does instead.
-const KNOWN: [(&str, &str); 29] = [
-    ("4lw.commands.whitelist", "all four-letter words are enabled"),
+const KNOWN: [(&str, &str); 30] = [
+    ("SASLAuthenticationProvider.", "add the user to the JAAS file, and name it in superUser"),
     ("admin.", "the HTTP port serves /metrics, /readyz and /commands"),
-    ("authProvider.", "the schemes digest, ip, x509 and spiffe are always enabled; others are not supported"),
+    ("authProvider.", "the schemes digest, ip, x509 and sasl are built in"),
     ("autopurge.", "old logs and checkpoints are deleted automatically"),
+    ("client.certReload", "certificates are always reloaded"),
+    ("client.portUnification", "TLS is served only on secureClientPort"),
     ("cnxTimeout", "members reconnect automatically"),
     ("dataLogDir", "the log is also stored in dataDir, so put dataDir on the faster disk"),
     ("electionAlg", "Raft elects the leader"),
@@ -13,21 +15,20 @@ const KNOWN: [(&str, &str); 29] = [
     ("forceSync", "every write is synced to disk before it is acknowledged"),
     ("globalOutstandingLimit", "clients are throttled based on memory use"),
     ("initLimit", "a follower does not time out while it makes progress"),
-    ("jute.maxbuffer", "znode_bytes limits the size of a node's data"),
     ("leaderServes", "the leader always serves clients"),
     ("localSessions", "all sessions are global"),
     ("maxCnxns", "connections are bounded by the limit on open files"),
     ("metricsProvider.", "Prometheus metrics are served at /metrics on the HTTP port"),
     ("peerType", "all initial members are voters; add observers with quorate cluster add"),
-    ("portUnification", "TLS is served only on secureClientPort"),
+    ("portUnification", "members use TLS only with sslQuorum"),
     ("preAllocSize", "log segments have a fixed size"),
-    ("quorum.", "members authenticate with certificates; set peer_tls"),
+    ("quorum.", "members authenticate with certificates; set sslQuorum"),
     ("readonlymode.enabled", "read-only mode is always available to clients that request it"),
-    ("requireClientAuthScheme", "ACLs and roles control access"),
+    ("serverCnxnFactory", "every port supports TLS"),
     ("skipACL", "ACLs are always checked"),
     ("snap", "checkpoints are controlled by checkpoint_log_mb and checkpoint_seconds"),
-    ("ssl.", "only keyStore, trustStore and clientAuth are supported, and the stores must be PEM files"),
-    ("sslQuorum", "set peer_tls to encrypt traffic between members"),
+    ("ssl.", "it has no effect on the ports that use TLS"),
+    ("sslQuorumReloadCertFiles", "certificates are always reloaded"),
     ("standaloneEnabled", "members can always be added to a single-member cluster"),
     ("syncEnabled", "every member keeps a log"),
     ("syncLimit", "the leader always helps a lagging follower catch up"),
@@ -35,6 +36,17 @@ const KNOWN: [(&str, &str); 29] = [
 
 /// Returns the warning to log for an ignored key.
 pub fn warning_for(key: &str) -> String {
+    if key == "jute.maxbuffer" {
+        return format!(
+            "{key} is lowered to {} bytes, the most that a node can hold",
+            super::BUFFER_BYTES_MAX
+        );
+    }
+    if key == "admin.serverAddress" {
+        return format!(
+            "{key} is ignored, because the HTTP port authenticates no client; to open it, set http_listen"
+        );
+    }
     if let Some(id) = key.strip_prefix("server.") {
         return format!(
             "{key} is an observer and is not an initial member; add it with quorate cluster add {id}"

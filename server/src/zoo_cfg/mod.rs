@@ -3,22 +3,25 @@
 //!
 //! `server.N=HOST:A:B` names ZooKeeper's quorum and election ports. Quorate uses the first for peers and the
 //! second for gRPC clients, so no new port has to be opened. The `properties` module parses the file format.
-//! Unsupported keys are never an error: `ignored_keys` has a warning for each.
+//! A `security` key is enforced or is an error. Other unsupported keys get a warning from `ignored_keys`.
 
 mod ignored_keys;
 mod properties;
+mod security;
 
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_coordination::limits::Limits;
 use quorate_core::text::decode_latin1;
 
 use crate::config::{ConfigError, Settings};
-use quorate_transport::security::ClientAuth;
 
 /// ZooKeeper's default `tickTime`, in milliseconds.
 const TICK_MS: u32 = 3_000;
+/// The default port of ZooKeeper's AdminServer.
+const ADMIN_PORT: u16 = 8080;
 /// The member id given to ZooKeeper's server 0, because Quorate reserves the id 0. ZooKeeper's ids end at
 /// 255, so 256 cannot collide with another server.
 const ID_OF_ZERO: u64 = 256;
@@ -32,8 +35,10 @@ const WILDCARD_ADDRESS: &str = "[::]";
 /// the `server.N` lines in that file.
 const DYNAMIC: &str = "dynamicConfigFile";
 
-const KEY_STORE: &str = "ssl.keyStore.location";
-const TRUST_STORE: &str = "ssl.trustStore.location";
+/// The environment variables in which ZooKeeper's start script takes Java system properties. Later ones win.
+const JVM_FLAGS: [&str; 2] = ["SERVER_JVMFLAGS", "JVMFLAGS"];
+/// The highest `jute.maxbuffer` that is honoured. A larger node would not fit in a response.
+const BUFFER_BYTES_MAX: usize = 30 << 20;
 
 /// Reads the `zoo.cfg` at `path`. Returns `settings` with unset values taken from the file, and a warning for
 /// each ignored key.
@@ -42,28 +47,15 @@ const TRUST_STORE: &str = "ssl.trustStore.location";
 /// Fails if the file is unreadable or invalid. The error names the file and the key.
 pub fn read(path: &Path, settings: Settings) -> Result<(Settings, Vec<String>), ConfigError> {
     let text = open(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
-    let (base, ignored) =
-        parse(&text, open).map_err(|reason| ConfigError::Malformed { path: path.into(), reason })?;
-    let (settings, ignored) = complete(settings, base, ignored);
+    let flags = JVM_FLAGS.map(|name| std::env::var(name).unwrap_or_default()).join(" ");
+    let parsed = parse_with(&text, &flags, &settings, open);
+    let (base, ignored) = parsed.map_err(|reason| ConfigError::Malformed { path: path.into(), reason })?;
+    let settings = settings.or(base);
     Ok((settings, ignored.iter().map(|key| ignored_keys::warning_for(key)).collect()))
 }
 
 fn open(path: &Path) -> io::Result<String> {
     decode_latin1(&std::fs::read(path)?).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
-}
-
-/// Fills the unset values of `settings` from `base`. If neither sets a ZooKeeper TLS port, the key store and
-/// trust store are unused. They are then reported as ignored instead of as an error, because ZooKeeper
-/// accepts such a file.
-fn complete(settings: Settings, base: Settings, mut ignored: Vec<String>) -> (Settings, Vec<String>) {
-    if settings.zookeeper_tls_listen.is_some() || base.zookeeper_tls_listen.is_some() {
-        return (settings.or(base), ignored);
-    }
-    let stores = [(KEY_STORE, &base.tls_certificate), (TRUST_STORE, &base.tls_client_ca)];
-    let unused = stores.into_iter().filter(|(_, store)| store.is_some());
-    ignored.extend(unused.map(|(key, _)| key.to_owned()));
-    let base = Settings { tls_certificate: None, tls_key: None, tls_client_ca: None, ..base };
-    (settings.or(base), ignored)
 }
 
 /// Parses the text of a `zoo.cfg`, and returns its settings and the ignored keys. `open` reads the files that
@@ -75,13 +67,25 @@ pub fn parse(
     text: &str,
     open: impl Fn(&Path) -> io::Result<String>,
 ) -> Result<(Settings, Vec<String>), String> {
-    let mut file = File { keys: properties::parse(text) };
+    parse_with(text, "", &Settings::default(), open)
+}
+
+/// Like [`parse`], with the system properties in `jvm_flags`. `given` has the settings that will override the
+/// result.
+fn parse_with(
+    text: &str,
+    jvm_flags: &str,
+    given: &Settings,
+    open: impl Fn(&Path) -> io::Result<String>,
+) -> Result<(Settings, Vec<String>), String> {
+    let mut file = File::new(text, jvm_flags);
     let data_dir = file.take("dataDir").filter(|path| !path.is_empty());
     let data_dir = data_dir.map(PathBuf::from).ok_or("dataDir is missing")?;
     let tick: u32 = file.number("tickTime")?.unwrap_or(TICK_MS);
     if let Some(path) = file.take(DYNAMIC) {
         file.add_dynamic(&path, &open)?;
     }
+    let hosts = file.hosts();
     let servers = file.servers()?;
     let my_id = data_dir.join("myid");
     let member = match (open(&my_id), servers.is_empty()) {
@@ -102,6 +106,10 @@ pub fn parse(
             Some(id.ok_or_else(|| format!("myid: {:?} is not a number", text.trim()))?)
         }
         (Err(error), true) if error.kind() == io::ErrorKind::NotFound => Some(1),
+        // With a single `server.N` line, ZooKeeper runs standalone and needs no id.
+        (Err(error), false) if error.kind() == io::ErrorKind::NotFound && hosts.len() == 1 => {
+            servers.keys().next().copied()
+        }
         (Err(error), false) if error.kind() == io::ErrorKind::NotFound => {
             return Err(format!("{} is missing; it must contain this server's id", my_id.display()));
         }
@@ -124,43 +132,69 @@ pub fn parse(
     let secure = file.take("secureClientPort");
     let secure_address =
         file.take("secureClientPortAddress").map_or_else(|| WILDCARD_ADDRESS.into(), bracketed);
-    // A PEM key store holds the key and the certificates in one file.
-    let key_store = file.take(KEY_STORE).map(PathBuf::from);
-    let client_auth = match file.take("ssl.clientAuth").as_deref() {
-        None => None,
-        Some("none") => Some(ClientAuth::None),
-        Some("want") => Some(ClientAuth::Want),
-        Some("need") => Some(ClientAuth::Need),
-        Some(other) => return Err(format!("ssl.clientAuth = {other:?} is not none, want or need")),
-    };
     let reconfig = file.take("reconfigEnabled").map(|value| value.eq_ignore_ascii_case("true"));
     let initial_members =
         servers.iter().map(|(id, server)| format!("{id}={}/{}", server.peer, server.client));
     let connections: Option<usize> = file.number("maxClientCnxns")?;
-    let super_digest = file.take("superDigest");
-    let settings = Settings {
+    // If ZooKeeper serves clients on one address only, gRPC clients must not get in on another.
+    let bound = if port.is_some() { &address } else { &secure_address };
+    let is_restricted =
+        !["0.0.0.0", WILDCARD_ADDRESS].contains(&bound.as_str()) && given.client_listen.is_none();
+    let own_grpc_port = own.as_ref().and_then(|own| own.client.rsplit(':').next());
+    let restricted = own_grpc_port.filter(|_| is_restricted).map(|port| format!("{bound}:{port}"));
+    let mut settings = Settings {
         member_id: member,
         data_dir: Some(data_dir.join(DATA)),
         initial_cluster: (!servers.is_empty()).then(|| initial_members.collect::<Vec<_>>().join(",")),
         cluster_name: Some(CLUSTER.into()),
         peer_listen: own.as_ref().map(|own| own.peer.clone()),
-        client_listen: own.as_ref().map(|own| own.client.clone()),
+        client_listen: restricted.clone().or(own.as_ref().map(|own| own.client.clone())),
+        client_advertise: restricted,
         http_listen: admin.map(|port| format!("127.0.0.1:{port}")),
         zookeeper_listen: port.map(|port| format!("{address}:{port}")),
         zookeeper_tls_listen: secure.map(|port| format!("{secure_address}:{port}")),
-        tls_certificate: key_store.clone(),
-        tls_key: key_store,
-        tls_client_ca: file.take(TRUST_STORE).map(PathBuf::from),
-        tls_client_auth: client_auth,
         zookeeper_reconfig: reconfig,
         // In ZooKeeper, 0 means unlimited.
         zookeeper_connections: connections.map(|count| if count == 0 { usize::MAX } else { count }),
         session_timeout_min_ms: Some(file.number("minSessionTimeout")?.unwrap_or(tick.saturating_mul(2))),
         session_timeout_max_ms: Some(file.number("maxSessionTimeout")?.unwrap_or(tick.saturating_mul(20))),
-        super_digest: file.take("DigestAuthenticationProvider.superDigest").or(super_digest),
         ..Settings::default()
     };
+    security::convert(
+        &mut file,
+        &security::Context { given, hosts, has_admin_server: !is_admin_off },
+        &mut settings,
+    )?;
+    convert_buffer_size(&mut file, given, &mut settings)?;
+    let restricts_clients = settings.client_tls.is_some() || settings.zookeeper_required_auth.is_some();
+    if let Some(port) = admin.or(Some(ADMIN_PORT)).filter(|_| !is_admin_off && !restricts_clients)
+        && let Some(address) = file.take("admin.serverAddress")
+    {
+        settings.http_listen = Some(format!("{}:{port}", bracketed(address)));
+    }
     Ok((settings, file.keys.into_keys().collect()))
+}
+
+/// Converts `jute.maxbuffer`, which in ZooKeeper limits requests and therefore nodes.
+fn convert_buffer_size(file: &mut File, given: &Settings, settings: &mut Settings) -> Result<(), String> {
+    const KEY: &str = "jute.maxbuffer";
+    let Some(text) = file.keys.get(KEY) else { return Ok(()) };
+    let bytes =
+        text.strip_prefix("0x").map_or_else(|| text.parse(), |digits| usize::from_str_radix(digits, 16));
+    let bytes = bytes.map_err(|_| format!("{KEY} = {text:?} is not a number of bytes"))?;
+    // Leave a value that is too high in the file, so that it gets a warning.
+    if bytes <= BUFFER_BYTES_MAX {
+        file.take(KEY);
+    }
+    let bytes = bytes.min(BUFFER_BYTES_MAX);
+    settings.zookeeper_frame_bytes = Some(bytes);
+    let defaults = Limits::default();
+    if bytes > defaults.znode_bytes && given.request_bytes.is_none() {
+        settings.znode_bytes = Some(bytes);
+        // A command is larger than its request, because it also holds the client's identities.
+        settings.request_bytes = Some(defaults.request_bytes.max(bytes + (1 << 20)));
+    }
+    Ok(())
 }
 
 /// Encloses an IPv6 address in brackets, so that a port can be appended.
@@ -188,6 +222,44 @@ struct Server {
 }
 
 impl File {
+    /// Combines the file's keys with the system properties that ZooKeeper would read. The file wins.
+    fn new(text: &str, jvm_flags: &str) -> File {
+        let mut keys = BTreeMap::new();
+        let flags = jvm_flags.split_whitespace().filter_map(|flag| flag.strip_prefix("-D")?.split_once('='));
+        for (name, value) in flags {
+            let key = name
+                .strip_prefix("zookeeper.")
+                .or(["jute.maxbuffer", security::JAAS_FILE].contains(&name).then_some(name));
+            keys.extend(key.map(|key| (key.to_owned(), value.to_owned())));
+        }
+        let in_file = properties::parse(text);
+        for (key, value) in &in_file {
+            // ZooKeeper's manual writes many keys with this prefix, although they have no effect in that form.
+            // Honour the intent, unless that would grant rights.
+            let plain = key
+                .strip_prefix("zookeeper.")
+                .filter(|plain| !plain.contains("super") && !in_file.contains_key(*plain));
+            keys.insert(plain.unwrap_or(key).to_owned(), value.clone());
+        }
+        File { keys }
+    }
+
+    /// Removes a Boolean key, which is false if it is missing.
+    fn flag(&mut self, key: &str) -> Result<bool, String> {
+        let Some(text) = self.take(key) else { return Ok(false) };
+        text.to_lowercase().parse().map_err(|_| format!("{key} = {text:?} is not true or false"))
+    }
+
+    /// Returns the host of each `server.N` line, including those of observers.
+    fn hosts(&self) -> Vec<String> {
+        let lines = self.keys.iter().filter(|(key, _)| key.starts_with("server."));
+        let host = |line: &str| match line.strip_prefix('[') {
+            Some(rest) => rest.split(']').next().map(str::to_owned),
+            None => line.split(':').next().map(str::to_owned),
+        };
+        lines.filter_map(|(_, line)| host(line)).collect()
+    }
+
     fn take(&mut self, key: &str) -> Option<String> {
         self.keys.remove(key)
     }
@@ -262,6 +334,8 @@ impl File {
 
 #[cfg(test)]
 mod tests {
+    use quorate_transport::security::ClientAuth;
+
     use super::*;
 
     /// Returns an `open` function that serves the given `(path, content)` pairs.
@@ -312,13 +386,12 @@ mod tests {
         let text = "dataDir=/d\nclientPort=2181\nssl.keyStore.location=/tls/own.pem\n\
                     ssl.trustStore.location=/tls/ca.pem\n";
         let with = |settings: Settings| {
-            let (base, ignored) = parse(text, files(&[])).expect("parses");
-            let (settings, ignored) = complete(settings, base, ignored);
-            (settings.into_config().expect("valid settings"), ignored)
+            let (base, ignored) = parse_with(text, "", &settings, files(&[])).expect("parses");
+            (settings.or(base).into_config().expect("valid settings"), ignored)
         };
         let (config, ignored) = with(Settings::default());
         assert_eq!(config.zookeeper_tls_listen, None);
-        assert_eq!(ignored, [KEY_STORE, TRUST_STORE]);
+        assert_eq!(ignored, ["ssl.keyStore.location", "ssl.trustStore.location"]);
         // The secure port can also come from a flag.
         let flags = Settings { zookeeper_tls_listen: Some("0.0.0.0:2281".into()), ..Settings::default() };
         let (config, ignored) = with(flags);
@@ -380,6 +453,28 @@ mod tests {
     }
 
     #[test]
+    fn a_single_server_line_needs_no_myid() {
+        let (settings, _) = parse("dataDir=/d\nserver.7=a:1:2;10.0.0.1:3\n", files(&[])).expect("parses");
+        assert_eq!((settings.member_id, settings.peer_listen.as_deref()), (Some(7), Some("a:1")));
+        assert_eq!(settings.client_listen.as_deref(), Some("10.0.0.1:2"), "gRPC uses the clients' address");
+    }
+
+    #[test]
+    fn jute_maxbuffer_sets_the_limits_of_frames_and_nodes() {
+        let limits = |line: &str, flags: &str| {
+            let text = format!("dataDir=/d\n{line}");
+            let (settings, ignored) =
+                parse_with(&text, flags, &Settings::default(), files(&[])).expect("parses");
+            let config = settings.into_config().expect("valid settings");
+            (config.zookeeper.frame_bytes, config.limits.znode_bytes, ignored.len())
+        };
+        assert_eq!(limits("jute.maxbuffer=8000000", ""), (8_000_000, 8_000_000, 0));
+        assert_eq!(limits("", "-Xmx1g -Djute.maxbuffer=0x9fffff"), (0x9f_ffff, 0x9f_ffff, 0));
+        assert_eq!(limits("jute.maxbuffer=4096", ""), (4096, 1 << 20, 0));
+        assert_eq!(limits("jute.maxbuffer=536870912", ""), (BUFFER_BYTES_MAX, BUFFER_BYTES_MAX, 1));
+    }
+
+    #[test]
     fn ids_may_begin_with_zero() {
         let text = "dataDir=/d\nserver.0=a:1:2;3\nserver.1=b:1:2;3\n";
         let (settings, _) = parse(text, files(&[("/d/myid", "0")])).expect("parses");
@@ -394,7 +489,7 @@ mod tests {
         assert!(rejected("clientPort=2181").contains("dataDir"));
         assert!(rejected("dataDir=/d\ntickTime=soon").contains("tickTime"));
         assert!(rejected("dataDir=/d\nserver.1=a:x:y").contains("server.1"));
-        assert!(rejected("dataDir=/d\nserver.1=a:1:2").contains("myid"));
+        assert!(rejected("dataDir=/d\nserver.1=a:1:2\nserver.2=b:1:2").contains("myid"));
         assert!(rejected("dataDir").contains("dataDir"));
         assert!(rejected("dataDir=/d\nserver.1=a:1:2;b:2181;b:2281").contains("server.1"));
         assert!(rejected("dataDir=/d\ndynamicConfigFile=f\nserver.1=a:1:2").contains("server.1"));

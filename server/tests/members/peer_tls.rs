@@ -52,6 +52,7 @@ impl Machine {
             key: write("own-key.pem", &own.key),
             authorities: Some(write("ca.pem", &trusted_ca.certificate)),
             client_auth: ClientAuth::Need,
+            ..TlsFiles::default()
         };
         let uses = Uses { clients: true, members: Some(MemberNames::of_cluster("prod")) };
         let metrics = Metrics::new();

@@ -4499,6 +4499,11 @@ pub struct Link {
     /// The server name expected in the remote members' certificates. Defaults to the endpoint's host.
     #[prost(string, tag = "5")]
     pub server_name: ::prost::alloc::string::String,
+    /// What the link imports: `service:NAME`, `service:NAMESPACE/*` or `service:*`, and `config:PREFIX` or
+    /// `config:*`. If empty, it imports whatever the identity `link:NAME` could create in this cluster. Requires
+    /// cluster version 3.
+    #[prost(string, repeated, tag = "6")]
+    pub accept: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// Creates a link.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4693,6 +4698,12 @@ pub struct FollowResponse {
     /// The names of values that were deleted or are no longer exported.
     #[prost(string, repeated, tag = "8")]
     pub removed_values: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+    /// The number of services and values that are exported to the caller, but that it may not read.
+    #[prost(uint32, tag = "9")]
+    pub withheld: u32,
+    /// True if everything that is exported to the caller is withheld.
+    #[prost(bool, tag = "10")]
+    pub denied: bool,
 }
 /// A configuration value with its history.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4706,6 +4717,9 @@ pub struct ExportedValue {
     /// All retained revisions, oldest first.
     #[prost(message, repeated, tag = "3")]
     pub revisions: ::prost::alloc::vec::Vec<ValueRevision>,
+    /// True if some clients of the exporting cluster may not read the value.
+    #[prost(bool, tag = "4")]
+    pub restricted: bool,
 }
 /// A revision of a configuration value.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -4730,6 +4744,9 @@ pub struct ExportedService {
     /// All instances that the caller may see.
     #[prost(message, repeated, tag = "3")]
     pub instances: ::prost::alloc::vec::Vec<Instance>,
+    /// True if some clients of the exporting cluster may not read the instances.
+    #[prost(bool, tag = "4")]
+    pub restricted: bool,
 }
 /// The state of the connection to a linked cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
@@ -4741,7 +4758,7 @@ pub enum LinkState {
     Connected = 1,
     /// The remote cluster is unreachable. Its instances are kept, and are used if there are no others.
     Silent = 2,
-    /// The remote cluster responds, but the link is misconfigured: see `problem`.
+    /// The remote cluster responds, but the link is misconfigured or its access is revoked: see `problem`.
     Refused = 3,
 }
 impl LinkState {
@@ -4820,6 +4837,7 @@ pub mod links_client {
             self.unary(AT, request).await
         }
         ///Grants or revokes a linked cluster's permission to import a service or to mirror configuration.
+        ///Requires the right to change that service or configuration, or the role `admin`.
         pub async fn export(
             &mut self,
             request: impl IntoRequest<super::ExportRequest>,
@@ -4870,6 +4888,7 @@ pub mod links_server {
             request: Request<super::ListLinksRequest>,
         ) -> Result<Response<super::ListLinksResponse>, Status>;
         ///Grants or revokes a linked cluster's permission to import a service or to mirror configuration.
+        ///Requires the right to change that service or configuration, or the role `admin`.
         async fn export(
             &self,
             request: Request<super::ExportRequest>,

@@ -1,16 +1,19 @@
 //! Exports local service instances and configuration to linked clusters. Changes are sent at most once per
 //! second.
+//!
+//! An importer receives what is exported to it and what its identities may read. Both are checked for as long
+//! as its stream lives, and whatever it may no longer read is sent as removed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::acl::{AclEntry, Identity};
+use quorate_core::acl::{AclEntry, Identity, Permissions};
 use quorate_core::command::{Create, Operation};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::names::check_label;
-use quorate_core::registry::{Entry, Service, ServiceName};
+use quorate_core::registry::{Entry, Service, ServiceName, configuration};
 use quorate_core::request::Consistency;
 use quorate_core::znode::CreateMode;
 use tokio::sync::broadcast;
@@ -24,6 +27,8 @@ use crate::directory::RegistryChange;
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between two messages. An empty message serves as a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval at which access to unchanged services is checked again.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 impl Links {
     /// Allows the linked cluster named `to` to import `service`. With `stop`, revokes that permission.
@@ -70,36 +75,55 @@ pub struct ExportStream {
     links: Links,
     name: String,
     identities: Vec<Identity>,
-    /// The services that the importer already has.
-    sent: BTreeMap<ServiceName, SentService>,
-    sent_values: BTreeMap<String, Zxid>,
+    /// What the importer had before this stream, until the first batch has been computed.
+    known: Option<Known>,
+    /// The last computed view of each exported service, with the service's version. `None` if it is withheld.
+    views: BTreeMap<ServiceName, (Zxid, Option<View>)>,
+    /// The values that the importer has, each with its version and whether it is restricted.
+    sent_values: BTreeMap<String, (Zxid, bool)>,
     notifications: broadcast::Receiver<RegistryChange>,
-    last: Option<Instant>,
+    last: Instant,
+    rechecked: Instant,
 }
 
-/// The state of a service as last sent to the importer.
+/// The versions of the services and values that an importer has.
 #[derive(Debug, Default)]
-struct SentService {
-    version: Zxid,
-    /// The instances last sent. `None` if the importer received this version before it opened this stream.
-    instances: Option<Vec<Arc<Entry>>>,
+struct Known {
+    services: BTreeMap<ServiceName, Zxid>,
+    values: BTreeMap<String, Zxid>,
+}
+
+/// What an importer may see of a service.
+#[derive(Clone, Debug, PartialEq)]
+pub struct View {
+    /// The local instances that the importer may read.
+    pub instances: Vec<Arc<Entry>>,
+    /// Whether some clients of this cluster may not read them.
+    pub is_restricted: bool,
+    /// Whether these are all local instances.
+    is_complete: bool,
 }
 
 /// One batch of changes for an importer.
 #[derive(Debug, Default)]
 pub struct Exported {
-    /// New and changed services, with the local instances that the importer may read.
-    pub put: Vec<(ServiceName, Zxid, Vec<Arc<Entry>>)>,
-    /// Services whose current version the importer already has. Set only in the first batch.
-    pub unchanged: Vec<(ServiceName, Zxid)>,
-    /// Services that are no longer exported to this importer.
+    /// New and changed services.
+    pub put: Vec<(ServiceName, Zxid, View)>,
+    /// Services whose current version the importer already has, each with whether it is restricted. Set only in
+    /// the first batch.
+    pub unchanged: Vec<(ServiceName, Zxid, bool)>,
+    /// Services that this importer may no longer import.
     pub removed: Vec<ServiceName>,
     /// New and changed configuration values.
     pub values: Vec<(String, Value)>,
-    /// Configuration values whose current version the importer already has. Set only in the first batch.
-    pub unchanged_values: Vec<(String, Zxid)>,
-    /// Configuration values that are no longer exported to this importer.
+    /// Like `unchanged`, for configuration values.
+    pub unchanged_values: Vec<(String, Zxid, bool)>,
+    /// Configuration values that this importer may no longer import.
     pub removed_values: Vec<String>,
+    /// The number of services and values that are exported to the importer, but that it may not read.
+    pub withheld: usize,
+    /// Whether everything that is exported to the importer is withheld.
+    pub is_denied: bool,
 }
 
 impl ExportStream {
@@ -109,14 +133,20 @@ impl ExportStream {
         links: Links,
         name: String,
         identities: Vec<Identity>,
-        versions: BTreeMap<ServiceName, Zxid>,
-        sent_values: BTreeMap<String, Zxid>,
+        services: BTreeMap<ServiceName, Zxid>,
+        values: BTreeMap<String, Zxid>,
     ) -> ExportStream {
-        let sent =
-            versions.into_iter().map(|(name, version)| (name, SentService { version, instances: None }));
-        let sent = sent.collect();
-        let notifications = links.discovery.subscribe_all();
-        ExportStream { links, name, identities, sent, sent_values, notifications, last: None }
+        ExportStream {
+            notifications: links.discovery.subscribe_all(),
+            links,
+            name,
+            identities,
+            known: Some(Known { services, values }),
+            views: BTreeMap::new(),
+            sent_values: BTreeMap::new(),
+            last: Instant::now(),
+            rechecked: Instant::now(),
+        }
     }
 
     /// Returns the next batch of changes. The batch is empty if nothing changes within the heartbeat
@@ -125,8 +155,8 @@ impl ExportStream {
     /// # Errors
     /// This member cannot reach a quorum, so its data may be stale.
     pub async fn next(&mut self) -> Result<Exported, Error> {
-        if let Some(last) = self.last {
-            sleep_until(last + SEND_INTERVAL).await;
+        if self.known.is_none() {
+            sleep_until(self.last + SEND_INTERVAL).await;
             tokio::select! {
                 // Ignore the result: a `Lagged` error also means that something has changed.
                 _ = self.notifications.recv() => {}
@@ -135,53 +165,103 @@ impl ExportStream {
             while self.notifications.try_recv().is_ok() {}
         }
         self.links.discovery.wait_directory(Consistency::Linearizable).await?;
-        let is_first = self.last.replace(Instant::now()).is_none();
-        let services: Vec<Arc<Service>> =
-            self.links.discovery.with_catalog(|catalog| catalog.exported(&self.name).cloned().collect());
-        let mut exported = Exported::default();
-        let names: BTreeSet<&ServiceName> = services.iter().map(|service| service.name()).collect();
-        exported.removed = self.sent.keys().filter(|name| !names.contains(name)).cloned().collect();
-        for name in &exported.removed {
-            self.sent.remove(name);
-        }
-        for service in &services {
-            let (name, version) = (service.name().clone(), service.version());
-            let sent = self.sent.entry(name.clone()).or_default();
-            if sent.version == version {
-                if is_first {
-                    exported.unchanged.push((name, version));
-                }
-                continue;
-            }
-            sent.version = version;
-            let own = service.entries().iter().filter(|entry| !entry.is_imported());
-            let visible = self.links.discovery.visible(&name, own, &self.identities);
-            let visible: Vec<Arc<Entry>> = visible.into_iter().cloned().collect();
-            // Skip versions that leave the exported instances unchanged, such as a change of the policy or of
-            // imports.
-            if sent.instances.as_ref() != Some(&visible) {
-                sent.instances = Some(visible.clone());
-                exported.put.push((name, version, visible));
-            }
-        }
-        self.compare_values(&mut exported, is_first);
+        self.last = Instant::now();
+        let (mut exported, known) = (Exported::default(), self.known.take().unwrap_or_default());
+        self.compare_services(&mut exported, known.services).await;
+        self.compare_values(&mut exported, known.values);
+        let is_nothing_shared =
+            self.sent_values.is_empty() && self.views.values().all(|(_, view)| view.is_none());
+        exported.is_denied = exported.withheld > 0 && is_nothing_shared;
         Ok(exported)
     }
 
-    fn compare_values(&mut self, exported: &mut Exported, is_first: bool) {
-        let now = self.links.values_for(&self.name);
-        exported.removed_values =
-            self.sent_values.keys().filter(|name| !now.contains_key(*name)).cloned().collect();
-        self.sent_values.retain(|name, _| now.contains_key(name));
-        for (name, version) in now {
-            if self.sent_values.get(&name) == Some(&version) {
-                if is_first {
-                    exported.unchanged_values.push((name, version));
+    async fn compare_services(&mut self, exported: &mut Exported, known: BTreeMap<ServiceName, Zxid>) {
+        let services: Vec<Arc<Service>> =
+            self.links.discovery.with_catalog(|catalog| catalog.exported(&self.name).cloned().collect());
+        // A change of a role or an ACL does not change the version of a service.
+        let is_recheck_due = self.rechecked.elapsed() >= RECHECK_INTERVAL;
+        if is_recheck_due {
+            self.rechecked = Instant::now();
+        }
+        let mut before = std::mem::take(&mut self.views);
+        let shared = before.iter().filter(|(_, (_, view))| view.is_some()).map(|(name, _)| name);
+        let mut removed: BTreeSet<ServiceName> = shared.chain(known.keys()).cloned().collect();
+        for service in services {
+            let (name, version) = (service.name().clone(), service.version());
+            let view = match before.remove(&name) {
+                Some((checked, view)) if checked == version && !is_recheck_due => view,
+                sent => {
+                    let view = self.view(&service);
+                    match &view {
+                        Some(view) if view.is_complete && known.get(&name) == Some(&version) => {
+                            exported.unchanged.push((name.clone(), version, view.is_restricted));
+                        }
+                        // Skip versions that leave the view unchanged, such as a change of the policy or of imports.
+                        Some(view) if sent.as_ref().and_then(|(_, sent)| sent.as_ref()) != Some(view) => {
+                            // A version does not identify a partial view, so the importer must not resume from it.
+                            let version = if view.is_complete { version } else { Zxid(0) };
+                            exported.put.push((name.clone(), version, view.clone()));
+                        }
+                        _ => {}
+                    }
+                    tokio::task::coop::consume_budget().await;
+                    view
                 }
-            } else if let Some(value) = self.links.value(&name, &self.identities) {
-                self.sent_values.insert(name.clone(), value.version);
-                exported.values.push((name, value));
+            };
+            match view {
+                Some(_) => drop(removed.remove(&name)),
+                None => exported.withheld += 1,
+            }
+            self.views.insert(name, (version, view));
+        }
+        exported.removed = removed.into_iter().collect();
+    }
+
+    /// Returns what the importer may see of a service, or `None` if it may read nothing of it.
+    fn view(&self, service: &Service) -> Option<View> {
+        let (coordinator, name) = (&self.links.coordinator, service.name());
+        let roles_permit =
+            |identities| coordinator.roles_permit(&name.instances_path(), Permissions::READ, identities);
+        let mut view = View { instances: Vec::new(), is_restricted: !roles_permit(&[]), is_complete: true };
+        for entry in service.entries().iter().filter(|entry| !entry.is_imported()) {
+            let path = entry.path(name);
+            // An instance that was just removed is omitted. The service's next version reports the removal.
+            match self.may_read(&path, &self.identities) {
+                Some(true) => {
+                    view.is_restricted = view.is_restricted || self.may_read(&path, &[]) == Some(false);
+                    view.instances.push(entry.clone());
+                }
+                Some(false) => view.is_complete = false,
+                None => {}
             }
         }
+        let is_readable = !view.instances.is_empty() || view.is_complete && roles_permit(&self.identities);
+        is_readable.then_some(view)
+    }
+
+    fn compare_values(&mut self, exported: &mut Exported, known: BTreeMap<String, Zxid>) {
+        let before = std::mem::take(&mut self.sent_values);
+        for (name, version) in self.links.values_for(&self.name) {
+            let path = format!("{}/{name}", configuration::ROOT);
+            if self.may_read(&path, &self.identities) == Some(false) {
+                exported.withheld += 1;
+                continue;
+            }
+            let is_restricted = self.may_read(&path, &[]) == Some(false);
+            if known.get(&name) == Some(&version) {
+                exported.unchanged_values.push((name.clone(), version, is_restricted));
+            } else if before.get(&name) != Some(&(version, is_restricted)) {
+                let Some(value) = self.links.value(&name, &self.identities, is_restricted) else { continue };
+                exported.values.push((name.clone(), value));
+            }
+            self.sent_values.insert(name, (version, is_restricted));
+        }
+        let had = before.into_keys().chain(known.into_keys());
+        exported.removed_values = had.filter(|name| !self.sent_values.contains_key(name)).collect();
+    }
+
+    /// Returns whether these identities may read a node, or `None` if it does not exist.
+    fn may_read(&self, path: &str, identities: &[Identity]) -> Option<bool> {
+        self.links.coordinator.with_state(|state| state.permits_path(path, Permissions::READ, identities))
     }
 }

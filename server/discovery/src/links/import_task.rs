@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::Links;
+use super::acceptance::{Acceptance, Item};
 use super::imports::Change;
 use super::record::{Link, State, StoredStatus};
 use super::stream::{ImportStream, LinkConnector, RESPONSE_TIMEOUT, StreamError};
@@ -35,6 +36,7 @@ pub struct ImportTask {
     connector: Arc<dyn LinkConnector>,
     link: Link,
     status: StoredStatus,
+    acceptance: Acceptance,
     /// When the last message from the linked cluster arrived.
     last_contact: watch::Sender<Instant>,
 }
@@ -60,7 +62,7 @@ impl ImportTask {
             let reached = Instant::now().checked_sub(reached);
             links.coordinator.replica().link_lags().reached(&link.name, reached.unwrap_or_else(Instant::now));
         }
-        ImportTask { links, connector, link, status, last_contact }
+        ImportTask { links, connector, link, status, acceptance: Acceptance::default(), last_contact }
     }
 
     /// Imports from the linked cluster until the future is dropped.
@@ -79,7 +81,7 @@ impl ImportTask {
     async fn follow_endpoints(&mut self) {
         for endpoint in self.link.endpoints.clone().iter().cycle() {
             let (state, problem) = match self.follow(endpoint).await {
-                Ok(never) => match never {},
+                Ok(()) => continue,
                 Err(StreamError::Unreachable(reason)) => (State::Silent, format!("{endpoint}: {reason}")),
                 Err(StreamError::Rejected(reason)) => (State::Refused, format!("{endpoint}: {reason}")),
             };
@@ -88,12 +90,16 @@ impl ImportTask {
             if state == State::Refused || self.last_contact.borrow().elapsed() > RESPONSE_TIMEOUT {
                 self.store_status(StoredStatus { state, problem, ..self.status.clone() }).await;
             }
+            if let Err(error) = self.acceptance.review(&self.links, &self.link).await {
+                tracing::debug!(link = self.link.name, %error, "failed to review the imports of a link");
+            }
             sleep(RETRY_BACKOFF).await;
         }
     }
 
-    /// Streams changes from the remote member at `endpoint` until the stream fails.
-    async fn follow(&mut self, endpoint: &str) -> Result<std::convert::Infallible, StreamError> {
+    /// Streams changes from the remote member at `endpoint` until the stream fails. Returns `Ok` if something
+    /// that was left out can now be imported, because only a new stream sends it again.
+    async fn follow(&mut self, endpoint: &str) -> Result<(), StreamError> {
         let known = self.links.imports_of(&self.link.name);
         let mirrored = self.links.mirrored(&self.link);
         let known_cluster = known.values().next().map(|state| format!("{:032x}", state.cluster));
@@ -120,7 +126,9 @@ impl ImportTask {
         // service not in this set is no longer exported, and is removed.
         let mut synced = Some(BTreeSet::new());
         let mut values = Mirroring::default();
-        let mut too_large = BTreeMap::new();
+        let mut incomplete = BTreeMap::new();
+        let had_parts = self.links.authorizes_links();
+        self.acceptance = Acceptance::default();
         loop {
             let mut message = stream.next().await?;
             self.verify_cluster(&message)?;
@@ -128,25 +136,32 @@ impl ImportTask {
             self.last_contact.send_replace(last_contact);
             let cluster = message.cluster_id.clone();
             let ahead = message.time_ms.abs_diff(self.links.coordinator.replica().time().0);
+            let state = if message.denied { State::Refused } else { State::Connected };
+            let withheld = (message.withheld > 0).then(|| {
+                format!(
+                    "the linked cluster does not let this one read {} of its exports; grant the link's identity read access there",
+                    message.withheld
+                )
+            });
+            self.acceptance.screen(&self.links, &self.link, &mut message).await.map_err(write_error)?;
             let mirrored = values.apply_message(&self.links, &self.link, &mut message).await;
             let problem = mirrored.map_err(write_error)?;
-            self.apply_message(message, &mut synced, &mut too_large).await?;
+            self.apply_message(message, &mut synced, &mut incomplete).await?;
             // Update the lag only after the initial sync, because imported data may be stale until then.
             if synced.is_none() {
                 self.links.coordinator.replica().link_lags().reached(&self.link.name, last_contact);
+                let is_missing_offers =
+                    self.acceptance.review(&self.links, &self.link).await.map_err(write_error)?;
+                if is_missing_offers || !incomplete.is_empty() && self.links.authorizes_links() != had_parts {
+                    return Ok(());
+                }
             }
-            let problem = problem.or_else(|| too_large.values().next().cloned());
+            let problem = withheld.or(problem).or_else(|| incomplete.values().next().cloned());
+            let problem = problem.or_else(|| self.acceptance.problem.clone());
             let clocks = (ahead > CLOCK_SKEW_MAX_MS).then(|| CLOCK_SKEW_PROBLEM.to_owned());
             let problem = problem.or(clocks).unwrap_or_default();
             let endpoint = endpoint.to_owned();
-            self.store_status(StoredStatus {
-                state: State::Connected,
-                problem,
-                cluster,
-                endpoint,
-                since_ms: 0,
-            })
-            .await;
+            self.store_status(StoredStatus { state, problem, cluster, endpoint, since_ms: 0 }).await;
         }
     }
 
@@ -196,7 +211,7 @@ impl ImportTask {
         &self,
         message: v1::FollowResponse,
         synced: &mut Option<BTreeSet<ServiceName>>,
-        too_large: &mut BTreeMap<ServiceName, String>,
+        incomplete: &mut BTreeMap<ServiceName, String>,
     ) -> Result<(), StreamError> {
         let malformed = |reason: String| {
             StreamError::Rejected(format!("invalid response from the linked cluster: {reason}"))
@@ -223,7 +238,8 @@ impl ImportTask {
                 instances.push(Imported { instance, registered, changed });
             }
             let version = service.version;
-            changes.insert(name, Change::put(Import { cluster, version, instances }));
+            let acl = self.links.import_acl(&self.link, &Item::Service(name.clone()), exported.restricted);
+            changes.insert(name, Change::Put(Import { cluster, version, instances }, acl));
         }
         for service in message.removed {
             if let Ok(name) = ServiceName::new(&service.namespace, &service.service) {
@@ -244,9 +260,9 @@ impl ImportTask {
                 changes.entry(name.clone()).or_insert(Change::Unmark);
             }
         }
-        too_large.retain(|name, _| !changes.contains_key(name));
+        incomplete.retain(|name, _| !changes.contains_key(name));
         let write = self.links.import(&self.link.name, changes);
-        too_large.extend(write.await.map_err(write_error)?);
+        incomplete.extend(write.await.map_err(write_error)?);
         Ok(())
     }
 

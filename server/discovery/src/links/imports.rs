@@ -1,5 +1,5 @@
-//! Writes imported services to the tree, one node per service and link. Many services are batched into one
-//! transaction.
+//! Writes imported services to the tree, one node per service and link unless the service is too large.
+//! Many nodes are batched into one transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -9,17 +9,20 @@ use quorate_core::acl::{AclEntry, Identity};
 use quorate_core::command::{Create, MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::catalog::ImportState;
+use quorate_core::registry::import::{node_name, parse_node_name};
 use quorate_core::registry::{Import, ServiceName};
 use quorate_core::reply::ReadResult;
 use quorate_core::request::ReadRequest;
 use quorate_core::znode::CreateMode;
 
-use super::{Links, create_readable, delete};
+use super::{Links, delete, parts};
 
-/// Maximum number of imported services written in one transaction.
-const SERVICES_MAX: usize = 500;
+/// Maximum number of import nodes written in one transaction.
+const NODES_MAX: usize = 500;
 /// Maximum bytes of instance data written in one transaction.
 const BYTES_MAX: usize = 1 << 20;
+/// The bytes of a request that are reserved for paths and ACLs, when it carries one large node.
+const REQUEST_OVERHEAD_BYTES: usize = 4096;
 /// Maximum attempts for a transaction that conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 8;
 /// A linked cluster's instances are removed after they have been stale for this long.
@@ -28,8 +31,8 @@ const REMOVE_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// A change to one imported service.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Store these instances. The second field is their encoding as node data.
-    Put(Import, Bytes),
+    /// Store these instances. New nodes get this ACL.
+    Put(Import, Vec<AclEntry>),
     /// Remove the imported service.
     Remove,
     /// Keep the instances, but mark them stale because the linked cluster is unreachable.
@@ -49,12 +52,14 @@ pub struct ImportCounts {
     pub stale_services: usize,
 }
 
-impl Change {
-    /// Creates a change that stores the instances of `import`.
-    pub fn put(import: Import) -> Change {
-        let data = import.encode();
-        Change::Put(import, data)
-    }
+/// A change to one node of an import.
+struct NodeChange {
+    service: ServiceName,
+    /// The node's name.
+    node: String,
+    change: Change,
+    /// The encoded instances of a [`Change::Put`].
+    data: Bytes,
 }
 
 impl Links {
@@ -79,8 +84,8 @@ impl Links {
         counts
     }
 
-    /// Writes changes to the services imported through `link`. Skips services whose instances do not fit in
-    /// one node, and returns them, each with an error message.
+    /// Writes changes to the services imported through `link`. Returns the services of which only some instances
+    /// could be stored, each with a message.
     ///
     /// # Errors
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
@@ -89,45 +94,96 @@ impl Links {
         link: &str,
         changes: BTreeMap<ServiceName, Change>,
     ) -> Result<BTreeMap<ServiceName, String>, Error> {
-        let bytes_max = self.coordinator.limits().znode_bytes;
-        let mut too_large = BTreeMap::new();
-        let fits = |(name, change): &(ServiceName, Change)| {
-            let Change::Put(import, data) = change else { return true };
-            let bytes = data.len();
-            if bytes > bytes_max {
-                let count = import.instances.len();
-                let why = format!(
-                    "{name} is not imported: its {count} instances take {bytes} bytes, but a node holds at most {bytes_max} bytes"
-                );
-                too_large.insert(name.clone(), why);
+        let (mut left, mut incomplete) = (Vec::new(), BTreeMap::new());
+        for (service, change) in changes {
+            let mut stored = self.part_nodes(&service, link);
+            let mut add = |node: String, change: Change| {
+                let data = if let Change::Put(import, _) = &change { import.encode() } else { Bytes::new() };
+                left.push(NodeChange { service: service.clone(), node, change, data });
+            };
+            match change {
+                Change::Put(import, acl) => {
+                    let (parts, problem) = self.split(&service, import, &stored);
+                    incomplete.extend(problem.map(|problem| (service.clone(), problem)));
+                    for (part, import) in parts {
+                        stored.remove(&part);
+                        add(node_name(link, part), Change::Put(import, acl.clone()));
+                    }
+                    stored.into_values().for_each(|node| add(node, Change::Remove));
+                }
+                // Remove the main node last. While it exists, an interrupted removal is noticed and repeated.
+                Change::Remove => stored.into_values().rev().for_each(|node| add(node, Change::Remove)),
+                Change::MarkStale | Change::Unmark => add(link.to_owned(), change),
             }
-            bytes <= bytes_max
-        };
-        let mut left: Vec<(ServiceName, Change)> = changes.into_iter().filter(fits).collect();
+        }
         while !left.is_empty() {
             let mut bytes = 0;
-            let fits = |(_, change): &&(ServiceName, Change)| {
-                bytes += match change {
-                    Change::Put(_, data) => data.len(),
-                    _ => 0,
-                };
+            let fits = |change: &&NodeChange| {
+                bytes += change.data.len();
                 bytes <= BYTES_MAX
             };
-            let count = left.iter().take(SERVICES_MAX).take_while(fits).count().max(1);
-            let batch: Vec<(ServiceName, Change)> = left.drain(..count).collect();
-            self.write_batch(link, &batch).await?;
+            let count = left.iter().take(NODES_MAX).take_while(fits).count().max(1);
+            let batch: Vec<NodeChange> = left.drain(..count).collect();
+            self.write_batch(&batch).await?;
         }
-        Ok(too_large)
+        Ok(incomplete)
     }
 
-    async fn write_batch(&self, link: &str, batch: &[(ServiceName, Change)]) -> Result<(), Error> {
+    /// Returns the names of the stored nodes of an import, by part.
+    pub(super) fn part_nodes(&self, service: &ServiceName, link: &str) -> BTreeMap<u32, String> {
+        let nodes = self.children(&format!("{}/imports", service.path()), false).into_iter();
+        let part =
+            |name: &str| parse_node_name(name).filter(|(other, _)| *other == link).map(|(_, part)| part);
+        nodes.filter_map(|node| Some((part(&node.name)?, node.name))).collect()
+    }
+
+    /// Splits an import into parts that each fit in a node. Also returns a message if instances are left out.
+    fn split(
+        &self,
+        service: &ServiceName,
+        import: Import,
+        stored: &BTreeMap<u32, String>,
+    ) -> (BTreeMap<u32, Import>, Option<String>) {
+        let limits = self.coordinator.limits();
+        let bytes_max = limits.znode_bytes.min(limits.request_bytes.saturating_sub(REQUEST_OVERHEAD_BYTES));
+        // Several nodes are not written atomically, so they record version 0. That version never matches the
+        // exporter's, which therefore sends the service again after an interruption.
+        if import.encode().len() <= bytes_max {
+            let version = if stored.len() > 1 { 0 } else { import.version };
+            return ([(0, Import { version, ..import })].into(), None);
+        }
+        let mut locations = BTreeMap::new();
+        for (part, node) in stored {
+            let data = self.data_of(&service.import_path(node)).flatten().unwrap_or_default();
+            let instances = Import::decode(&data).unwrap_or_default().instances;
+            locations.extend(instances.into_iter().map(|imported| (imported.instance.id, *part)));
+        }
+        let (cluster, total) = (import.cluster, import.instances.len());
+        let mut parts = parts::distribute(import.instances, &locations, bytes_max);
+        let mut remedy = "raise znode_bytes";
+        // Members of release 0.2.0 read only the main node, and all members must see the same instances.
+        if !self.authorizes_links() {
+            parts.retain(|part, _| *part == 0);
+            remedy = "run: quorate cluster upgrade";
+        }
+        let kept: usize = parts.values().map(Vec::len).sum();
+        let problem = (kept < total)
+            .then(|| format!("only {kept} of the {total} instances of {service} fit in its nodes and are imported; {remedy}"));
+        (
+            parts
+                .into_iter()
+                .map(|(part, instances)| (part, Import { cluster, version: 0, instances }))
+                .collect(),
+            problem,
+        )
+    }
+
+    async fn write_batch(&self, batch: &[NodeChange]) -> Result<(), Error> {
         let mut last = Error::from(ErrorKind::Overloaded);
         for _ in 0..ATTEMPTS_MAX {
             let mut made = BTreeSet::new();
-            let operations: Vec<MultiOperation> = batch
-                .iter()
-                .flat_map(|(name, change)| self.operations(link, name, change, &mut made))
-                .collect();
+            let operations: Vec<MultiOperation> =
+                batch.iter().flat_map(|change| self.operations(change, &mut made)).collect();
             if operations.is_empty() {
                 return Ok(());
             }
@@ -152,18 +208,13 @@ impl Links {
 
     /// Returns the operations that apply `change` to the current tree. `made` tracks the parent nodes that
     /// earlier operations of the same transaction create.
-    fn operations(
-        &self,
-        link: &str,
-        name: &ServiceName,
-        change: &Change,
-        made: &mut BTreeSet<String>,
-    ) -> Vec<MultiOperation> {
-        let path = name.import_path(link);
+    fn operations(&self, change: &NodeChange, made: &mut BTreeSet<String>) -> Vec<MultiOperation> {
+        let NodeChange { service: name, node, change, data } = change;
+        let path = name.import_path(node);
         let mark = format!("{path}/stale");
         let (stored, is_marked) = (self.data_of(&path), self.data_of(&mark).is_some());
         match change {
-            Change::Put(import, data) => {
+            Change::Put(import, acl) => {
                 let data = data.clone();
                 let mut operations = Vec::new();
                 match stored {
@@ -186,7 +237,8 @@ impl Links {
                             true => create_empty(parent, CreateMode::Container),
                             false => create_empty(parent, CreateMode::Persistent),
                         }));
-                        operations.push(create_readable(path, data));
+                        let (data, acl, mode) = (Some(data), acl.clone(), CreateMode::Persistent);
+                        operations.push(MultiOperation::Create(Create { path, data, acl, mode }));
                     }
                 }
                 operations.extend(is_marked.then(|| delete(mark)));
@@ -241,8 +293,10 @@ impl Links {
 }
 
 fn is_same(stored: Option<&[u8]>, import: &Import) -> bool {
-    Import::decode(stored.unwrap_or_default())
-        .is_ok_and(|stored| (stored.cluster, &stored.instances) == (import.cluster, &import.instances))
+    Import::decode(stored.unwrap_or_default()).is_ok_and(|stored| {
+        (stored.cluster, stored.version == 0, &stored.instances)
+            == (import.cluster, import.version == 0, &import.instances)
+    })
 }
 
 fn create_empty(path: String, mode: CreateMode) -> MultiOperation {

@@ -4,7 +4,8 @@
 //! - [`record`]: a link's configuration and status, as stored in the tree;
 //! - [`import_task`]: the leader's task that imports from one cluster, over a [`stream`] from one of its
 //!   members;
-//! - [`imports`]: writes imported services to the tree;
+//! - `acceptance`: decides what is imported, and who may read it;
+//! - [`imports`]: writes imported services to the tree, large ones in several `parts`;
 //! - [`exports`]: serves local services to linked clusters; [`values`]: mirrors configuration.
 //!
 //! Invariants:
@@ -16,9 +17,11 @@
 //! - A new leader or connection reconciles the existing imports. It never clears and reloads them.
 //! - Imported instances are not re-exported.
 
+mod acceptance;
 pub mod exports;
 pub mod import_task;
 pub mod imports;
+mod parts;
 pub mod record;
 pub mod stream;
 pub mod values;
@@ -73,7 +76,7 @@ impl Links {
     /// # Errors
     /// `NodeExists` if the link exists and `replace` is false; the errors of [`Link::complete`].
     pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
-        let link = link.complete()?;
+        let mut link = link.complete()?;
         let supports_links =
             || self.coordinator.local().with_state(|state| state.cluster_version().supports_links());
         // A new cluster upgrades its cluster version automatically shortly after it starts, so wait briefly
@@ -84,6 +87,14 @@ impl Links {
         }
         if !supports_links() {
             let detail = "the current cluster version does not support links; run: quorate cluster upgrade";
+            return Err(Error::new(ErrorKind::Unimplemented, detail));
+        }
+        let accept = link.accept.take().unwrap_or_default();
+        if self.authorizes_links() {
+            link.accept = Some(accept);
+        } else if !accept.is_empty() {
+            let detail =
+                "link.accept: the current cluster version does not support it; run: quorate cluster upgrade";
             return Err(Error::new(ErrorKind::Unimplemented, detail));
         }
         let parents = ["/quorate", LINKS].map(|path| (path.to_owned(), CreateMode::Persistent));
@@ -112,6 +123,10 @@ impl Links {
             .await?
             .result?;
         Ok(())
+    }
+
+    fn authorizes_links(&self) -> bool {
+        self.coordinator.with_state(|state| state.cluster_version().authorizes_links())
     }
 
     /// Removes a link. The leader then removes the instances imported through it. Mirrored configuration is

@@ -16,8 +16,12 @@ use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
 use serde::{Deserialize, Serialize};
 
+use super::acceptance::check_pattern;
+
 /// Maximum number of endpoints per link.
 const ENDPOINTS_MAX: usize = 32;
+/// Maximum number of entries in a link's `accept` list.
+const PATTERNS_MAX: usize = 256;
 /// Maximum size of a link's CA certificates, in bytes.
 const CA_BYTES_MAX: usize = 256 * 1024;
 
@@ -41,6 +45,10 @@ pub struct Link {
     pub authorities: String,
     /// The name expected in the linked cluster's certificates. If empty, the endpoint's host is used.
     pub server_name: String,
+    /// What the link imports, such as `service:shop/*` and `config:orders`. An empty list accepts whatever is
+    /// open in this cluster. A link that was created before cluster version 3 has no list.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub accept: Option<Vec<String>>,
 }
 
 impl Link {
@@ -71,6 +79,16 @@ impl Link {
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
         self.trusted_cas()?;
+        let patterns = self.accept.as_deref().unwrap_or_default();
+        if patterns.len() > PATTERNS_MAX {
+            let count = patterns.len();
+            return Err(bad(format!(
+                "link.accept: {count} entries were given, but at most {PATTERNS_MAX} are allowed"
+            )));
+        }
+        for pattern in patterns {
+            check_pattern(pattern).map_err(|reason| bad(format!("link.accept: {reason}")))?;
+        }
         let is_encrypted = !self.authorities.is_empty() || !self.server_name.is_empty();
         let scheme = if is_encrypted { "https" } else { "http" };
         for endpoint in &mut self.endpoints {

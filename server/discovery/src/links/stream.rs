@@ -36,6 +36,9 @@ pub enum StreamError {
 
 impl From<Status> for StreamError {
     fn from(status: Status) -> StreamError {
+        if let Some(rejected) = tls_rejection(&status) {
+            return rejected;
+        }
         match status.code() {
             Code::InvalidArgument | Code::PermissionDenied | Code::FailedPrecondition => {
                 StreamError::Rejected(error_from_status(&status).detail)
@@ -78,7 +81,9 @@ impl LinkConnector for LinkDialer {
                 .parse()
                 .map_err(|error| StreamError::Rejected(format!("invalid endpoint: {error}")))?;
             let trusted_cas = link.trusted_cas().map_err(|error| StreamError::Rejected(error.detail))?;
-            let target = self.target(&uri, trusted_cas, &link.server_name).map_err(StreamError::Rejected)?;
+            let target = self
+                .target(&link.name, &uri, trusted_cas, &link.server_name)
+                .map_err(StreamError::Rejected)?;
             // The dialer performs the TLS handshake itself, so tonic is given a plain-text URL.
             let authority = uri.authority().map(ToString::to_string).unwrap_or_default();
             let endpoint = Endpoint::from_shared(format!("http://{authority}"));
@@ -88,7 +93,9 @@ impl LinkConnector for LinkDialer {
                 async move { target.connect().await.map(TokioIo::new) }
             });
             let channel = endpoint.connect_with_connector(connector).await;
-            let channel = channel.map_err(|error| StreamError::Unreachable(cause(&error)))?;
+            let channel = channel.map_err(|error| {
+                tls_rejection(&error).unwrap_or_else(|| StreamError::Unreachable(cause(&error)))
+            })?;
             let mut client = LinksClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX);
             let responses = client.follow(request).await?.into_inner();
             Ok(responses.map_err(StreamError::from).boxed())
@@ -124,6 +131,16 @@ impl ImportStream {
             message.map_err(|_| StreamError::Unreachable("timed out waiting for a response".into()))?;
         message.ok_or_else(|| StreamError::Unreachable("the remote member closed the stream".into()))?
     }
+}
+
+/// Recognizes that the linked cluster has aborted the TLS handshake. The HTTP/2 library passes on only the text
+/// of such an error.
+fn tls_rejection(error: &dyn Error) -> Option<StreamError> {
+    let cause = cause(error);
+    let (_, alert) = cause.split_once("received fatal alert: ")?;
+    Some(StreamError::Rejected(format!(
+        "the linked cluster rejected this member's certificate ({alert}): check its tls_link_cas and tls_crl"
+    )))
 }
 
 /// Returns the message of the root cause, because the wrapping errors add no information.

@@ -20,11 +20,10 @@ use quorate_core::state::Caller;
 use quorate_core::znode::CreateMode;
 use quorate_proto::v1;
 
+use super::acceptance::{Item, marker};
 use super::record::Link;
 use super::{Links, create_readable, delete};
-
-/// The parent of the nodes that record which configuration is exported.
-const EXPORTS: &str = "/quorate/config-exports";
+use quorate_coordination::exports::{CONFIGURATION_EXPORTS as EXPORTS, is_under};
 
 /// A configuration value with its revisions, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,6 +32,8 @@ pub struct Value {
     pub version: Zxid,
     /// The number and content of each revision.
     pub revisions: Vec<(u32, Bytes)>,
+    /// Whether some clients of the exporting cluster may not read the value.
+    pub is_restricted: bool,
 }
 
 impl Links {
@@ -72,18 +73,14 @@ impl Links {
         if prefixes.is_empty() {
             return BTreeMap::new();
         }
-        let is_exported = |name: &str| {
-            prefixes.iter().any(|prefix| {
-                name.strip_prefix(&prefix.name).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
-            })
-        };
+        let is_exported = |name: &str| prefixes.iter().any(|prefix| is_under(name, &prefix.name));
         let values = self.children(ROOT, false).into_iter().filter(|child| is_exported(&child.name));
         values.map(|child| (child.name, child.stat.unwrap_or_default().mzxid)).collect()
     }
 
     /// Reads a value and its revisions with the caller's permissions. Returns `None` if it is missing or
     /// unreadable.
-    pub(super) fn value(&self, name: &str, identities: &[Identity]) -> Option<Value> {
+    pub(super) fn value(&self, name: &str, identities: &[Identity], is_restricted: bool) -> Option<Value> {
         let path = configuration::path(name).ok()?;
         let caller = Caller { identities, session: None };
         let (get, list) = (ReadRequest::Get { path: path.clone(), watch: None }, list(&path, true));
@@ -97,7 +94,7 @@ impl Links {
         };
         let revision = |child: Child| Some((configuration::parse_revision(&child.name)?, child.data?));
         let revisions: Vec<_> = children.into_iter().filter_map(revision).collect();
-        (!revisions.is_empty()).then_some(Value { version: stat.mzxid, revisions })
+        (!revisions.is_empty()).then_some(Value { version: stat.mzxid, revisions, is_restricted })
     }
 
     /// Returns the values mirrored through `link`, each with its source cluster id and source zxid.
@@ -111,7 +108,7 @@ impl Links {
         marks.filter_map(mark).collect()
     }
 
-    fn is_mirrored(&self, link: &Link, name: &str) -> bool {
+    pub(super) fn is_mirrored(&self, link: &Link, name: &str) -> bool {
         self.version(&format!("{}/{name}", marks(link))).is_some()
     }
 
@@ -148,6 +145,12 @@ impl Links {
             let children = children.iter().map(|child| child.name.as_str());
             let MirrorStep { mut operations, is_last } =
                 configuration::mirror(name, &value.revisions, stored, children)?;
+            let acl = self.import_acl(link, &Item::Value(name.to_owned()), value.is_restricted);
+            for operation in &mut operations {
+                if let MultiOperation::Create(create) = operation {
+                    create.acl.clone_from(&acl);
+                }
+            }
             operations.extend(self.mark(link, cluster, name, value.version));
             self.coordinator
                 .write(vec![Identity::superuser()], Operation::Multi(operations), None)
@@ -174,18 +177,17 @@ impl Links {
     }
 
     /// Makes the values mirrored through `link` writable, so that this cluster owns them once the link is
-    /// removed.
+    /// removed. A restricted value that no role protects stays closed.
     pub(super) async fn release_mirrored_values(&self, link: &Link) -> Result<(), Error> {
         for name in self.mirrored(link).into_keys() {
             let path = configuration::path(&name)?;
+            if self.acl(&path) == Some(vec![marker(link)]) {
+                continue;
+            }
             let revisions =
                 self.children(&path, false).into_iter().map(|child| format!("{path}/{}", child.name));
             for path in revisions.chain([path.clone()]).collect::<Vec<_>>() {
-                let open = Operation::SetAcl { path, acl: AclEntry::open(), version: -1 };
-                match self.coordinator.write(vec![Identity::superuser()], open, None).await?.result {
-                    Err(error) if error.kind != ErrorKind::NoNode => return Err(error),
-                    _ => {}
-                }
+                self.set_acl(path, AclEntry::open()).await?;
             }
         }
         Ok(())
@@ -202,7 +204,7 @@ impl Links {
         above.into_iter().chain([create_readable(path, text.into())]).collect()
     }
 
-    fn children(&self, path: &str, with_data: bool) -> Vec<Child> {
+    pub(super) fn children(&self, path: &str, with_data: bool) -> Vec<Child> {
         match self.coordinator.read_as_superuser(&list(path, with_data)) {
             Ok(ReadResult::Children { children, .. }) => children,
             _ => Vec::new(),
@@ -260,7 +262,10 @@ impl Mirroring {
                     .into_iter()
                     .map(|received| (received.revision, received.data))
                     .collect();
-                self.waiting.insert(name, Value { version: Zxid(version), revisions });
+                self.waiting.insert(
+                    name,
+                    Value { version: Zxid(version), revisions, is_restricted: exported.restricted },
+                );
             }
         }
         let mut gone = std::mem::take(&mut message.removed_values);

@@ -6,6 +6,7 @@ use std::pin::Pin;
 
 use futures_util::Stream;
 use prost::Message;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::check_label;
@@ -13,7 +14,7 @@ use quorate_core::roles::Role;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
-use super::caller::{ServiceContext, to_status};
+use super::caller::{ServiceContext, caller_of, to_status};
 use crate::Backend;
 use crate::administration::Administration;
 use quorate_coordination::Coordinator;
@@ -81,6 +82,7 @@ impl LinksService {
                 own_name: link.own_name,
                 authorities: link.authorities,
                 server_name: link.server_name,
+                accept: link.accept.unwrap_or_default(),
             }),
         }
     }
@@ -101,6 +103,7 @@ impl v1::links_server::Links for LinksService {
             own_name: link.own_name,
             authorities: link.authorities,
             server_name: link.server_name,
+            accept: Some(link.accept),
             changed: Zxid(0),
         };
         self.backend.links.create_link(link, message.replace).await.map_err(to_status)?;
@@ -168,8 +171,21 @@ impl v1::links_server::Links for LinksService {
         &self,
         request: Request<v1::FollowRequest>,
     ) -> Result<Response<Self::FollowStream>, Status> {
+        let caller = caller_of(&request);
         let (message, identities) = self.context.open(request, |_| &[])?;
         check_label("name", &message.name).map_err(to_status)?;
+        match caller.link() {
+            Some(link) if link != message.name => {
+                let detail =
+                    format!("the certificate belongs to link {link}, so create the link with --as {link}");
+                return Err(to_status(Error::new(ErrorKind::NoAuth, detail)));
+            }
+            None if caller.authenticated.iter().any(|identity| identity.scheme == "x509") => tracing::warn!(
+                link = message.name,
+                "a linked cluster authenticates as a client, so its CA can issue any client's identity; move that CA from tls_client_ca to tls_link_cas"
+            ),
+            _ => {}
+        }
         let coordinator = self.context.coordinator.clone();
         let own = format!("{:032x}", coordinator.link_id());
         let (mut known, mut known_values) = (BTreeMap::new(), BTreeMap::new());
@@ -215,6 +231,8 @@ fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Ve
         cluster_id: format!("{own:032x}"),
         former_cluster_ids: former.iter().map(|id| format!("{id:032x}")).collect(),
         time_ms: coordinator.cluster_time().0,
+        withheld: u32::try_from(exported.withheld).unwrap_or(u32::MAX),
+        denied: exported.is_denied,
         ..v1::FollowResponse::default()
     };
     let service = |name: &ServiceName, version: Zxid| v1::ServiceVersion {
@@ -222,22 +240,27 @@ fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Ve
         service: name.service().into(),
         version: version.0,
     };
-    let unchanged = exported.unchanged.iter().map(|(name, version)| v1::ExportedService {
+    let unchanged = exported.unchanged.iter().map(|(name, version, is_restricted)| v1::ExportedService {
+        restricted: *is_restricted,
         service: Some(service(name, *version)),
         unchanged: true,
         instances: Vec::new(),
     });
-    let put = exported.put.iter().map(|(name, version, entries)| v1::ExportedService {
+    let put = exported.put.iter().map(|(name, version, view)| v1::ExportedService {
+        restricted: view.is_restricted,
         service: Some(service(name, *version)),
         unchanged: false,
-        instances: entries.iter().map(|entry| entry.as_ref().into()).collect(),
+        instances: view.instances.iter().map(|entry| entry.as_ref().into()).collect(),
     });
-    let unchanged_values = exported.unchanged_values.iter().map(|(name, version)| v1::ExportedValue {
-        value: Some(v1::ValueVersion { name: name.clone(), version: version.0 }),
-        unchanged: true,
-        revisions: Vec::new(),
-    });
+    let unchanged_values =
+        exported.unchanged_values.iter().map(|(name, version, is_restricted)| v1::ExportedValue {
+            restricted: *is_restricted,
+            value: Some(v1::ValueVersion { name: name.clone(), version: version.0 }),
+            unchanged: true,
+            revisions: Vec::new(),
+        });
     let values = exported.values.iter().map(|(name, value)| v1::ExportedValue {
+        restricted: value.is_restricted,
         value: Some(v1::ValueVersion { name: name.clone(), version: value.version.0 }),
         unchanged: false,
         revisions: value

@@ -22,6 +22,7 @@ pub mod elections;
 mod large_requests;
 pub mod large_responses;
 pub mod leases;
+mod link_guard;
 pub mod links;
 pub mod locks;
 pub mod observe;
@@ -165,6 +166,7 @@ pub async fn serve(
         .add_service(reflection_v1alpha);
     let mut server = server()
         .layer(counting)
+        .layer(link_guard::ConfineLinks)
         .layer(EndStaleStreams::new(coordinator.clone()))
         .layer(MapRequestLayer::new(large_requests::enable_bypass))
         .layer(MapResponseLayer::new(large_responses::enable_bypass));

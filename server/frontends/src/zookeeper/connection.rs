@@ -38,8 +38,6 @@ use quorate_coordination::outbox::{OutboxReader, Outgoing};
 use quorate_coordination::serving::Serving;
 use quorate_runtime::tasks::TaskGuard;
 
-/// Maximum frame size, equal to ZooKeeper's default `jute.maxbuffer`. A larger frame closes the connection.
-const FRAME_BYTES_MAX: usize = 0xf_ffff;
 /// Timeout for receiving the connect request or a four-letter command.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to attach a session during a leader change.
@@ -68,7 +66,8 @@ pub async fn serve<R, W>(
     R: AsyncRead + Unpin + Send + Sync + 'static,
     W: AsyncWrite + Unpin + Send,
 {
-    let mut frames = Frames { reader, buffer: BytesMut::with_capacity(4096) };
+    let frame_bytes_max = frontend.settings.frame_bytes;
+    let mut frames = Frames { reader, buffer: BytesMut::with_capacity(4096), frame_bytes_max };
     match timeout(HANDSHAKE_TIMEOUT, frames.begin()).await {
         Ok(Some(FirstInput::Word(word))) => four_letter::respond(&frontend, word, &identities, writer).await,
         Ok(Some(FirstInput::Frame(frame))) => {
@@ -140,7 +139,7 @@ async fn open<R, W>(
     if writer.write_all(&out).await.and(writer.flush().await).is_err() {
         return;
     }
-    let traffic = Arc::new(Traffic::default());
+    let traffic = Arc::new(Traffic::of_connection(frontend.is_encrypted));
     let _listed =
         frontend.connections.list(address, attachment.session, attachment.timeout_ms, traffic.clone());
     serve_session(frontend, frames, writer, (connection, barrier), (identities, traffic)).await;
@@ -222,6 +221,8 @@ enum FirstInput {
 pub(super) struct Frames<R> {
     reader: R,
     buffer: BytesMut,
+    /// A larger frame closes the connection.
+    frame_bytes_max: usize,
 }
 
 impl<R: AsyncRead + Unpin> Frames<R> {
@@ -248,7 +249,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
 
     /// Returns a frame that has already arrived. The outer `None` means that the bytes are not a frame.
     fn buffered(&mut self) -> Option<Option<Bytes>> {
-        take_frame(&mut self.buffer, FRAME_BYTES_MAX).ok()
+        take_frame(&mut self.buffer, self.frame_bytes_max).ok()
     }
 
     async fn fill(&mut self) -> Option<()> {
@@ -286,7 +287,9 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else {
                 return "received a frame without a request header";
             };
-            let (decoded, response_type) = requests::read(code, &mut jute, self.attachment.session);
+            self.counters[1].record_request(xid, code);
+            let request = requests::read(code, &mut jute, self.attachment.session);
+            let (decoded, response_type) = self.frontend.require_authentication(&self.identities, request);
             let is_close = matches!(&decoded, DecodedRequest::Write(Operation::CloseSession { .. }));
             if !self.take(xid, decoded, response_type).await {
                 return "the session has ended";
@@ -359,6 +362,13 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             }
             DecodedRequest::Ping => self.send(Incoming::Heartbeat { sequence: 0 }).await,
             DecodedRequest::Auth { scheme, credential } => self.authenticate(xid, &scheme, &credential).await,
+            DecodedRequest::Sasl(token) => {
+                let since = Instant::now();
+                let (reply, identities) = self.frontend.sasl(&mut self.identities, token).await;
+                let (is_last, response_type) = (reply.is_failure(), ResponseType::Sasl(reply));
+                self.push_pending(PendingRequest { xid, response_type, is_last, zxid: Some(0), since });
+                self.send(Incoming::Identified { xid: 0, identities }).await
+            }
             DecodedRequest::Rejected(error, is_last) => {
                 let zxid = is_last.then_some(-1);
                 self.push_pending(PendingRequest {
@@ -468,6 +478,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
                     break;
                 }
             }
+            self.counters[1].record_response(self.zxid);
             let (writer, outbox) = (&mut self.writer, &self.outbox);
             let write = async {
                 // Write in chunks and report progress, so that a slow client is not mistaken for a stalled

@@ -11,16 +11,12 @@ use quorate_core::reply::ReadResult;
 use quorate_core::request::ReadRequest;
 use quorate_core::roles::Role;
 use quorate_core::state::Caller;
-use rustix::process::{Resource, getrlimit};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
 
-use super::{ConnectionInfo, ZooKeeperFrontend};
+use super::statistics::{NOT_SERVING, VERSION};
+use super::{ConnectionInfo, ZooKeeperFrontend, reconfig};
 use quorate_coordination::serving::Serving;
-
-/// The ZooKeeper version whose protocol is implemented, followed by Quorate's version. The date uses
-/// ZooKeeper 3.6's format, the only one that the Go client can parse.
-const VERSION: &str = concat!("3.9.5-quorate-", env!("CARGO_PKG_VERSION"), ", built on 11/21/2026 00:00 UTC");
 
 /// Timeout for writing the response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -36,20 +32,7 @@ pub async fn respond(
     identities: &[Identity],
     mut writer: impl AsyncWrite + Unpin,
 ) {
-    let admitted = match OPERATOR_COMMANDS.into_iter().find(|known| known.as_bytes() == word) {
-        Some(what) => {
-            frontend.administration.authorise(&frontend.coordinator, what, identities, Role::Operator).await
-        }
-        None => Ok(()),
-    };
-    let response = match (admitted, &word) {
-        (Err(error), _) => Some(format!("{}\n", error.detail)),
-        (Ok(()), b"isro") => {
-            Some(if frontend.coordinator.serving() == Serving::Current { "rw" } else { "ro" }.into())
-        }
-        (Ok(()), word) => text(frontend, word),
-    };
-    let Some(text) = response else { return };
+    let Some(text) = response(frontend, &String::from_utf8_lossy(&word), identities).await else { return };
     // Ignore errors: the client may have disconnected or stopped reading.
     let responding = async {
         writer.write_all(text.as_bytes()).await?;
@@ -58,11 +41,21 @@ pub async fn respond(
     let _ = timeout(WRITE_TIMEOUT, responding).await;
 }
 
-fn text(frontend: &ZooKeeperFrontend, word: &[u8; 4]) -> Option<String> {
-    Some(match word {
+async fn response(frontend: &ZooKeeperFrontend, word: &str, identities: &[Identity]) -> Option<String> {
+    if frontend.settings.commands.as_ref().is_some_and(|enabled| !enabled.iter().any(|known| known == word)) {
+        return Some(format!("{word} is not executed because it is not in the whitelist.\n"));
+    }
+    if let Some(what) = OPERATOR_COMMANDS.into_iter().find(|known| *known == word)
+        && let Err(error) =
+            frontend.administration.authorise(&frontend.coordinator, what, identities, Role::Operator).await
+    {
+        return Some(format!("{}\n", error.detail));
+    }
+    Some(match word.as_bytes() {
+        b"isro" => if frontend.coordinator.serving() == Serving::Current { "rw" } else { "ro" }.into(),
         b"ruok" => "imok".into(),
         b"envi" => environment(),
-        b"conf" => configuration(frontend),
+        b"conf" => configuration(frontend, identities).await,
         b"srvr" => server(frontend, None),
         b"stat" => server(frontend, Some(frontend.connections.all())),
         b"mntr" => monitor(frontend),
@@ -72,7 +65,8 @@ fn text(frontend: &ZooKeeperFrontend, word: &[u8; 4]) -> Option<String> {
         b"wchc" => watches(frontend, true),
         b"wchp" => watches(frontend, false),
         b"dirs" => {
-            format!("datadir_size: 0\nlogdir_size: {}\n", frontend.coordinator.log_bytes())
+            let data_bytes = frontend.data_bytes().await;
+            format!("datadir_size: {data_bytes}\nlogdir_size: {}\n", frontend.coordinator.log_bytes())
         }
         b"crst" => {
             frontend.connections.all().iter().for_each(|client| client.traffic.reset());
@@ -86,24 +80,6 @@ fn text(frontend: &ZooKeeperFrontend, word: &[u8; 4]) -> Option<String> {
     })
 }
 
-/// Returns `leader`, `follower`, `observer` or `standalone`, or `None` if this member is stale or knows no
-/// leader.
-fn mode(frontend: &ZooKeeperFrontend) -> Option<&'static str> {
-    let coordinator = &frontend.coordinator;
-    if coordinator.serving() != Serving::Current {
-        return None;
-    }
-    let leader = frontend.admin.leader()?;
-    let members = frontend.admin.members();
-    let is_voter = members.iter().any(|member| member.id == coordinator.member() && member.is_voter);
-    Some(match (leader == coordinator.member(), members.len(), is_voter) {
-        (true, 1, _) => "standalone",
-        (true, _, _) => "leader",
-        (false, _, true) => "follower",
-        (false, _, false) => "observer",
-    })
-}
-
 fn environment() -> String {
     format!(
         "Environment:\nzookeeper.version={VERSION}\nos.name={}\nos.arch={}\n",
@@ -112,21 +88,49 @@ fn environment() -> String {
     )
 }
 
-fn configuration(frontend: &ZooKeeperFrontend) -> String {
-    let limits = frontend.coordinator.limits();
-    format!(
-        "serverId={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\n",
-        frontend.coordinator.member(),
-        frontend.connections.per_address_max,
-        limits.session_timeout_min_ms,
-        limits.session_timeout_max_ms
-    )
+async fn configuration(frontend: &ZooKeeperFrontend, identities: &[Identity]) -> String {
+    let data_bytes = frontend.data_bytes().await;
+    let (coordinator, settings) = (&frontend.coordinator, &frontend.settings);
+    let mut text = format!(
+        "clientPort={}\nsecureClientPort={}\ndataDir={data_dir}\ndataDirSize={data_bytes}\ndataLogDir={data_dir}\ndataLogSize={}\n\
+         tickTime={}\nmaxClientCnxns={}\nminSessionTimeout={}\nmaxSessionTimeout={}\nclientPortListenBacklog=-1\nserverId={}\n",
+        settings.client_port.map_or(-1, i32::from),
+        settings.secure_client_port.map_or(-1, i32::from),
+        coordinator.log_bytes(),
+        frontend.tick_time_ms(),
+        frontend.connections_per_address(),
+        coordinator.limits().session_timeout_min_ms,
+        coordinator.limits().session_timeout_max_ms,
+        coordinator.member(),
+        data_dir = settings.data_dir.display(),
+    );
+    let members = frontend.admin.members();
+    // A standalone ZooKeeper server reports nothing more.
+    let Some(own) = members.iter().find(|member| member.id == coordinator.member() && members.len() > 1)
+    else {
+        return text;
+    };
+    let port = |address: &str| address.rsplit(':').next().unwrap_or_default().to_owned();
+    let (election, quorum, peer_type) =
+        (port(&own.address.client), port(&own.address.peer), u8::from(!own.is_voter));
+    let _ =
+        writeln!(text, "electionPort={election}\nquorumPort={quorum}\npeerType={peer_type}\nmembership: ");
+    let caller = Caller { identities, session: None };
+    if let Ok(ReadResult::Data { data: Some(data), .. }) =
+        coordinator.with_state(|state| state.read(&reconfig::configuration(), &caller))
+    {
+        let published = String::from_utf8_lossy(&data);
+        for line in
+            published.lines().filter(|line| line.starts_with("server.") || line.starts_with("version="))
+        {
+            let _ = writeln!(text, "{line}");
+        }
+    }
+    text
 }
 
-const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
-
 fn server(frontend: &ZooKeeperFrontend, clients: Option<Vec<ConnectionInfo>>) -> String {
-    let Some(mode) = mode(frontend) else { return NOT_SERVING.into() };
+    let Some(mode) = frontend.mode() else { return format!("{NOT_SERVING}\n") };
     let mut text = format!("Zookeeper version: {VERSION}\n");
     if let Some(clients) = clients {
         text.push_str("Clients:\n");
@@ -135,7 +139,7 @@ fn server(frontend: &ZooKeeperFrontend, clients: Option<Vec<ConnectionInfo>>) ->
             let _ = writeln!(
                 text,
                 " /{}[1](queued={},recved={},sent={})",
-                client.address,
+                client.remote_address(),
                 counts.received.saturating_sub(counts.sent),
                 counts.received,
                 counts.sent
@@ -162,65 +166,44 @@ fn server(frontend: &ZooKeeperFrontend, clients: Option<Vec<ConnectionInfo>>) ->
 }
 
 fn monitor(frontend: &ZooKeeperFrontend) -> String {
-    let Some(mode) = mode(frontend) else { return NOT_SERVING.into() };
-    let sizes = frontend.coordinator.sizes();
+    let Some(mode) = frontend.mode() else { return format!("{NOT_SERVING}\n") };
     let mut text = String::new();
-    let mut line = |name: &str, value: &dyn std::fmt::Display| {
-        let _ = writeln!(text, "zk_{name}\t{value}");
-    };
-    line("version", &VERSION);
-    line("server_state", &mode);
-    let counts = frontend.traffic.counts();
-    line("avg_latency", &format_args!("{:.4}", counts.latency_mean));
-    line("min_latency", &counts.latency_min);
-    line("max_latency", &counts.latency_max);
-    line("packets_received", &counts.received);
-    line("packets_sent", &counts.sent);
-    line("num_alive_connections", &frontend.connections.all().len());
-    line("outstanding_requests", &sizes.in_flight);
-    line("znode_count", &sizes.state.znodes);
-    line("watch_count", &sizes.watches.watches);
-    line("ephemerals_count", &sizes.state.ephemerals);
-    line("approximate_data_size", &sizes.state.data_bytes);
-    line("global_sessions", &sizes.state.sessions);
-    line("open_file_descriptor_count", &std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count));
-    line("max_file_descriptor_count", &getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX));
-    if mode == "leader" {
-        let (members, following) = (frontend.admin.members(), frontend.admin.synced_members());
-        let count = |votes| {
-            members.iter().filter(|member| member.is_voter == votes && following.contains(&member.id)).count()
-        };
-        let (followers, observers) = (count(true), count(false));
-        line("followers", &(members.iter().filter(|member| member.is_voter).count() - 1));
-        line("learners", &(followers + observers));
-        line("synced_followers", &followers);
-        line("synced_observers", &observers);
-        // Always 0: a new follower catches up through normal replication, without a separate sync phase.
-        line("pending_syncs", &0);
+    for (name, value) in frontend.monitor(mode) {
+        let _ =
+            writeln!(text, "zk_{name}\t{}", value.as_str().map_or_else(|| value.to_string(), str::to_owned));
     }
     text
 }
 
 fn list_connections(frontend: &ZooKeeperFrontend) -> String {
+    let now = frontend.environment.wall_clock().0;
+    let ago = |elapsed: Duration| now - elapsed.as_millis() as i64;
     let mut text = String::new();
     for client in frontend.connections.all() {
-        let counts = client.traffic.counts();
+        let (counts, last) = (client.traffic.counts(), client.traffic.last());
+        // The mean is a whole number, because the Go client's parser accepts no other.
         let _ = writeln!(
             text,
-            " /{}[1](queued={},recved={},sent={},sid={:#x},est={},to={},minlat={},avglat={:.1},maxlat={})",
-            client.address,
+            " /{}[1](queued={},recved={},sent={},sid={:#x},lop={},est={},to={},lcxid={:#x},lzxid={:#x},lresp={},llat={},\
+             minlat={},avglat={:.0},maxlat={})",
+            client.remote_address(),
             counts.received.saturating_sub(counts.sent),
             counts.received,
             counts.sent,
             client.session.0,
-            client.since.elapsed().as_millis(),
+            last.operation,
+            ago(client.since.elapsed()),
             client.timeout_ms,
+            last.xid,
+            last.zxid,
+            ago(last.idle),
+            last.latency,
             counts.latency_min,
             counts.latency_mean,
             counts.latency_max
         );
     }
-    text
+    text + "\n"
 }
 
 fn dump(frontend: &ZooKeeperFrontend) -> String {

@@ -6,11 +6,15 @@
 //! - [`requests`] and [`replies`] convert between wire records and core types, using the codec in
 //!   [`quorate_proto::zookeeper`];
 //! - [`reconfig`] implements ZooKeeper's membership change request;
-//! - [`four_letter`] implements commands such as `ruok` and `srvr`, and [`traffic`] keeps their statistics.
+//! - [`authentication`] runs [`sasl`] exchanges, and rejects clients that have not authenticated;
+//! - [`four_letter`] and [`admin_server`] implement commands such as `ruok` and `srvr`, with values from
+//!   `statistics` and [`traffic`].
 //!
 //! The data model is in `quorate_core` and sessions are in [`quorate_coordination`], so gRPC clients see the
 //! same nodes.
 
+pub mod admin_server;
+pub mod authentication;
 mod barrier;
 pub mod connection;
 pub mod four_letter;
@@ -19,11 +23,15 @@ pub mod read_only;
 pub mod reconfig;
 pub mod replies;
 pub mod requests;
+pub mod sasl;
+pub mod settings;
 pub mod startup;
+mod statistics;
 pub mod traffic;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_core::acl::Identity;
@@ -37,10 +45,13 @@ use tokio::time::Instant;
 use crate::Backend;
 use crate::administration::Administration;
 use crate::requests::ResponseCounters;
+use crate::zookeeper::sasl::Exchange;
+use crate::zookeeper::settings::ZooKeeperSettings;
 use crate::zookeeper::traffic::Traffic;
 use quorate_admin::ClusterAdmin;
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{Authenticator, merge_identities};
+use quorate_runtime::environment::Environment;
 use quorate_transport::connection_limit::ConnectionLimit;
 use quorate_transport::security::acceptor::Acceptor;
 use quorate_transport::security::socket::Caller;
@@ -57,6 +68,12 @@ pub struct ZooKeeperFrontend {
     traffic: Arc<Traffic>,
     responses: ResponseCounters,
     may_reconfigure: bool,
+    settings: Arc<ZooKeeperSettings>,
+    environment: Environment,
+    started: Instant,
+    failed_authentications: Arc<AtomicU64>,
+    /// The connection's SASL exchange. Each connection advances this in its own clone.
+    exchange: Exchange,
     /// Whether the connection uses TLS. Each connection sets this in its own clone.
     is_encrypted: bool,
 }
@@ -69,6 +86,8 @@ impl ZooKeeperFrontend {
         administration: Administration,
         per_address_max: usize,
         may_reconfigure: bool,
+        settings: ZooKeeperSettings,
+        environment: Environment,
     ) -> ZooKeeperFrontend {
         let (coordinator, admin) = (backend.coordinator.clone(), backend.admin.clone());
         let responses = ResponseCounters::new(coordinator.metrics(), "zookeeper");
@@ -81,6 +100,11 @@ impl ZooKeeperFrontend {
             traffic: Arc::default(),
             responses,
             may_reconfigure,
+            settings: Arc::new(settings),
+            environment,
+            started: Instant::now(),
+            failed_authentications: Arc::default(),
+            exchange: Exchange::New,
             is_encrypted: false,
         }
     }

@@ -114,7 +114,8 @@ impl ReadOnlySession {
     /// Encodes the response to a request into `out`. Returns false if the connection must close after it.
     async fn respond(&mut self, out: &mut BytesMut, xid: i32, code: i32, jute: &mut Jute) -> bool {
         let zxid = self.frontend.coordinator.last_zxid().0;
-        let (decoded, response_type) = requests::read(code, jute, self.session);
+        let request = requests::read(code, jute, self.session);
+        let (decoded, response_type) = self.frontend.require_authentication(&self.identities, request);
         let is_last = matches!(&decoded, DecodedRequest::Rejected(_, true)) || code == opcode::CLOSE_SESSION;
         let result = match decoded {
             DecodedRequest::Ping => {
@@ -128,6 +129,11 @@ impl ReadOnlySession {
                 let result = result.map(|_| ReadResult::Watch);
                 put_read(out, (xid, 0), &ResponseType::Empty, &result);
                 return result.is_ok();
+            }
+            DecodedRequest::Sasl(token) => {
+                let (reply, _) = self.frontend.sasl(&mut self.identities, token).await;
+                reply.put(out, xid);
+                return !reply.is_failure();
             }
             DecodedRequest::Write(_) if code == opcode::CLOSE_SESSION => Ok(ReadResult::Watch),
             DecodedRequest::Write(_) | DecodedRequest::Reconfig(_) => Err(no_quorum()),

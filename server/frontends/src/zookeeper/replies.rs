@@ -42,6 +42,9 @@ pub fn put_read(
     response_type: &ResponseType,
     result: &Result<ReadResult, Error>,
 ) {
+    if let ResponseType::Sasl(reply) = response_type {
+        return reply.put(out, xid);
+    }
     match result {
         Err(error) => put_error(out, (xid, zxid), error),
         Ok(result) => {

@@ -12,6 +12,11 @@ use quorate_core::znode::CreateMode;
 use quorate_proto::zookeeper::jute::{Malformed, Reader};
 use quorate_proto::zookeeper::records::{opcode, read_acl};
 
+use super::authentication::SaslReply;
+
+/// The opcode of a SASL request.
+const SASL: i32 = 102;
+
 /// The id shared by all watches of a connection. ZooKeeper's events identify a watch only by its path.
 const WATCH: WatchId = WatchId(0);
 
@@ -52,6 +57,8 @@ pub enum ResponseType {
     Multi(Vec<i32>),
     /// One result per read operation of a multi. The vector holds the operations' opcodes.
     MultiRead(Vec<i32>),
+    /// This response, whatever the coordinator returns.
+    Sasl(SaslReply),
 }
 
 /// The fields of a ZooKeeper `reconfig` request.
@@ -81,6 +88,8 @@ pub enum DecodedRequest {
         /// The credential, in the scheme's format.
         credential: Bytes,
     },
+    /// The client's next SASL token.
+    Sasl(Bytes),
     /// Restores the watches of an earlier connection (`setWatches`).
     Rearm {
         /// The last zxid that the client has seen.
@@ -211,6 +220,7 @@ fn decode_body(
             let credential = reader.buffer()?.unwrap_or_default();
             Ok((DecodedRequest::Auth { scheme, credential }, ResponseType::Empty))
         }
+        SASL => Ok((DecodedRequest::Sasl(reader.buffer()?.unwrap_or_default()), ResponseType::Empty)),
         opcode::PING => Ok((DecodedRequest::Ping, ResponseType::Empty)),
         opcode::RECONFIG => {
             let (joining, leaving) = (reader.nullable_string()?, reader.nullable_string()?);

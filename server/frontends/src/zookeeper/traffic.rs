@@ -1,18 +1,45 @@
 //! Packet counts and request latencies for the four-letter commands `srvr`, `stat`, `mntr` and `cons`, per
 //! connection and for all ZooKeeper clients together. These are separate from the Prometheus metrics.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI32, AtomicU64, Ordering};
 use std::time::Duration;
+
+use quorate_proto::zookeeper::records::opcode;
+use tokio::time::Instant;
 
 /// Packet and latency counters, which an operator can reset with `crst` or `srst`.
 #[derive(Debug)]
 pub struct Traffic {
+    /// Whether the connection uses TLS.
+    pub is_encrypted: bool,
+    created: Instant,
     received: AtomicU64,
     sent: AtomicU64,
     completed: AtomicU64,
     micros: AtomicU64,
     micros_min: AtomicU64,
     micros_max: AtomicU64,
+    last_micros: AtomicU64,
+    last_opcode: AtomicI32,
+    last_xid: AtomicI32,
+    last_zxid: AtomicU64,
+    /// When the last response was sent, in milliseconds after `created`.
+    last_response_ms: AtomicU64,
+}
+
+/// The last request and response of a connection.
+#[derive(Clone, Copy, Debug)]
+pub struct Last {
+    /// ZooKeeper's abbreviation of the last operation.
+    pub operation: &'static str,
+    /// The xid of the last request that the client numbered.
+    pub xid: i32,
+    /// The zxid in the last response.
+    pub zxid: u64,
+    /// The latency of the last request, in milliseconds.
+    pub latency: u64,
+    /// The time since the last response.
+    pub idle: Duration,
 }
 
 /// A point-in-time copy of the counters.
@@ -33,17 +60,56 @@ pub struct Counts {
 impl Default for Traffic {
     fn default() -> Traffic {
         Traffic {
+            is_encrypted: false,
+            created: Instant::now(),
             received: AtomicU64::new(0),
             sent: AtomicU64::new(0),
             completed: AtomicU64::new(0),
             micros: AtomicU64::new(0),
             micros_min: AtomicU64::new(u64::MAX),
             micros_max: AtomicU64::new(0),
+            last_micros: AtomicU64::new(0),
+            last_opcode: AtomicI32::new(0),
+            last_xid: AtomicI32::new(0),
+            last_zxid: AtomicU64::new(0),
+            last_response_ms: AtomicU64::new(0),
         }
     }
 }
 
 impl Traffic {
+    /// Creates the counters of one connection.
+    pub fn of_connection(is_encrypted: bool) -> Traffic {
+        Traffic { is_encrypted, ..Traffic::default() }
+    }
+
+    /// Records the header of a request.
+    pub fn record_request(&self, xid: i32, opcode: i32) {
+        self.last_opcode.store(opcode, Ordering::Relaxed);
+        // Pings and credentials have fixed, negative xids.
+        if xid >= 0 {
+            self.last_xid.store(xid, Ordering::Relaxed);
+        }
+    }
+
+    /// Records that responses up to `zxid` are being sent.
+    pub fn record_response(&self, zxid: u64) {
+        self.last_zxid.store(zxid, Ordering::Relaxed);
+        self.last_response_ms.store(self.created.elapsed().as_millis() as u64, Ordering::Relaxed);
+    }
+
+    /// Returns the last request and response.
+    pub fn last(&self) -> Last {
+        let responded = Duration::from_millis(self.last_response_ms.load(Ordering::Relaxed));
+        Last {
+            operation: abbreviation(self.last_opcode.load(Ordering::Relaxed)),
+            xid: self.last_xid.load(Ordering::Relaxed),
+            zxid: self.last_zxid.load(Ordering::Relaxed),
+            latency: self.last_micros.load(Ordering::Relaxed) / 1_000,
+            idle: self.created.elapsed().saturating_sub(responded),
+        }
+    }
+
     /// Counts a received frame.
     pub fn receive(&self) {
         self.received.fetch_add(1, Ordering::Relaxed);
@@ -57,6 +123,7 @@ impl Traffic {
     /// Records the latency of a completed request.
     pub fn record_latency(&self, after: Duration) {
         let micros = u64::try_from(after.as_micros()).unwrap_or(u64::MAX);
+        self.last_micros.store(micros, Ordering::Relaxed);
         self.completed.fetch_add(1, Ordering::Relaxed);
         self.micros.fetch_add(micros, Ordering::Relaxed);
         self.micros_min.fetch_min(micros, Ordering::Relaxed);
@@ -83,6 +150,36 @@ impl Traffic {
             latency_mean: mean,
             latency_max: load(&self.micros_max) / 1_000,
         }
+    }
+}
+
+fn abbreviation(code: i32) -> &'static str {
+    match code {
+        // The connection has sent only its connect request.
+        0 => "SESS",
+        opcode::PING => "PING",
+        opcode::CREATE | opcode::CREATE2 | opcode::CREATE_CONTAINER | opcode::CREATE_TTL => "CREA",
+        opcode::DELETE => "DELE",
+        opcode::EXISTS => "EXIS",
+        opcode::GET_DATA => "GETD",
+        opcode::SET_DATA => "SETD",
+        opcode::GET_ACL => "GETA",
+        opcode::SET_ACL => "SETA",
+        opcode::GET_CHILDREN | opcode::GET_CHILDREN2 => "GETC",
+        opcode::SYNC => "SYNC",
+        opcode::MULTI => "MULT",
+        opcode::MULTI_READ => "MLTR",
+        opcode::RECONFIG => "RECO",
+        opcode::SET_WATCHES => "SETW",
+        opcode::SET_WATCHES2 => "STW2",
+        opcode::ADD_WATCH => "ADDW",
+        opcode::CHECK_WATCHES => "CHKW",
+        opcode::REMOVE_WATCHES => "REMW",
+        opcode::GET_EPHEMERALS => "GETE",
+        opcode::GET_ALL_CHILDREN_NUMBER => "GETACN",
+        opcode::WHO_AM_I => "HOMI",
+        opcode::CLOSE_SESSION => "CLOS",
+        _ => "NA",
     }
 }
 

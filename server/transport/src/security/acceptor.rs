@@ -11,8 +11,10 @@ use std::time::Duration;
 
 use rustix::net::sockopt;
 use rustls::ServerConfig;
+use rustls::pki_types::UnixTime;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
@@ -20,9 +22,13 @@ use super::TlsMode;
 use super::certificates::Certificates;
 use super::metrics::{RejectedConnections, RejectionReason};
 use super::socket::Socket;
+use super::trust::{Remote, Trust};
 
 /// The timeout for a client's first byte. The client then has the same time to complete its TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a connection stays open after a failed handshake. Closing it while the client is sending would
+/// reset it, and the client would not read the alert that explains the failure.
+const LINGER: Duration = Duration::from_secs(1);
 /// The minimum interval between log messages about rejected connections. The metric still counts every
 /// rejection.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -76,6 +82,7 @@ fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
 pub struct Acceptor {
     port: Port,
     mode: TlsMode,
+    is_closed: bool,
     certificates: Option<Certificates>,
     rejections: RejectedConnections,
     logged_at: Arc<Mutex<Option<Instant>>>,
@@ -90,7 +97,12 @@ impl Acceptor {
         rejections: RejectedConnections,
     ) -> Acceptor {
         let mode = if certificates.is_some() { mode } else { TlsMode::Off };
-        Acceptor { port, mode, certificates, rejections, logged_at: Arc::default() }
+        Acceptor { port, mode, is_closed: false, certificates, rejections, logged_at: Arc::default() }
+    }
+
+    /// Makes the acceptor reject every connection if `is_closed`.
+    pub fn closed_if(self, is_closed: bool) -> Acceptor {
+        Acceptor { is_closed, ..self }
     }
 
     /// Performs the TLS handshake if needed. Returns `None` if the connection is rejected or closed.
@@ -109,11 +121,15 @@ impl Acceptor {
             // The connection was closed or timed out without sending data, as TCP health probes do.
             _ => return None,
         }
+        if self.is_closed {
+            self.reject(address, RejectionReason::Closed, "grpc_clients is false; use the admin socket");
+            return None;
+        }
         let speaks_tls = first[0] == TLS_HANDSHAKE;
         match (self.mode, speaks_tls.then(|| self.configuration()).flatten()) {
             (TlsMode::Off | TlsMode::Both, None) if !speaks_tls => Some(Socket::plain(stream, Some(address))),
-            (TlsMode::Both | TlsMode::Required, Some(configuration)) => {
-                self.handshake(stream, address, configuration).await
+            (TlsMode::Both | TlsMode::Required, Some((configuration, trust))) => {
+                self.handshake(stream, address, configuration, trust).await
             }
             (TlsMode::Required, _) => {
                 self.reject(
@@ -135,15 +151,16 @@ impl Acceptor {
         }
     }
 
-    fn configuration(&self) -> Option<Arc<ServerConfig>> {
-        let active = self.certificates.as_ref()?.active();
-        match self.port {
-            Port::Clients => Some(active.grpc.clone()),
-            Port::Members => active.members.as_ref().map(|(server, _)| server.clone()),
-            Port::Http => Some(active.http.clone()),
-            Port::Zookeeper => Some(active.zookeeper.clone()),
-            Port::Console => Some(active.console.clone()),
-        }
+    fn configuration(&self) -> Option<(Arc<ServerConfig>, watch::Receiver<Arc<Trust>>)> {
+        let (active, trust) = self.certificates.as_ref()?.for_connection();
+        let configuration = match self.port {
+            Port::Clients => &active.grpc,
+            Port::Members => &active.members.as_ref()?.0,
+            Port::Http => &active.http,
+            Port::Zookeeper => &active.zookeeper,
+            Port::Console => &active.console,
+        };
+        Some((configuration.clone(), trust))
     }
 
     async fn handshake(
@@ -151,13 +168,27 @@ impl Acceptor {
         stream: TcpStream,
         address: SocketAddr,
         configuration: Arc<ServerConfig>,
+        trust: watch::Receiver<Arc<Trust>>,
     ) -> Option<Socket> {
-        let why = match timeout(HANDSHAKE_TIMEOUT, TlsAcceptor::from(configuration).accept(stream)).await {
-            Ok(Ok(stream)) => return Some(Socket::tls(stream.into(), Some(address))),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "the TLS handshake timed out".to_owned(),
-        };
-        self.reject(address, RejectionReason::Handshake, &why);
+        let accepting = TlsAcceptor::from(configuration).accept(stream).into_fallible();
+        match timeout(HANDSHAKE_TIMEOUT, accepting).await {
+            Ok(Ok(stream)) => {
+                let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                let remote = match self.port {
+                    Port::Members => Remote::DialingPeer,
+                    Port::Clients => trust.borrow().classify(chain, UnixTime::now()),
+                    Port::Http | Port::Zookeeper | Port::Console => Remote::Client,
+                };
+                return Some(Socket::tls(stream.into(), Some(address), remote, trust));
+            }
+            Ok(Err((error, mut stream))) => {
+                self.reject(address, RejectionReason::Handshake, &error.to_string());
+                // The connection is rejected anyway, so errors do not matter.
+                let _ = stream.shutdown().await;
+                let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+            }
+            Err(_) => self.reject(address, RejectionReason::Handshake, "the TLS handshake timed out"),
+        }
         None
     }
 

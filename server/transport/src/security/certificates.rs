@@ -1,33 +1,36 @@
 //! The active TLS certificates, which are reloaded from their files while the member runs.
 //!
 //! The files are polled, not watched, because Kubernetes replaces a parent symlink, which raises no file
-//! event. New connections use the new certificates. If the new files are invalid, the previous certificates
-//! stay active.
+//! event. New connections use the new certificates, and open connections are verified against the new CAs and
+//! revocation lists. If the new files are invalid, the previous ones stay active.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use quorate_core::id::Timestamp;
-use rustls::crypto::{CryptoProvider, ring};
+use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::ClientCertVerifier;
+use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{
-    ClientConfig, ConfigBuilder, ConfigSide, RootCertStore, ServerConfig, WantsVerifier, WantsVersions,
-};
+use rustls::{ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, WantsVerifier, WantsVersions};
+use tokio::sync::watch;
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::ClientAuth;
 use super::files::{Contents, Material, TlsError, TlsFiles};
-use super::member_names::{MemberClientVerifier, MemberNames, MemberServerVerifier};
+use super::member_names::MemberNames;
 use super::metrics::CertificateMetrics;
-use super::names::Names;
+use super::trust::{Remote, Trust};
+use super::verifier::Verifier;
 use quorate_runtime::environment::Environment;
 
-/// How often the files are checked for changes.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// How often the files are checked for changes. A revocation takes effect within this time.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(3);
+/// If the wall clock jumps ahead by more than this many milliseconds, open connections are verified again,
+/// because their timers follow the monotonic clock.
+const CLOCK_JUMP_MS: i64 = 2_000;
 /// A certificate that expires within this many seconds is reported as a problem, because its renewal is
 /// overdue.
 const EXPIRY_WARNING_SECONDS: i64 = 7 * 24 * 3600;
@@ -52,6 +55,8 @@ struct Shared {
     files: TlsFiles,
     uses: Uses,
     active: RwLock<Arc<ActiveConfig>>,
+    /// The active CAs and revocation lists. Every connection that has a certificate is subscribed.
+    trust: watch::Sender<Arc<Trust>>,
     /// The error of the last reload, if it failed.
     reload_error: Mutex<Option<String>>,
     metrics: CertificateMetrics,
@@ -62,6 +67,8 @@ struct Shared {
 #[derive(Debug)]
 pub struct ActiveConfig {
     contents: Contents,
+    trust_contents: Contents,
+    trust: Arc<Trust>,
     /// The server configuration for gRPC clients.
     pub grpc: Arc<ServerConfig>,
     /// The server configuration for ZooKeeper clients.
@@ -76,15 +83,13 @@ pub struct ActiveConfig {
     pub members: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
     /// This member's certificate chain and key.
     pub own: Arc<CertifiedKey>,
-    /// The trusted CAs.
-    pub authorities: Option<Arc<RootCertStore>>,
+    /// The cryptography provider, with the enabled cipher suites.
+    pub provider: Arc<CryptoProvider>,
     /// When this member's certificate expires, in seconds since the Unix epoch.
     pub ends: i64,
     /// When the next CA certificate expires, in seconds since the Unix epoch. If all have expired, this is
     /// the most recent expiry.
     ca_expiry: Option<i64>,
-    /// The names and validity period of this member's certificate.
-    names: Names,
 }
 
 impl Certificates {
@@ -98,11 +103,17 @@ impl Certificates {
         metrics: CertificateMetrics,
         environment: Environment,
     ) -> Result<Certificates, TlsError> {
-        let active = build(&files, &uses, files.read()?, environment.wall_clock())?;
+        let active = build(&files, &uses, files.read()?, files.read_trust()?, environment.wall_clock())?;
         metrics.set_expiry(active.ends, active.ca_expiry);
+        if uses.clients && uses.members.is_some() && files.peer_authorities.is_none() {
+            tracing::warn!(
+                "every CA in tls_client_ca can also issue member certificates; set tls_peer_ca to a CA that signs only members"
+            );
+        }
         let shared = Shared {
             files,
             uses,
+            trust: watch::Sender::new(active.trust.clone()),
             active: RwLock::new(Arc::new(active)),
             reload_error: Mutex::default(),
             metrics,
@@ -114,6 +125,13 @@ impl Certificates {
     /// Returns the active configuration, for new connections.
     pub fn active(&self) -> Arc<ActiveConfig> {
         self.shared.active.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    /// Returns the active configuration, and a subscription to all later changes of the trusted certificates.
+    pub(super) fn for_connection(&self) -> (Arc<ActiveConfig>, watch::Receiver<Arc<Trust>>) {
+        // Subscribe first. A reload replaces the configuration before it notifies, so no change is missed.
+        let trust = self.shared.trust.subscribe();
+        (self.active(), trust)
     }
 
     /// Returns the problems that need an operator's attention: a failed reload, or a certificate at or near
@@ -131,13 +149,20 @@ impl Certificates {
         });
         let reload_error = reload_error
             .map(|reload_error| format!("{reload_error}; the previous certificate remains in use"));
-        reload_error.into_iter().chain(end).collect()
+        let overdue = active.trust.revocations.next_update.filter(|due| *due < now);
+        let overdue = overdue.map(|_| "a revocation list in tls_crl is overdue for an update".to_owned());
+        reload_error.into_iter().chain(end).chain(overdue).collect()
     }
 
     /// Reloads the files periodically until shutdown.
     pub async fn run_renewal(self) {
+        let started = Instant::now();
+        let clock_offset = || self.shared.environment.wall_clock().0 - started.elapsed().as_millis() as i64;
+        let mut offset = clock_offset();
         loop {
             sleep(RELOAD_INTERVAL).await;
+            let previous = std::mem::replace(&mut offset, clock_offset());
+            self.shared.trust.send_if_modified(|_| offset - previous > CLOCK_JUMP_MS);
             let reloading = self.clone();
             // Use a blocking thread, so that a hung file system does not stall the member.
             let Ok(reloaded) = spawn_blocking(move || reloading.reload()).await else { return };
@@ -154,23 +179,44 @@ impl Certificates {
     /// Reloads the files and activates their contents if they have changed.
     ///
     /// # Errors
-    /// The files are unreadable or invalid. The previous configuration stays active.
+    /// The files are unreadable or invalid. If only this member's own certificate is, new CAs and revocation
+    /// lists still take effect.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let contents = self.shared.files.read()?;
-        if contents == self.active().contents {
-            return Ok(());
+        let (active, trust_contents) = (self.active(), self.shared.files.read_trust()?);
+        let (contents, outcome) = match self.read_own(&active) {
+            Ok(contents) => (contents, Ok(())),
+            Err(error) => (active.contents.clone(), Err(error)),
+        };
+        let has_trust_changed = trust_contents != active.trust_contents;
+        if contents == active.contents && !has_trust_changed {
+            return outcome;
         }
-        let (files, now) = (&self.shared.files, self.shared.environment.wall_clock());
-        // Do not replace a valid certificate with one that has expired or is not valid yet. The next reload
-        // checks the new certificate again.
-        if files.check_time(&self.active().names, now).is_ok() {
-            files.check_time(&files.parse(&contents, &ring::default_provider())?.names, now)?;
-        }
-        let next = build(files, &self.shared.uses, contents, now)?;
+        let now = self.shared.environment.wall_clock();
+        let next = Arc::new(build(&self.shared.files, &self.shared.uses, contents, trust_contents, now)?);
         self.shared.metrics.set_expiry(next.ends, next.ca_expiry);
         tracing::info!(ends = next.ends, "reloaded the TLS certificate, key and CAs");
-        *self.shared.active.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
-        Ok(())
+        *self.shared.active.write().unwrap_or_else(PoisonError::into_inner) = next.clone();
+        if has_trust_changed {
+            self.shared.trust.send_replace(next.trust.clone());
+        }
+        outcome
+    }
+
+    /// Reads this member's own certificates and keys, and checks that they can replace the active ones.
+    fn read_own(&self, active: &ActiveConfig) -> Result<Contents, TlsError> {
+        let (files, now) = (&self.shared.files, self.shared.environment.wall_clock());
+        let contents = files.read()?;
+        if contents != active.contents {
+            for files in [files, &files.for_peers()] {
+                let next = files.parse(&contents, &active.provider)?;
+                // Do not replace a valid certificate with one that has expired or is not valid yet. The next
+                // reload checks the new certificate again.
+                if files.check_time(&files.parse(&active.contents, &active.provider)?.names, now).is_ok() {
+                    files.check_time(&next.names, now)?;
+                }
+            }
+        }
+        Ok(contents)
     }
 }
 
@@ -178,108 +224,112 @@ fn build(
     files: &TlsFiles,
     uses: &Uses,
     contents: Contents,
+    trust_contents: Contents,
     now: Timestamp,
 ) -> Result<ActiveConfig, TlsError> {
-    let provider = Arc::new(ring::default_provider());
-    let material = files.parse(&contents, &provider)?;
-    for warning in files.warnings(&material.names, now) {
+    let provider = Arc::new(files.cipher_suites.provider());
+    let peer_files = files.for_peers();
+    let (material, of_peers) = (files.parse(&contents, &provider)?, peer_files.parse(&contents, &provider)?);
+    let trust = Arc::new(Trust::parse(files, &trust_contents)?);
+    let mut warnings = files.warnings(&material.names, now);
+    if files.peer_identity.is_some() {
+        warnings.extend(peer_files.warnings(&of_peers.names, now));
+    }
+    for warning in warnings {
         tracing::warn!("{warning}");
     }
-    let of_clients = match (files.client_auth, &material.authorities) {
-        (ClientAuth::None, _) => None,
-        (_, None) if uses.clients => {
-            return Err(TlsError::NoAuthority(
-                "tls_client_ca: missing, and client certificates are enabled: set it to the file of the CAs that sign them, or \
-                 set tls_client_auth = \"none\"",
-            ));
-        }
-        (_, None) => None,
-        (client_auth, Some(authorities)) => {
-            Some(verifier(authorities, &provider, client_auth == ClientAuth::Want)?)
-        }
+    let client_cas = trust.client_ca_names().filter(|_| files.client_auth != ClientAuth::None);
+    if uses.clients && files.client_auth != ClientAuth::None && client_cas.is_none() {
+        return Err(TlsError::NoAuthority(
+            "tls_client_ca: missing, and client certificates are enabled: set it to the file of the CAs that sign them, or \
+             set tls_client_auth = \"none\"",
+        ));
+    }
+    let of_clients = |accepts_links| {
+        let mut verifier = Verifier::new(&trust, Remote::Client);
+        verifier.ca_names = client_cas.clone()?;
+        verifier.ca_names.extend(trust.link_ca_names().into_iter().filter(|_| accepts_links));
+        verifier.accepts_links = accepts_links;
+        verifier.is_optional = files.client_auth == ClientAuth::Want;
+        Some(verifier)
     };
-    let members = match (&uses.members, &material.authorities) {
-        (None, _) => None,
-        (Some(_), None) => {
-            return Err(TlsError::NoAuthority(
-                "tls_client_ca: missing, and members authenticate each other with TLS: set it to the file of the CAs that \
-                 sign their certificates",
-            ));
-        }
-        (Some(names), Some(authorities)) => {
-            let chain = verifier(authorities, &provider, false)?;
-            let accepting = MemberClientVerifier { names: names.clone(), chain };
-            if files.check_time(&material.names, now).is_ok() {
-                warn_if_rejected(&accepting, &material.own, files, now);
-            }
-            let calling = MemberServerVerifier {
-                names: names.clone(),
-                authorities: authorities.clone(),
-                provider: provider.clone(),
-            };
-            let mut client = versions(ClientConfig::builder_with_provider(provider.clone()))?
-                .dangerous()
-                .with_custom_certificate_verifier(Arc::new(calling))
-                .with_client_cert_resolver(Arc::new(own(&material)));
-            client.alpn_protocols = vec![b"h2".to_vec()];
-            let server = server(&material, &provider, Some(Arc::new(accepting)), &[b"h2"])?;
-            Some((server, Arc::new(client)))
-        }
-    };
+    let members =
+        uses.members.as_ref().map(|names| for_peers(&peer_files, &of_peers, names, &trust, &provider, now));
     // Find the next CA expiry. Skip expired certificates, because CA bundles often contain some that expired
     // long ago.
-    let ends = || material.ca_expiries.iter().copied();
+    let ends = || trust.ca_expiries.iter().chain(&material.ca_expiries).chain(&of_peers.ca_expiries).copied();
     let ca_expiry = ends().filter(|end| *end >= now.0 / 1000).min().or(ends().max());
     Ok(ActiveConfig {
-        grpc: server(&material, &provider, of_clients.clone(), &[b"h2"])?,
-        zookeeper: server(&material, &provider, of_clients.clone(), &[])?,
-        console: server(&material, &provider, of_clients, &[b"http/1.1"])?,
+        grpc: server(&material, &provider, of_clients(true), &[b"h2"])?,
+        zookeeper: server(&material, &provider, of_clients(false), &[])?,
+        console: server(&material, &provider, of_clients(false), &[b"http/1.1"])?,
         http: server(&material, &provider, None, &[b"http/1.1"])?,
-        members,
+        members: members.transpose()?,
         own: material.own.clone(),
-        authorities: material.authorities.clone(),
-        ends: material.names.valid.1,
+        provider,
+        ends: material.names.valid.1.min(of_peers.names.valid.1),
         ca_expiry,
-        names: material.names,
         contents,
+        trust_contents,
+        trust,
     })
 }
 
-/// Verifies this member's own certificate in the way that a peer with the same settings would. Logs a warning
-/// if peers would reject it.
-fn warn_if_rejected(accepting: &MemberClientVerifier, own: &CertifiedKey, files: &TlsFiles, now: Timestamp) {
-    let now = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
-    if let Err(error) = accepting.verify_client_cert(&own.cert[0], &own.cert[1..], now) {
+/// Builds the server and client configurations for connections between members.
+fn for_peers(
+    files: &TlsFiles,
+    material: &Material,
+    names: &MemberNames,
+    trust: &Arc<Trust>,
+    provider: &Arc<CryptoProvider>,
+    now: Timestamp,
+) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), TlsError> {
+    let (mut accepting, mut dialing) =
+        (Verifier::new(trust, Remote::DialingPeer), Verifier::new(trust, Remote::DialedPeer));
+    (accepting.member_names, dialing.member_names) = (Some(names.clone()), Some(names.clone()));
+    accepting.ca_names = trust.peer_ca_names().ok_or(TlsError::NoAuthority(
+        "tls_client_ca: missing, and members authenticate each other with TLS: set it or tls_peer_ca to the file of the \
+         CAs that sign their certificates",
+    ))?;
+    // Verify this member's own certificate in the way that a peer with the same settings would.
+    let unix_time = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
+    if files.check_time(&material.names, now).is_ok()
+        && let Err(error) = accepting.verify(&material.own.cert, unix_time)
+    {
+        let key = if files.peer_authorities.is_some() { "tls_peer_ca" } else { "tls_client_ca" };
         tracing::warn!(
-            "{}: other members will reject this certificate ({error}): use a member certificate signed by a CA in tls_client_ca",
+            "{}: other members will reject this certificate ({error}): use a member certificate signed by a CA in {key}",
             files.certificate.display()
         );
     }
-}
-
-fn verifier(
-    authorities: &Arc<RootCertStore>,
-    provider: &Arc<CryptoProvider>,
-    may_lack: bool,
-) -> Result<Arc<dyn ClientCertVerifier>, TlsError> {
-    let verifier = WebPkiClientVerifier::builder_with_provider(authorities.clone(), provider.clone());
-    let verifier = if may_lack { verifier.allow_unauthenticated() } else { verifier };
-    verifier.build().map_err(|error| TlsError::Rustls(error.to_string()))
+    let mut client = versions(ClientConfig::builder_with_provider(provider.clone()))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(dialing))
+        .with_client_cert_resolver(Arc::new(own(material)));
+    client.alpn_protocols = vec![b"h2".to_vec()];
+    client.resumption = Resumption::disabled();
+    Ok((server(material, provider, Some(accepting), &[b"h2"])?, Arc::new(client)))
 }
 
 fn server(
     material: &Material,
     provider: &Arc<CryptoProvider>,
-    verifier: Option<Arc<dyn ClientCertVerifier>>,
+    verifier: Option<Verifier>,
     protocols: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let builder = versions(ServerConfig::builder_with_provider(provider.clone()))?;
+    let verifies_clients = verifier.is_some();
     let builder = match verifier {
-        Some(verifier) => builder.with_client_cert_verifier(verifier),
+        Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
         None => builder.with_no_client_auth(),
     };
     let mut config = builder.with_cert_resolver(Arc::new(own(material)));
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    if verifies_clients {
+        // A resumed session would keep the certificate of its first handshake without verifying it again.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
     Ok(Arc::new(config))
 }
 

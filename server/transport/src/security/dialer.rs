@@ -17,6 +17,7 @@ use tower::Service;
 use super::TlsMode;
 use super::certificates::Certificates;
 use super::socket::Socket;
+use super::trust::Remote;
 
 /// Connects to members. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -55,12 +56,12 @@ impl Dialer {
     }
 
     async fn handshake(&self, stream: TcpStream, host: &str) -> io::Result<Socket> {
-        let active = self.certificates.as_ref().map(Certificates::active);
-        let members = active.as_ref().and_then(|active| active.members.as_ref());
-        let (_, configuration) = members.ok_or_else(|| io::Error::other("peer TLS is not configured"))?;
+        let not_configured = || io::Error::other("peer TLS is not configured");
+        let (active, trust) = self.certificates.as_ref().ok_or_else(not_configured)?.for_connection();
+        let (_, configuration) = active.members.as_ref().ok_or_else(not_configured)?;
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
         let stream = TlsConnector::from(configuration.clone()).connect(name, stream).await?;
-        Ok(Socket::tls(stream.into(), None))
+        Ok(Socket::tls(stream.into(), None, Remote::DialedPeer, trust))
     }
 }
 

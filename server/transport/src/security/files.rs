@@ -2,6 +2,8 @@
 //!
 //! Different text encodings and line endings are accepted. Every error names the file and the remedy.
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -13,23 +15,34 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use rustls::{Error, InconsistentKeys, RootCertStore};
+use rustls::{Error, InconsistentKeys};
 
 use super::ClientAuth;
+use super::cipher_suites::CipherSuites;
 use super::names::Names;
 
-/// The maximum size of a PEM file in bytes. For comparison, a browser's whole CA bundle is about 200 KiB.
-const FILE_BYTES_MAX: u64 = 1 << 20;
+/// The maximum size of a file in bytes. It allows for a revocation list with about 150,000 entries.
+const FILE_BYTES_MAX: u64 = 8 << 20;
 
-/// The paths of the TLS files, and the client authentication mode.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The paths of the TLS files, and the settings for their use.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsFiles {
     /// The member's certificate, followed by any intermediate certificates.
     pub certificate: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
-    /// The CAs that sign the certificates of clients and members.
+    /// The certificate and key for connections between members, if they differ from those above.
+    pub peer_identity: Option<(PathBuf, PathBuf)>,
+    /// The CAs that sign the certificates of clients.
     pub authorities: Option<PathBuf>,
+    /// The CAs that sign the certificates of members. If unset, the CAs of clients do.
+    pub peer_authorities: Option<PathBuf>,
+    /// A directory with the CAs of each linked cluster, in a file named `LINK.pem`.
+    pub link_authorities: Option<PathBuf>,
+    /// The certificate revocation lists.
+    pub revocations: Option<PathBuf>,
+    /// The enabled cipher suites.
+    pub cipher_suites: CipherSuites,
     /// Whether clients must present a certificate.
     pub client_auth: ClientAuth,
 }
@@ -63,48 +76,85 @@ pub enum TlsError {
     Rustls(String),
 }
 
-/// The raw contents of the TLS files.
+/// The raw contents of some TLS files, by path.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Contents {
-    certificate: Vec<u8>,
-    key: Vec<u8>,
-    authorities: Option<Vec<u8>>,
-}
+pub struct Contents(BTreeMap<PathBuf, Vec<u8>>);
 
-/// The files' contents, parsed.
+/// A certificate and its key, parsed.
 #[derive(Debug)]
 pub struct Material {
     /// The member's certificate chain and private key.
     pub own: Arc<CertifiedKey>,
     /// The names and validity period of the member's certificate.
     pub names: Names,
-    /// The trusted CAs.
-    pub authorities: Option<Arc<RootCertStore>>,
-    /// The expiry times of the CA and intermediate certificates, in seconds since the Unix epoch.
+    /// The expiry times of the intermediate certificates, in seconds since the Unix epoch.
     pub ca_expiries: Vec<i64>,
 }
 
+impl Contents {
+    /// Reads the files at `paths`.
+    pub(super) fn read(paths: &[PathBuf]) -> Result<Contents, TlsError> {
+        let files = paths.iter().map(|path| read(path).map(|contents| (path.clone(), contents)));
+        files.collect::<Result<_, _>>().map(Contents)
+    }
+
+    /// Returns the paths of the files.
+    pub(super) fn paths(&self) -> impl Iterator<Item = &Path> {
+        self.0.keys().map(PathBuf::as_path)
+    }
+
+    fn raw(&self, path: &Path) -> &[u8] {
+        self.0.get(path).map_or(&[], Vec::as_slice)
+    }
+
+    /// Returns a text file as UTF-8. A binary file is returned unchanged, so that an error can name its format.
+    pub(super) fn text(&self, path: &Path) -> Cow<'_, [u8]> {
+        let raw = self.raw(path);
+        let text = decode(raw).ok().filter(|text| text.contains("-----BEGIN"));
+        text.map_or(Cow::Borrowed(raw), |text| Cow::Owned(text.into_bytes()))
+    }
+}
+
 impl TlsFiles {
-    /// Reads the files.
+    /// Reads this member's own certificates and keys.
     ///
     /// # Errors
     /// A file is unreadable or too large.
     pub fn read(&self) -> Result<Contents, TlsError> {
-        Ok(Contents {
-            certificate: read(&self.certificate)?,
-            key: read(&self.key)?,
-            authorities: self.authorities.as_deref().map(read).transpose()?,
-        })
+        let peers = self.for_peers();
+        Contents::read(&[self.certificate.clone(), self.key.clone(), peers.certificate, peers.key])
     }
 
-    /// Parses the contents returned by [`TlsFiles::read`].
+    /// Returns these settings with the certificate and key for connections between members.
+    pub(super) fn for_peers(&self) -> TlsFiles {
+        let own = || (self.certificate.clone(), self.key.clone());
+        let (certificate, key) = self.peer_identity.clone().unwrap_or_else(own);
+        TlsFiles { certificate, key, ..self.clone() }
+    }
+
+    /// Parses the certificates in the file at `path`.
+    pub(super) fn certificates(
+        &self,
+        path: &Path,
+        contents: &Contents,
+    ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+        let text = contents.text(path);
+        let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+        found.ok().filter(|found| !found.is_empty()).ok_or_else(|| no_pem(path, &text, CERTIFICATE))
+    }
+
+    fn private_key(&self, contents: &Contents) -> Result<PrivateKeyDer<'static>, TlsError> {
+        let text = contents.text(&self.key);
+        PrivateKeyDer::from_pem_slice(&text).map_err(|_| no_pem(&self.key, &text, PRIVATE_KEY))
+    }
+
+    /// Parses the certificate and key in the contents returned by [`TlsFiles::read`].
     ///
     /// # Errors
     /// A file is invalid, or the key does not match the certificate.
     pub fn parse(&self, contents: &Contents, provider: &CryptoProvider) -> Result<Material, TlsError> {
-        let chain = certificates(&self.certificate, &contents.certificate)?;
-        let key = PrivateKeyDer::from_pem_slice(&contents.key)
-            .map_err(|_| no_pem(&self.key, &contents.key, PRIVATE_KEY))?;
+        let chain = self.certificates(&self.certificate, contents)?;
+        let key = self.private_key(contents)?;
         let key = provider.key_provider.load_private_key(key);
         let key = key.map_err(|error| at(&self.key, error.to_string()))?;
         let names = Names::of(&chain[0])
@@ -124,19 +174,8 @@ impl TlsFiles {
             return Err(TlsError::Mismatch { certificate, key, remedy });
         }
         let end = |certificate: &CertificateDer<'_>| Names::of(certificate).map(|names| names.valid.1);
-        let mut ca_expiries: Vec<i64> = own.cert[1..].iter().filter_map(end).collect();
-        let authorities = match (&self.authorities, &contents.authorities) {
-            (Some(path), Some(pem)) => {
-                let mut roots = RootCertStore::empty();
-                for certificate in certificates(path, pem)? {
-                    ca_expiries.extend(end(&certificate));
-                    roots.add(certificate).map_err(|error| at(path, error.to_string()))?;
-                }
-                Some(Arc::new(roots))
-            }
-            _ => None,
-        };
-        Ok(Material { own: Arc::new(own), names, authorities, ca_expiries })
+        let ca_expiries = own.cert[1..].iter().filter_map(end).collect();
+        Ok(Material { own: Arc::new(own), names, ca_expiries })
     }
 
     /// Checks that the certificate is within its validity period.
@@ -188,22 +227,15 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
             format!("the file has {bytes} bytes, but the limit is {FILE_BYTES_MAX}; is it the right file?"),
         ));
     }
-    let contents = std::fs::read(path).map_err(read_error)?;
-    // If the file is not text, return it unchanged, so that the error from PEM parsing can name its binary
-    // format.
-    Ok(decode(&contents).map_or(contents, String::into_bytes))
-}
-
-fn certificates(path: &Path, contents: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(contents).collect();
-    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| no_pem(path, contents, CERTIFICATE))
+    std::fs::read(path).map_err(read_error)
 }
 
 fn no_pem(path: &Path, contents: &[u8], expected: &str) -> TlsError {
     at(path, diagnose(&path.display().to_string(), contents, expected))
 }
 
-fn at(path: &Path, reason: impl Into<String>) -> TlsError {
+/// Returns an error about the file at `path`.
+pub(super) fn at(path: &Path, reason: impl Into<String>) -> TlsError {
     TlsError::File { path: path.into(), reason: reason.into() }
 }
 
@@ -228,12 +260,7 @@ mod tests {
     }
 
     fn parse(certificate: &Path, key: &Path) -> Result<Material, TlsError> {
-        let files = TlsFiles {
-            certificate: certificate.into(),
-            key: key.into(),
-            authorities: None,
-            client_auth: ClientAuth::None,
-        };
+        let files = TlsFiles { certificate: certificate.into(), key: key.into(), ..TlsFiles::default() };
         files.parse(&files.read()?, &rustls::crypto::ring::default_provider())
     }
 
@@ -281,8 +308,7 @@ mod tests {
     fn certificate_outside_its_validity_period_is_a_warning() {
         let directory = TestDir::new();
         let key = directory.write("key.pem", "");
-        let files =
-            TlsFiles { certificate: "own.pem".into(), key, authorities: None, client_auth: ClientAuth::None };
+        let files = TlsFiles { certificate: "own.pem".into(), key, ..TlsFiles::default() };
         let warnings = |begin, end| {
             files.warnings(&Names { valid: (begin, end), ..Names::default() }, Timestamp(2_000)).concat()
         };

@@ -1,5 +1,5 @@
 //! Dials linked clusters. With TLS, this member presents its own certificate as a client certificate. It
-//! trusts the CAs that are configured for the link or, if there are none, its own CAs.
+//! trusts the CAs that are stored with the link, else those in the link's file, else its own CAs.
 
 use std::io;
 use std::sync::Arc;
@@ -10,10 +10,13 @@ use rustls::pki_types::ServerName;
 use rustls::sign::SingleCertAndKey;
 use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::TlsConnector;
 
 use super::certificates::Certificates;
 use super::socket::Socket;
+use super::trust::{Remote, Trust};
+use super::verifier::Verifier;
 
 /// Connects to members of other clusters. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -34,29 +37,35 @@ impl LinkDialer {
     /// The address requires TLS, but no CA is configured or the TLS configuration is invalid.
     pub fn target(
         &self,
+        link: &str,
         address: &Uri,
         trusted: Option<RootCertStore>,
         server_name: &str,
     ) -> Result<LinkTarget, String> {
         let is_encrypted = address.scheme_str() == Some("https");
-        let configuration = is_encrypted.then(|| self.configuration(trusted)).transpose()?;
+        let tls = is_encrypted.then(|| self.tls(link, trusted)).transpose()?;
         let host = address.host().unwrap_or_default().trim_matches(['[', ']']).to_owned();
         let port = address.port_u16().unwrap_or_default();
         let name = if server_name.is_empty() { host.clone() } else { server_name.to_owned() };
-        Ok(LinkTarget { host, port, name, configuration })
+        Ok(LinkTarget { host, port, name, tls })
     }
 
-    fn configuration(&self, trusted: Option<RootCertStore>) -> Result<Arc<ClientConfig>, String> {
-        let active = self.certificates.as_ref().map(Certificates::active);
-        let trusted: Arc<RootCertStore> = trusted
-            .map(Arc::new)
-            .or_else(|| active.as_ref().and_then(|active| active.authorities.clone()))
-            .ok_or(
-                "no CA is configured to verify the linked cluster; run: quorate link create … --tls-ca FILE --replace",
-            )?;
-        let provider = Arc::new(ring::default_provider());
+    fn tls(&self, link: &str, trusted: Option<RootCertStore>) -> Result<LinkTls, String> {
+        let (active, trust) = self.certificates.as_ref().map(Certificates::for_connection).unzip();
+        let trust = trust.unwrap_or_else(|| watch::channel(Arc::default()).1);
+        let current = trust.borrow().clone();
+        if trusted.is_none() && current.exporter_authorities(link).is_none() {
+            return Err(
+                "no CA is configured to verify the linked cluster; run: quorate link create … --tls-ca FILE --replace".into(),
+            );
+        }
+        let remote = Remote::Exporter { link: link.to_owned(), authorities: trusted.map(Arc::new) };
+        let provider =
+            active.as_ref().map_or_else(|| ring::default_provider().into(), |active| active.provider.clone());
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.map_err(|error| error.to_string())?.with_root_certificates(trusted);
+        let builder = builder.map_err(|error| error.to_string())?.dangerous();
+        let builder =
+            builder.with_custom_certificate_verifier(Arc::new(Verifier::new(&current, remote.clone())));
         let mut configuration = match active {
             Some(active) => {
                 let own = SingleCertAndKey::from((*active.own).clone());
@@ -65,8 +74,15 @@ impl LinkDialer {
             None => builder.with_no_client_auth(),
         };
         configuration.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Arc::new(configuration))
+        Ok(LinkTls { configuration: Arc::new(configuration), remote, trust })
     }
+}
+
+#[derive(Clone, Debug)]
+struct LinkTls {
+    configuration: Arc<ClientConfig>,
+    remote: Remote,
+    trust: watch::Receiver<Arc<Trust>>,
 }
 
 /// The address and TLS settings of a member of a linked cluster. Cheap to clone.
@@ -77,7 +93,7 @@ pub struct LinkTarget {
     /// The name that the server's certificate must contain.
     name: String,
     /// The TLS configuration, or `None` for plaintext.
-    configuration: Option<Arc<ClientConfig>>,
+    tls: Option<LinkTls>,
 }
 
 impl LinkTarget {
@@ -88,9 +104,11 @@ impl LinkTarget {
     pub async fn connect(self) -> io::Result<Socket> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
-        let Some(configuration) = self.configuration else { return Ok(Socket::plain(stream, None)) };
+        let Some(LinkTls { configuration, remote, trust }) = self.tls else {
+            return Ok(Socket::plain(stream, None));
+        };
         let name = ServerName::try_from(self.name).map_err(io::Error::other)?;
         let stream = TlsConnector::from(configuration).connect(name, stream).await?;
-        Ok(Socket::tls(stream.into(), None))
+        Ok(Socket::tls(stream.into(), None, remote, trust))
     }
 }

@@ -1,18 +1,11 @@
 //! Verifies that a certificate belongs to a member of this cluster.
 //!
-//! The CA's signature is not enough, because the CA also signs client certificates. By default a member's
+//! The CA's signature is not enough, because the CA may also sign client certificates. By default a member's
 //! certificate must contain `spiffe://TRUST-DOMAIN/quorate/CLUSTER/member/ID`. `tls_peer_names` configures
 //! other names.
 
-use std::sync::Arc;
-
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, SignatureScheme};
+use rustls::Error;
+use rustls::pki_types::CertificateDer;
 
 use super::names::Names;
 
@@ -25,6 +18,11 @@ impl MemberNames {
     /// Returns the default pattern for the members of cluster `name`.
     pub fn of_cluster(name: &str) -> MemberNames {
         MemberNames(vec![format!("spiffe://*/quorate/{name}/member/*")])
+    }
+
+    /// Accepts every certificate. Use it only with a CA that signs nothing but members.
+    pub fn any() -> MemberNames {
+        MemberNames(Vec::new())
     }
 
     /// Parses a comma-separated list of patterns.
@@ -41,11 +39,14 @@ impl MemberNames {
         }
     }
 
-    fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+    /// Rejects a certificate whose names match no pattern.
+    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let names = Names::of(certificate).unwrap_or_default();
         let is_known = |name: &String, between| self.0.iter().any(|pattern| matches(pattern, name, between));
         let uris = names.uris.iter().any(|uri| is_known(uri, '/'));
-        if uris || names.hosts.iter().any(|host| !host.contains('*') && is_known(host, '.')) {
+        let hosts = names.hosts.iter().any(|host| !host.contains('*') && is_known(host, '.'));
+        let addresses = names.addresses.iter().any(|address| self.0.contains(&address.to_string()));
+        if self.0.is_empty() || uris || hosts || addresses {
             return Ok(());
         }
         let shown = [&names.uris[..], &names.hosts].concat().join(", ");
@@ -75,103 +76,6 @@ fn part_matches(pattern: &str, part: &str) -> bool {
         Some((first, last)) => {
             part.len() > first.len() + last.len() && part.starts_with(first) && part.ends_with(last)
         }
-    }
-}
-
-/// A client certificate verifier that accepts only members.
-#[derive(Debug)]
-pub(super) struct MemberClientVerifier {
-    pub names: MemberNames,
-    /// Verifies the certificate chain.
-    pub chain: Arc<dyn ClientCertVerifier>,
-}
-
-impl ClientCertVerifier for MemberClientVerifier {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let verified = self.chain.verify_client_cert(own, others, now)?;
-        self.names.check(own)?;
-        Ok(verified)
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain.verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
-    }
-}
-
-/// A server certificate verifier that accepts only members. It matches the certificate against the member
-/// name patterns instead of the dialed address, because members' addresses can change.
-#[derive(Debug)]
-pub(super) struct MemberServerVerifier {
-    pub names: MemberNames,
-    pub authorities: Arc<RootCertStore>,
-    pub provider: Arc<CryptoProvider>,
-}
-
-impl ServerCertVerifier for MemberServerVerifier {
-    fn verify_server_cert(
-        &self,
-        own: &CertificateDer<'_>,
-        others: &[CertificateDer<'_>],
-        _address: &ServerName<'_>,
-        _ocsp: &[u8],
-        now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
-        let algorithms = self.provider.signature_verification_algorithms.all;
-        let parsed = ParsedCertificate::try_from(own)?;
-        verify_server_cert_signed_by_trust_anchor(&parsed, &self.authorities, others, now, algorithms)?;
-        self.names.check(own)?;
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, certificate, signed, algorithms)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signed, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
     }
 }
 

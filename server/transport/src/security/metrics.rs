@@ -13,6 +13,8 @@ pub enum RejectionReason {
     NoTls,
     /// The TLS handshake failed, for example because the client's certificate was invalid or missing.
     Handshake,
+    /// The port accepts no clients.
+    Closed,
 }
 
 impl RejectionReason {
@@ -21,6 +23,7 @@ impl RejectionReason {
             RejectionReason::PlainText => "plain_text",
             RejectionReason::NoTls => "tls_at_plain_port",
             RejectionReason::Handshake => "handshake",
+            RejectionReason::Closed => "closed",
         }
     }
 }

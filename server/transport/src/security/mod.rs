@@ -1,7 +1,9 @@
 //! TLS and certificate-based authentication.
 //!
 //! - [`files`]: reads the PEM files of the certificate, the key and the CAs;
-//! - [`certificates`]: the active TLS configuration, and its reloading;
+//! - [`trust`]: the CAs of clients, members and links; [`revocation`]: revoked certificates;
+//! - [`certificates`]: the active TLS configuration, and its reloading; [`cipher_suites`]: what it may use;
+//! - `verifier`: checks certificates during handshakes; `validity`: checks them while a connection is open;
 //! - [`names`]: extracts the subject and alternative names of a certificate;
 //! - [`member_names`]: verifies that a certificate belongs to a member of this cluster;
 //! - [`acceptor`]: accepts connections with or without TLS; [`socket`]: an established connection;
@@ -13,6 +15,7 @@
 
 pub mod acceptor;
 pub mod certificates;
+pub mod cipher_suites;
 pub mod development;
 pub mod dialer;
 pub mod files;
@@ -20,7 +23,11 @@ pub mod link_dialer;
 pub mod member_names;
 pub mod metrics;
 pub mod names;
+pub mod revocation;
 pub mod socket;
+pub mod trust;
+mod validity;
+mod verifier;
 
 /// Whether a port accepts TLS connections, plaintext connections, or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]

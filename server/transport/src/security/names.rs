@@ -2,7 +2,7 @@
 //!
 //! This module verifies nothing. rustls validates the certificate chain first.
 
-use std::time::Duration;
+use std::net::IpAddr;
 
 use quorate_core::acl::{ID_BYTES_MAX, Identity};
 use x509_parser::asn1_rs::{Any, Tag, ToDer};
@@ -21,22 +21,26 @@ pub struct Names {
     pub uris: Vec<String>,
     /// The DNS subject alternative names.
     pub hosts: Vec<String>,
+    /// The IP address subject alternative names.
+    pub addresses: Vec<IpAddr>,
     /// The `notBefore` and `notAfter` times, in seconds since the Unix epoch.
     pub valid: (i64, i64),
-    /// The time from when the certificate was parsed until it expires.
-    pub left: Option<Duration>,
 }
 
 impl Names {
     /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn of(certificate: &[u8]) -> Option<Names> {
         let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
-        let (mut uris, mut hosts) = (Vec::new(), Vec::new());
+        let (mut uris, mut hosts, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
         if let Ok(Some(names)) = certificate.subject_alternative_name() {
             for name in &names.value.general_names {
                 match name {
                     GeneralName::URI(uri) => uris.push((*uri).to_owned()),
                     GeneralName::DNSName(host) => hosts.push((*host).to_owned()),
+                    GeneralName::IPAddress(bytes) => {
+                        addresses.extend(<[u8; 4]>::try_from(*bytes).map(IpAddr::from));
+                        addresses.extend(<[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+                    }
                     _ => {}
                 }
             }
@@ -46,8 +50,8 @@ impl Names {
             subject: subject(certificate.subject()),
             uris,
             hosts,
+            addresses,
             valid: (validity.not_before.timestamp(), validity.not_after.timestamp()),
-            left: validity.time_to_expiration().and_then(|left| left.try_into().ok()),
         })
     }
 

@@ -5,17 +5,17 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::acl::Identity;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::sync::OwnedSemaphorePermit;
-use tokio::time::{Sleep, sleep};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio_rustls::TlsStream;
 
 use super::names::Names;
+use super::trust::{Remote, Trust};
+use super::validity::Validity;
 
 /// The remote end of a connection. It is attached to every request on that connection.
 #[derive(Clone, Debug, Default)]
@@ -24,6 +24,13 @@ pub struct Caller {
     pub address: Option<SocketAddr>,
     /// The identities that the connection has authenticated, normally by its certificate.
     pub authenticated: Arc<[Identity]>,
+}
+
+impl Caller {
+    /// Returns the name of the linked cluster, if the remote end has a certificate from a link's CA.
+    pub fn link(&self) -> Option<&str> {
+        self.authenticated.iter().find(|identity| identity.scheme == "link").map(|link| link.id.as_str())
+    }
 }
 
 /// A TCP, TLS or Unix socket connection and its [`Caller`].
@@ -36,8 +43,8 @@ pub struct Socket {
     pub lacks_tls: bool,
     /// The client's permit from the connection limit, released on drop.
     pub permit: Option<OwnedSemaphorePermit>,
-    /// A timer that fires when the remote end's certificate expires. After that, every read fails.
-    end: Option<Pin<Box<Sleep>>>,
+    /// Fails every read and write once the remote end's certificate is no longer trusted.
+    validity: Option<Box<Validity>>,
     /// Bytes that were already read and are returned again by the next read.
     put_back: Bytes,
 }
@@ -58,23 +65,33 @@ impl Socket {
             caller,
             lacks_tls: false,
             permit: None,
-            end: None,
+            validity: None,
             put_back: Bytes::new(),
         }
     }
 
-    /// Wraps a TLS connection and extracts the identities from the remote end's certificate.
-    pub fn tls(stream: TlsStream<TcpStream>, address: Option<SocketAddr>) -> Socket {
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let names = shown.map(|certificate| Names::of(certificate).unwrap_or_default());
-        let authenticated = names.as_ref().map(Names::identities).unwrap_or_default().into();
-        let left = names.map(|names| names.left.unwrap_or(Duration::ZERO));
+    /// Wraps a TLS connection whose handshake has verified the remote end as `remote`, and extracts the
+    /// identities from its certificate. The names in a linked cluster's certificate mean nothing in this
+    /// cluster, so such a caller has only the link's identity.
+    pub(super) fn tls(
+        stream: TlsStream<TcpStream>,
+        address: Option<SocketAddr>,
+        remote: Remote,
+        trust: watch::Receiver<Arc<Trust>>,
+    ) -> Socket {
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let authenticated = match (&remote, chain.first()) {
+            (Remote::Importer(link), _) => [Identity::of_link(link)].into(),
+            (_, Some(own)) => Names::of(own).unwrap_or_default().identities().into(),
+            (_, None) => Arc::default(),
+        };
+        let validity = (!chain.is_empty()).then(|| Box::new(Validity::new(remote, chain, trust)));
         Socket {
             stream: Stream::Tls(Box::new(stream)),
             caller: Caller { address, authenticated },
             lacks_tls: false,
             permit: None,
-            end: left.map(|left| Box::pin(sleep(left))),
+            validity,
             put_back: Bytes::new(),
         }
     }
@@ -88,7 +105,7 @@ impl Socket {
             caller,
             lacks_tls: false,
             permit: None,
-            end: None,
+            validity: None,
             put_back: Bytes::new(),
         }
     }
@@ -124,13 +141,8 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if let Some(end) = &mut self.end
-            && end.as_mut().poll(context).is_ready()
-        {
-            return Poll::Ready(Err(io::Error::new(
-                io::ErrorKind::TimedOut,
-                "the remote end's certificate has expired",
-            )));
+        if let Some(validity) = &mut self.validity {
+            validity.check_and_watch(context)?;
         }
         if !self.put_back.is_empty() {
             let length = self.put_back.len().min(buffer.remaining());
@@ -151,6 +163,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.validity.as_deref_mut().map_or(Ok(()), Validity::check)?;
         match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
@@ -163,6 +176,7 @@ impl AsyncWrite for Socket {
         context: &mut Context<'_>,
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.validity.as_deref_mut().map_or(Ok(()), Validity::check)?;
         match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, bytes),

@@ -1,0 +1,129 @@
+//! Decides who may change what this cluster exports to linked clusters, and what those may add to it.
+//!
+//! An export is an ordinary node, but it acts on a service or on configuration values that are stored
+//! elsewhere. So every write of such a node also needs the right to change what it exports.
+
+use quorate_core::acl::{self, Identity, Permissions};
+use quorate_core::command::Operation;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::registry::ServiceName;
+use quorate_core::registry::configuration::ROOT as CONFIGURATION;
+use quorate_core::registry::layout::{self, RegistryPath};
+use quorate_core::reply::ReadResult;
+use quorate_core::request::ReadRequest;
+use quorate_core::roles::Role;
+
+use crate::Coordinator;
+
+/// The parent of the nodes `TO/PREFIX`, which record the configuration that is exported.
+pub const CONFIGURATION_EXPORTS: &str = "/quorate/config-exports";
+
+/// Returns whether `name` is the configuration value `prefix`, or one of the values `prefix.*`.
+pub fn is_under(name: &str, prefix: &str) -> bool {
+    name.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
+}
+
+impl Coordinator {
+    /// Returns whether roles and ACLs let these identities add instances to a service.
+    pub fn may_add_instances(&self, service: &ServiceName, identities: &[Identity]) -> bool {
+        let acl_permits = |path: &str| self.acl_permits(path, Permissions::CREATE, identities);
+        let namespace = format!("{}/{}", layout::ROOT, service.namespace());
+        let nearest = [service.path().as_str(), &namespace, layout::ROOT].into_iter().find_map(acl_permits);
+        self.roles_permit(&service.instances_path(), Permissions::CREATE, identities)
+            && acl_permits(&service.instances_path()) != Some(false)
+            && nearest != Some(false)
+    }
+
+    /// Returns whether roles and ACLs let these identities create the configuration value `name`.
+    pub fn may_create_value(&self, name: &str, identities: &[Identity]) -> bool {
+        self.roles_permit(&format!("{CONFIGURATION}/{name}"), Permissions::CREATE, identities)
+            && self.acl_permits(CONFIGURATION, Permissions::CREATE, identities) != Some(false)
+    }
+
+    /// Returns whether roles grant these identities one of the `requested` permissions on a path.
+    pub fn roles_permit(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
+        self.with_state(|state| state.check_role_permissions(path, requested, identities).is_ok())
+    }
+
+    /// Rejects a write that starts or stops an export of something that the caller may not change. Admins may
+    /// change all exports.
+    pub(super) fn authorize_export_changes(
+        &self,
+        operation: &Operation,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        operation.paths().try_for_each(|path| self.authorize_export(path, identities))?;
+        let Operation::DeleteRecursive { path, .. } = operation else { return Ok(()) };
+        let is_deleted = |node: &str| is_within(node, path);
+        if !is_deleted(CONFIGURATION_EXPORTS) && !is_within(path, CONFIGURATION_EXPORTS) {
+            return Ok(());
+        }
+        let exports =
+            self.child_paths(CONFIGURATION_EXPORTS).into_iter().flat_map(|to| self.child_paths(&to));
+        exports
+            .filter(|export| is_deleted(export))
+            .try_for_each(|export| self.authorize_export(&export, identities))
+    }
+
+    fn authorize_export(&self, path: &str, identities: &[Identity]) -> Result<(), Error> {
+        if !path.starts_with("/quorate/") || !path.contains("exports/") {
+            return Ok(());
+        }
+        let below = path.strip_prefix(CONFIGURATION_EXPORTS).and_then(|rest| rest.strip_prefix('/'));
+        let closed = match (below.and_then(|below| below.split_once('/')), layout::classify(path)) {
+            (Some((_, prefix)), _) => (!self.may_change_values(prefix, identities))
+                .then(|| format!("the configuration {prefix} and all values below it")),
+            (_, RegistryPath::Export(service, _)) => {
+                (!self.may_add_instances(&service, identities)).then(|| format!("the service {service}"))
+            }
+            _ => None,
+        };
+        match closed.filter(|_| !self.with_state(|state| state.has_role(identities, Role::Admin))) {
+            Some(closed) => {
+                let detail =
+                    format!("changing this export needs the role admin, or the right to change {closed}");
+                Err(Error::new(ErrorKind::NoAuth, detail))
+            }
+            None => Ok(()),
+        }
+    }
+
+    fn may_change_values(&self, prefix: &str, identities: &[Identity]) -> bool {
+        let prefix = format!("{CONFIGURATION}/{prefix}");
+        let values = self.child_paths(CONFIGURATION).into_iter().filter(|value| is_under(value, &prefix));
+        values.chain([prefix.clone()]).all(|path| {
+            self.roles_permit(&path, Permissions::WRITE, identities)
+                && self.acl_permits(&path, Permissions::WRITE, identities) != Some(false)
+        })
+    }
+
+    /// Returns whether a node's ACL grants a permission, or `None` if the node does not exist.
+    fn acl_permits(&self, path: &str, requested: Permissions, identities: &[Identity]) -> Option<bool> {
+        match self.read_as_superuser(&ReadRequest::GetAcl { path: path.into() }) {
+            Ok(ReadResult::Acl { acl, .. }) => Some(acl::permits(&acl, requested, identities)),
+            _ => None,
+        }
+    }
+
+    fn child_paths(&self, path: &str) -> Vec<String> {
+        let (after, watch) = (None, None);
+        let list = ReadRequest::List {
+            path: path.into(),
+            after,
+            limit: 0,
+            with_stat: false,
+            with_data: false,
+            watch,
+        };
+        match self.read_as_superuser(&list) {
+            Ok(ReadResult::Children { children, .. }) => {
+                children.iter().map(|child| format!("{path}/{}", child.name)).collect()
+            }
+            _ => Vec::new(),
+        }
+    }
+}
+
+fn is_within(path: &str, root: &str) -> bool {
+    path.strip_prefix(root.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+}

@@ -1,0 +1,59 @@
+//! Confines a linked cluster to `Links.Follow`.
+//!
+//! A certificate from a link's CA passes the TLS handshake of the client port. Without this layer, its holder
+//! could use everything that is open to all clients.
+
+use std::future::{Ready, ready};
+use std::task::{Context, Poll};
+
+use futures_util::future::Either;
+use http::{Request, Response};
+use quorate_core::error::{Error, ErrorKind};
+use tower::{Layer, Service};
+
+use super::caller::to_status;
+use quorate_transport::security::socket::Caller;
+
+const FOLLOW: &str = "/quorate.v1.Links/Follow";
+
+/// The layer that rejects all other calls of linked clusters.
+#[derive(Clone, Copy)]
+pub(super) struct ConfineLinks;
+
+impl<S> Layer<S> for ConfineLinks {
+    type Service = Confined<S>;
+
+    fn layer(&self, inner: S) -> Confined<S> {
+        Confined(inner)
+    }
+}
+
+/// A service that linked clusters can use only to follow their exports.
+#[derive(Clone)]
+pub(super) struct Confined<S>(S);
+
+impl<S, In, Out> Service<Request<In>> for Confined<S>
+where
+    S: Service<Request<In>, Response = Response<Out>>,
+    Out: Default,
+{
+    type Response = Response<Out>;
+    type Error = S::Error;
+    type Future = Either<S::Future, Ready<Result<Response<Out>, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<In>) -> Self::Future {
+        match request.extensions().get::<Caller>().and_then(Caller::link) {
+            Some(link) if request.uri().path() != FOLLOW => {
+                let detail = format!(
+                    "a certificate from the CA of link {link} may only import what is exported to it"
+                );
+                Either::Right(ready(Ok(to_status(Error::new(ErrorKind::NoAuth, detail)).into_http())))
+            }
+            _ => Either::Left(self.0.call(request)),
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! Runs a connection's SASL exchange, and rejects the requests of clients that must authenticate and have not.
+
+use std::sync::atomic::Ordering;
+
+use bytes::{Bytes, BytesMut};
+use quorate_core::acl::{ID_BYTES_MAX, Identity};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_proto::zookeeper::jute::put_buffer;
+use quorate_proto::zookeeper::records::{begin_frame, end_frame, put_reply_header};
+
+use super::ZooKeeperFrontend;
+use super::requests::{DecodedRequest, ResponseType};
+use quorate_coordination::auth::merge_identities;
+use quorate_transport::security::socket::Caller;
+
+/// ZooKeeper's error code for a client that lacks a required identity.
+const AUTHENTICATION_REQUIRED: i32 = -124;
+
+/// A response that is decided when its request is read.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SaslReply {
+    code: i32,
+    token: Option<Bytes>,
+}
+
+impl SaslReply {
+    /// Returns whether the connection closes after this response.
+    pub(super) fn is_failure(&self) -> bool {
+        self.code != 0
+    }
+
+    /// Encodes the response. The Java client reads a token even after an error code.
+    pub(super) fn put(&self, out: &mut BytesMut, xid: i32) {
+        let frame = begin_frame(out);
+        put_reply_header(out, xid, 0, self.code);
+        put_buffer(out, self.token.as_deref());
+        end_frame(out, frame);
+    }
+}
+
+impl ZooKeeperFrontend {
+    /// Returns the request unchanged, or a rejection that closes the connection if the client has not
+    /// authenticated as the settings require.
+    pub(super) fn require_authentication(
+        &self,
+        identities: &[Identity],
+        request: (DecodedRequest, ResponseType),
+    ) -> (DecodedRequest, ResponseType) {
+        let required = &self.settings.required_schemes;
+        if required.is_empty()
+            || matches!(request.0, DecodedRequest::Auth { .. } | DecodedRequest::Sasl(_))
+            || identities.iter().any(|identity| required.contains(&identity.scheme))
+        {
+            return request;
+        }
+        let reason = format!("the client must authenticate with {}", required.join(" or "));
+        self.record_failure(identities, &reason);
+        let reply = SaslReply { code: AUTHENTICATION_REQUIRED, token: None };
+        (DecodedRequest::Rejected(Error::new(ErrorKind::AuthFailed, reason), true), ResponseType::Sasl(reply))
+    }
+
+    /// Handles a SASL request. Returns the response, and the identities that it has added to `known`.
+    pub(super) async fn sasl(
+        &mut self,
+        known: &mut Vec<Identity>,
+        token: Bytes,
+    ) -> (SaslReply, Vec<Identity>) {
+        match self.sasl_step(known, token).await {
+            Ok((token, added)) => (SaslReply { code: 0, token }, added),
+            Err(reason) => {
+                self.record_failure(known, &format!("SASL authentication failed: {reason}"));
+                let is_required = self.settings.required_schemes.iter().any(|scheme| scheme == "sasl");
+                let code = if is_required {
+                    AUTHENTICATION_REQUIRED
+                } else {
+                    ErrorKind::AuthFailed.zookeeper_code()
+                };
+                (SaslReply { code, token: None }, Vec::new())
+            }
+        }
+    }
+
+    async fn sasl_step(
+        &mut self,
+        known: &mut Vec<Identity>,
+        token: Bytes,
+    ) -> Result<(Option<Bytes>, Vec<Identity>), String> {
+        let step = self.exchange.step(&self.settings.sasl, &self.environment, &token)?;
+        if self.settings.sasl.is_empty() {
+            self.record_failure(
+                known,
+                "the client uses SASL, but zookeeper_jaas_file configures no mechanism",
+            );
+        }
+        let Some(name) = step.name else { return Ok((step.token, Vec::new())) };
+        // Members of release 0.2.0 ignore a `sasl` line in a role, so they would apply this client's writes
+        // differently.
+        let version = self.coordinator.with_state(|state| state.cluster_version());
+        if version.supports_roles() && !version.supports_sasl() {
+            return Err(
+                "the current cluster version does not support SASL; run: quorate cluster upgrade".into()
+            );
+        }
+        if name.len() > ID_BYTES_MAX {
+            return Err(format!("the name has more than {ID_BYTES_MAX} bytes"));
+        }
+        let authenticated = [Identity { scheme: "sasl".into(), id: name }].into();
+        // This adds the superuser, if `super_identities` names the client.
+        let added = self.authenticator.connection_identities(&Caller { authenticated, ..Caller::default() });
+        merge_identities(known, &added).map_err(|error| error.detail)?;
+        Ok((step.token, added))
+    }
+
+    /// Counts a failed authentication, and logs it unless many have failed.
+    fn record_failure(&self, identities: &[Identity], reason: &str) {
+        let count = self.failed_authentications.fetch_add(1, Ordering::Relaxed) + 1;
+        if count <= LOGGED_FAILURES || count.is_multiple_of(LOGGED_FAILURES) {
+            let address =
+                identities.iter().find(|identity| identity.scheme == "ip").map_or("", |ip| ip.id.as_str());
+            tracing::warn!(address, count, "a ZooKeeper client did not authenticate: {reason}");
+        }
+    }
+}
+
+/// After this many failures, only one in this many is logged.
+const LOGGED_FAILURES: u64 = 100;

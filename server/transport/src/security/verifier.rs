@@ -1,0 +1,138 @@
+//! Applies [`Trust`] and the checks of names during TLS handshakes.
+
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_name;
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+use super::member_names::MemberNames;
+use super::trust::{Remote, Trust};
+
+/// Verifies the certificate of a connection's remote end.
+#[derive(Debug)]
+pub(super) struct Verifier {
+    trust: Arc<Trust>,
+    remote: Remote,
+    algorithms: WebPkiSupportedAlgorithms,
+    /// The names that a member's certificate must match. They replace the check of the dialed host, because
+    /// members' addresses can change.
+    pub member_names: Option<MemberNames>,
+    /// Whether linked clusters may connect too.
+    pub accepts_links: bool,
+    /// Whether clients may connect without a certificate.
+    pub is_optional: bool,
+    /// The CAs that are named to clients, so that they can choose a certificate.
+    pub ca_names: Vec<DistinguishedName>,
+}
+
+impl Verifier {
+    /// Creates a verifier that requires a certificate of this kind of remote end.
+    pub fn new(trust: &Arc<Trust>, remote: Remote) -> Verifier {
+        Verifier {
+            trust: trust.clone(),
+            remote,
+            algorithms: ring::default_provider().signature_verification_algorithms,
+            member_names: None,
+            accepts_links: false,
+            is_optional: false,
+            ca_names: Vec::new(),
+        }
+    }
+
+    /// Verifies a chain, and the names in it if it must belong to a member.
+    pub fn verify(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
+        let remote = if self.accepts_links { self.trust.classify(chain, now) } else { self.remote.clone() };
+        self.trust.verify(&remote, chain, now)?;
+        self.member_names.as_ref().zip(chain.first()).map_or(Ok(()), |(names, own)| names.check(own))
+    }
+}
+
+fn chain<'a>(own: &'a CertificateDer<'_>, others: &'a [CertificateDer<'_>]) -> Vec<CertificateDer<'a>> {
+    let others = others.iter().map(AsRef::as_ref);
+    std::iter::once(own.as_ref()).chain(others).map(CertificateDer::from).collect()
+}
+
+impl ClientCertVerifier for Verifier {
+    fn client_auth_mandatory(&self) -> bool {
+        !self.is_optional
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.ca_names
+    }
+
+    fn verify_client_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.verify(&chain(own, others), now).map(|()| ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
+
+impl ServerCertVerifier for Verifier {
+    fn verify_server_cert(
+        &self,
+        own: &CertificateDer<'_>,
+        others: &[CertificateDer<'_>],
+        host: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.verify(&chain(own, others), now)?;
+        if self.member_names.is_none() {
+            verify_server_name(&ParsedCertificate::try_from(own)?, host)?;
+        }
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.algorithms.supported_schemes()
+    }
+}
