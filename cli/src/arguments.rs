@@ -210,6 +210,7 @@ pub enum Command {
     Bench(commands::bench::BenchArguments),
     Import(commands::mirror::ImportArguments),
     Export(commands::mirror::ExportArguments),
+    Migrate(commands::migrate::MigrateArguments),
     Shell(commands::shell::ShellArguments),
     Role(commands::role::RoleArguments),
     Quota(commands::quota::QuotaArguments),

@@ -70,6 +70,34 @@ pub enum BulkOperation {
         /// The root of the subtree.
         path: String,
     },
+    /// Like [`BulkOperation::Put`], but store the node exactly as given even if that lowers a counter. The
+    /// parent is not updated. Skipped if the path is not being imported.
+    Replace {
+        /// The node.
+        node: NodeImage,
+    },
+    /// Create a session that a client of another system can resume. Skipped unless `/` is being imported, or
+    /// if a client has been attached to a session with this id.
+    PutSession {
+        /// The session id, which must not be 0.
+        session: SessionId,
+        /// The password that the client knows.
+        password: [u8; 16],
+        /// The session timeout in milliseconds.
+        timeout_ms: u32,
+    },
+    /// Delete a session, if it exists. Skipped like [`BulkOperation::PutSession`], or if it owns nodes.
+    DeleteSession {
+        /// The session id.
+        session: SessionId,
+    },
+    /// Reject the whole write with `BadVersion` unless a node has this version before the write.
+    Check {
+        /// The path of the node.
+        path: String,
+        /// The expected version, or `None` if the node must not exist.
+        version: Option<i32>,
+    },
 }
 
 /// A node with all the metadata that is stored for it.
@@ -127,8 +155,10 @@ impl BulkOperation {
     /// Returns the path that the operation refers to.
     pub fn path(&self) -> &str {
         match self {
-            BulkOperation::Put { node, .. } => &node.path,
+            BulkOperation::Put { node, .. } | BulkOperation::Replace { node } => &node.path,
+            BulkOperation::PutSession { .. } | BulkOperation::DeleteSession { .. } => "/",
             BulkOperation::Delete { path, .. }
+            | BulkOperation::Check { path, .. }
             | BulkOperation::BeginImport { path }
             | BulkOperation::EndImport { path } => path,
         }

@@ -223,9 +223,9 @@ impl Operation {
             Operation::Multi(operations) => operations.iter().any(|operation| {
                 matches!(operation, MultiOperation::Create(_) | MultiOperation::SetData { .. })
             }),
-            Operation::Bulk(write) => {
-                write.operations.iter().any(|operation| matches!(operation, BulkOperation::Put { .. }))
-            }
+            Operation::Bulk(write) => write.operations.iter().any(|operation| {
+                matches!(operation, BulkOperation::Put { .. } | BulkOperation::Replace { .. })
+            }),
             _ => false,
         }
     }

@@ -3,6 +3,7 @@
 //! `fuzz/run.sh` runs them under libFuzzer. A target fails if it panics, exceeds the memory limit, or times
 //! out.
 
+mod migrated;
 mod sent;
 mod stored;
 mod typed;
@@ -18,7 +19,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 9] = [
+pub const TARGETS: [Target; 12] = [
     Target { name: "zookeeper", read: sent::zookeeper, seeds: sent::requests_of_all_kinds },
     Target { name: "dns", read: sent::dns, seeds: sent::dns_queries },
     Target { name: "nodes", read: sent::nodes, seeds: sent::nodes_and_names },
@@ -28,6 +29,9 @@ pub const TARGETS: [Target; 9] = [
     Target { name: "pieces", read: stored::pieces, seeds: stored::snapshot_header },
     Target { name: "transaction", read: typed::transaction, seeds: typed::transactions },
     Target { name: "settings", read: typed::settings, seeds: typed::zoo_cfg },
+    Target { name: "zk-snapshot", read: migrated::snapshot, seeds: migrated::snapshots },
+    Target { name: "zk-log", read: migrated::log, seeds: migrated::logs },
+    Target { name: "zk-leader", read: migrated::leader, seeds: migrated::leader_streams },
 ];
 
 #[cfg(test)]

@@ -37,6 +37,8 @@ pub struct Loader {
     batch_bytes: usize,
     zxid_floor: Zxid,
     skipped: Vec<String>,
+    /// The first operation of every request.
+    guard: Option<BulkOperation>,
 }
 
 /// The position of a reader in a subtree of the cluster. See [`Loader::next_node`].
@@ -57,8 +59,20 @@ impl Scan {
 
 impl Loader {
     /// Connects to the cluster. Fails with `Unimplemented` if the cluster does not support bulk writes, and
-    /// with `NoAuth` if the caller may not make them.
+    /// with `NoAuth` if the caller may not make them. Also fails during a migration, which another import
+    /// would corrupt.
     pub async fn connect(context: &Context) -> Outcome<Loader> {
+        let mut loader = Loader::connect_for_migration(context).await?;
+        let is_closed = loader.imports().iter().any(|root| root == "/");
+        if is_closed && loader.node(quorate_migrate::RECORD_PATH).await?.is_some() {
+            let failure = Failure::conflict("a migration from ZooKeeper is in progress");
+            return Err(failure.with_hint("complete it, or run `quorate migrate abort`"));
+        }
+        Ok(loader)
+    }
+
+    /// Like [`Loader::connect`], but also succeeds during a migration.
+    pub async fn connect_for_migration(context: &Context) -> Outcome<Loader> {
         let mut api = context.duplicate()?.api;
         let described =
             api.bulk(Call::Read, async |client| client.describe(v1::DescribeBulkRequest {}).await).await;
@@ -71,6 +85,7 @@ impl Loader {
             batch_bytes: 0,
             zxid_floor: Zxid(0),
             skipped: Vec::new(),
+            guard: None,
         })
     }
 
@@ -109,16 +124,24 @@ impl Loader {
         Ok(())
     }
 
+    /// Discards the queued operations, and starts each later request with `guard`.
+    pub fn set_guard(&mut self, guard: BulkOperation) {
+        (self.guard, self.batch, self.batch_bytes) = (Some(guard), Vec::new(), 0);
+    }
+
     /// Queues an operation. Sends the earlier operations first if they fill a request.
     pub async fn push(&mut self, operation: BulkOperation) -> Outcome {
         let bytes = match &operation {
-            BulkOperation::Put { node, .. } => node_bytes(node),
+            BulkOperation::Put { node, .. } | BulkOperation::Replace { node } => node_bytes(node),
             other => OPERATION_BYTES + other.path().len(),
         };
         let bytes_max = BATCH_BYTES.min((self.cluster.request_bytes as usize).saturating_sub(ENVELOPE_BYTES));
         let operations_max = BATCH_OPERATIONS_MAX.min(self.cluster.operations as usize);
         if self.batch_bytes + bytes > bytes_max || self.batch.len() >= operations_max {
             self.flush().await?;
+        }
+        if self.batch.is_empty() {
+            self.batch.extend(self.guard.clone());
         }
         self.batch.push(operation);
         self.batch_bytes += bytes;

@@ -14,6 +14,7 @@ pub mod get;
 pub mod link;
 pub mod lock;
 pub mod ls;
+pub mod migrate;
 pub mod mirror;
 pub mod quota;
 pub mod ring;
@@ -73,6 +74,7 @@ async fn run_one(command: Command, context: &mut Context) -> Outcome {
         Command::Bench(arguments) => bench::run(arguments, context).await,
         Command::Import(arguments) => mirror::import(arguments, context).await,
         Command::Export(arguments) => mirror::export(arguments, context).await,
+        Command::Migrate(arguments) => migrate::run(arguments, context).await,
         Command::Role(arguments) => role::run(arguments, context).await,
         Command::Quota(arguments) => quota::run(arguments, context).await,
         Command::Tls(arguments) => tls::run(arguments, context),

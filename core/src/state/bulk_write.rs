@@ -15,6 +15,13 @@ use crate::roles::{self, Role};
 use crate::tree::NewNode;
 use crate::tree::node::{Kind, Slot};
 
+/// What a put does with a node that exists.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Existing {
+    Merge,
+    Replace,
+}
+
 impl State {
     /// Checks that the cluster supports bulk writes, and that the caller is an admin if the cluster has any.
     /// Whether a cluster without admins accepts administrative requests is the frontend's decision.
@@ -46,7 +53,17 @@ impl State {
         let mut results = Vec::with_capacity(write.operations.len());
         for operation in &write.operations {
             let is_applied = match operation {
-                BulkOperation::Put { node, updates_parent } => self.put(transaction, node, *updates_parent),
+                BulkOperation::Put { node, updates_parent } => {
+                    self.put(transaction, node, *updates_parent, Existing::Merge)
+                }
+                BulkOperation::Replace { node } => {
+                    self.is_importing(&node.path) && self.put(transaction, node, false, Existing::Replace)
+                }
+                BulkOperation::PutSession { session, password, timeout_ms } => {
+                    self.put_session(*session, *password, *timeout_ms)
+                }
+                BulkOperation::DeleteSession { session } => self.delete_session(*session),
+                BulkOperation::Check { .. } => true,
                 BulkOperation::Delete { path, updates_parent } => {
                     self.bulk_delete(transaction, path, *updates_parent)
                 }
@@ -79,7 +96,9 @@ impl State {
         for (index, operation) in (0..).zip(&write.operations) {
             self.validate_bulk_operation(identities, operation).map_err(|error| error.at_operation(index))?;
             match operation {
-                BulkOperation::Put { node, .. } => floor = floor.max(node.last_zxid()),
+                BulkOperation::Put { node, .. } | BulkOperation::Replace { node } => {
+                    floor = floor.max(node.last_zxid());
+                }
                 BulkOperation::BeginImport { path } if !self.cluster.imports.contains(path) => imports += 1,
                 _ => {}
             }
@@ -103,7 +122,12 @@ impl State {
             self.require_role(Role::Admin, identities, path)?;
         }
         match operation {
-            BulkOperation::Put { node, .. } => {
+            BulkOperation::Check { version, .. }
+                if self.tree.lookup(path).map(|slot| self.tree.node(slot).version) != *version =>
+            {
+                Err(Error::new(ErrorKind::BadVersion, path::excerpt(path)))
+            }
+            BulkOperation::Put { node, .. } | BulkOperation::Replace { node } => {
                 node.validate(self.cluster_version())?;
                 self.check_role(path, node.data.as_ref())?;
                 self.check_limits(path, node.data.as_ref())
@@ -116,7 +140,13 @@ impl State {
     }
 
     /// Creates or updates a node. Returns false, without changing anything, on a conflict.
-    fn put(&mut self, transaction: &mut Transaction<'_>, image: &NodeImage, updates_parent: bool) -> bool {
+    fn put(
+        &mut self,
+        transaction: &mut Transaction<'_>,
+        image: &NodeImage,
+        updates_parent: bool,
+        existing: Existing,
+    ) -> bool {
         let is_imported = self.is_importing(&image.path);
         if let Kind::Ephemeral(owner) = image.kind
             && !(is_imported && self.sessions.contains_key(&owner))
@@ -138,7 +168,7 @@ impl State {
         }
         // Within an import, another czxid means that the source deleted the node and created it again.
         let is_replaced = is_imported && image.czxid != live.czxid;
-        if !is_replaced || path::is_reserved(&image.path) {
+        if existing == Existing::Merge && (!is_replaced || path::is_reserved(&image.path)) {
             image = image.merged_into(&live, transaction.zxid, transaction.time);
         }
         if image != live {

@@ -162,7 +162,9 @@ impl State {
             blocks_stored: numbers.clone(),
             ..Dirty::default()
         };
-        let dirty = std::mem::replace(&mut self.journal.dirty, next);
+        let mut dirty = std::mem::replace(&mut self.journal.dirty, next);
+        // A session that was deleted and imported again is listed twice.
+        merge(&mut dirty.sessions, Vec::new());
         let stored = dirty.blocks_stored.clone();
         let last = self.changes.block(numbers.end.saturating_sub(1));
         self.journal.frozen = Some(Box::new(Frozen {

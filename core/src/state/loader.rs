@@ -116,6 +116,11 @@ impl StateLoader {
             return Err(LoadError::Inconsistent("the meta or settings record is missing"));
         }
         let mut state = self.state;
+        // An imported session can have any id.
+        let highest_session = state.sessions.keys().next_back().map_or(0, |id| id.0);
+        if highest_session > state.session_last && !state.cluster_version().supports_session_import() {
+            return Err(LoadError::Inconsistent("a session id is higher than the last allocated id"));
+        }
         if state.changes.numbers().is_empty() {
             state.changes = ChangeLog::starting_at(self.blocks_end, state.changes.floor);
         }
@@ -188,9 +193,6 @@ impl StateLoader {
                 accepted.map_err(LoadError::Inconsistent)
             }
             RecordId::Session(id) => {
-                if id.0 > self.state.session_last {
-                    return Err(LoadError::Inconsistent("a session id is higher than the last allocated id"));
-                }
                 let session = Session::decode(id, &value)?;
                 for (_, reply) in session.replies_after(crate::id::WriteNumber(0)) {
                     from_postcard::<WriteReply>(reply, "cached reply of a session")?;

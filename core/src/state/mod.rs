@@ -31,6 +31,7 @@ mod records;
 mod request_tests;
 mod requests;
 mod restore;
+mod session_import;
 mod session_ops;
 #[cfg(test)]
 mod session_tests;

@@ -94,6 +94,12 @@ impl State {
         member: MemberId,
     ) -> WriteResult {
         self.session_last += 1;
+        // Skip the ids of imported sessions.
+        while self.sessions.contains_key(&SessionId(self.session_last))
+            && self.cluster_version().supports_session_import()
+        {
+            self.session_last += 1;
+        }
         if is_injected(InjectedBug::SessionIdsRepeat) {
             self.session_last = self.sessions.len() as u64 + 1;
         }

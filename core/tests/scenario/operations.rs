@@ -49,6 +49,15 @@ fn bulk_operation(mut words: Words) -> BulkOperation {
         "delete" => BulkOperation::Delete { path, updates_parent },
         "begin-import" => BulkOperation::BeginImport { path },
         "end-import" => BulkOperation::EndImport { path },
+        "replace" => BulkOperation::Replace { node: node_image(path, &mut words) },
+        "check" => BulkOperation::Check { path, version: words.number("version") },
+        "put-session" | "delete-session" => {
+            let session = SessionId(path.parse().expect("a session id"));
+            match verb.as_str() {
+                "put-session" => BulkOperation::PutSession { session, password: [7; 16], timeout_ms: 15_000 },
+                _ => BulkOperation::DeleteSession { session },
+            }
+        }
         _ => panic!("unknown bulk operation: {verb}"),
     };
     words.finish();

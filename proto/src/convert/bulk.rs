@@ -3,7 +3,7 @@
 use quorate_core::bulk::{BulkOperation, NodeImage, NodeKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
 
-use super::values::{acl_or_open, acl_to_wire};
+use super::values::{acl_or_open, acl_to_wire, bytes16};
 use super::{WireError, required};
 use crate::v1;
 use crate::v1::bulk_operation::Operation;
@@ -66,6 +66,15 @@ impl From<BulkOperation> for v1::BulkOperation {
             BulkOperation::Delete { path, updates_parent } => (Operation::Delete(path), updates_parent),
             BulkOperation::BeginImport { path } => (Operation::BeginImport(path), false),
             BulkOperation::EndImport { path } => (Operation::EndImport(path), false),
+            BulkOperation::Replace { node } => (Operation::Replace(node.into()), false),
+            BulkOperation::PutSession { session, password, timeout_ms } => {
+                let (session_id, password) = (session.0, password.to_vec().into());
+                (Operation::PutSession(v1::SessionImage { session_id, password, timeout_ms }), false)
+            }
+            BulkOperation::DeleteSession { session } => (Operation::DeleteSession(session.0), false),
+            BulkOperation::Check { path, version } => {
+                (Operation::Check(v1::BulkCheck { path, version }), false)
+            }
         };
         v1::BulkOperation { operation: Some(operation), updates_parent }
     }
@@ -81,6 +90,14 @@ impl TryFrom<v1::BulkOperation> for BulkOperation {
             Operation::Delete(path) => BulkOperation::Delete { path, updates_parent },
             Operation::BeginImport(path) => BulkOperation::BeginImport { path },
             Operation::EndImport(path) => BulkOperation::EndImport { path },
+            Operation::Replace(node) => BulkOperation::Replace { node: node.try_into()? },
+            Operation::PutSession(session) => BulkOperation::PutSession {
+                session: SessionId(session.session_id),
+                password: bytes16(&session.password, "put_session.password")?,
+                timeout_ms: session.timeout_ms,
+            },
+            Operation::DeleteSession(session) => BulkOperation::DeleteSession { session: SessionId(session) },
+            Operation::Check(v1::BulkCheck { path, version }) => BulkOperation::Check { path, version },
         })
     }
 }

@@ -82,7 +82,7 @@ impl Coordinator {
         limits.check_operations(write.operations.len())?;
         (0..).zip(&write.operations).try_for_each(|(index, operation)| {
             let checked = limits.check_path(operation.path()).and_then(|()| match operation {
-                BulkOperation::Put { node, .. } => {
+                BulkOperation::Put { node, .. } | BulkOperation::Replace { node } => {
                     limits.check_acl(node.acl.len())?;
                     limits.check_data(node.data.as_ref().map_or(0, |data| data.len()))
                 }

@@ -598,7 +598,7 @@ pub struct BulkOperation {
     #[prost(bool, tag = "15")]
     pub updates_parent: bool,
     /// Exactly one of these fields is set.
-    #[prost(oneof = "bulk_operation::Operation", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "bulk_operation::Operation", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub operation: ::core::option::Option<bulk_operation::Operation>,
 }
 /// Nested message and enum types in `BulkOperation`.
@@ -625,7 +625,44 @@ pub mod bulk_operation {
         /// Removes the mark that `begin_import` set on the same path.
         #[prost(string, tag = "4")]
         EndImport(::prost::alloc::string::String),
+        /// Like `put`, but stores the node exactly as given even if that lowers a counter, and never updates the
+        /// parent. Skipped if the path is not being imported.
+        #[prost(message, tag = "5")]
+        Replace(super::NodeImage),
+        /// Creates a session that a client of another system can resume. Skipped unless `/` is being imported, or if
+        /// a client has been attached to a session with this id.
+        #[prost(message, tag = "6")]
+        PutSession(super::SessionImage),
+        /// Deletes the session with this id, if it exists. Skipped like `put_session`, or if it owns nodes.
+        #[prost(uint64, tag = "7")]
+        DeleteSession(u64),
+        /// Rejects the whole request with ERROR_KIND_BAD_VERSION unless a node has this version before the request.
+        #[prost(message, tag = "8")]
+        Check(super::BulkCheck),
     }
+}
+/// A session of another system.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct SessionImage {
+    /// The session id, which must not be 0.
+    #[prost(uint64, tag = "1")]
+    pub session_id: u64,
+    /// The 16 bytes with which the client resumes the session.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password: ::prost::bytes::Bytes,
+    /// The session timeout, which starts when the import ends.
+    #[prost(uint32, tag = "3")]
+    pub timeout_ms: u32,
+}
+/// A precondition of a bulk write.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BulkCheck {
+    /// The path of the node.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// The expected version. If it is absent, the node must not exist.
+    #[prost(int32, optional, tag = "2")]
+    pub version: ::core::option::Option<i32>,
 }
 /// The request for Bulk.Write.
 #[derive(Clone, PartialEq, ::prost::Message)]

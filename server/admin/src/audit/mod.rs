@@ -285,6 +285,10 @@ fn bulk_part(operation: &BulkOperation) -> Part<'_> {
         BulkOperation::Delete { .. } => "delete",
         BulkOperation::BeginImport { .. } => "begin_import",
         BulkOperation::EndImport { .. } => "end_import",
+        BulkOperation::Replace { .. } => "replace",
+        BulkOperation::PutSession { .. } => "put_session",
+        BulkOperation::DeleteSession { .. } => "delete_session",
+        BulkOperation::Check { .. } => "check",
     };
     Part { what, path: operation.path() }
 }

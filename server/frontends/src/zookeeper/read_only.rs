@@ -30,7 +30,7 @@ use super::requests::{self, DecodedRequest, ResponseType};
 
 /// How long to wait for this member to reach the client's last seen zxid.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// The lowest id of a read-only session. Replicated sessions never get ids this high.
+/// The lowest id of a read-only session. Only imported sessions can have ids this high too.
 const FIRST_SESSION: u64 = 0x7f00_0000_0000_0000;
 
 static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);
@@ -53,7 +53,7 @@ pub(super) async fn serve<R, W>(
     let (session, password) = match connect_request.resume() {
         // The client is resuming a read-only session. Such a session ends with its connection and has no
         // state, so start a new one.
-        Some((session, _)) if session.0 >= FIRST_SESSION => new_session(),
+        Some((session, password)) if session.0 >= FIRST_SESSION && password == [0; 16] => new_session(),
         // If the session is unknown here, close without reporting expiry: other members may know it, and only
         // a quorum can decide that it has expired.
         Some((session, password)) => {

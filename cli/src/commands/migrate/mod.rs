@@ -1,0 +1,221 @@
+//! `quorate migrate`: moves a ZooKeeper ensemble with its sessions. [`quorate_migrate`] does the work.
+
+mod connection;
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use clap::{Args, Subcommand};
+use indicatif::ProgressBar;
+use quorate_core::id::Timestamp;
+use quorate_migrate::{
+    CutoverOptions, DigestCheck, FollowOptions, ImportOptions, Phase, Record, Report, ServerFiles, Stage,
+    Summary,
+};
+use serde::Serialize;
+
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::table::{Cell, Table};
+use crate::output::{Output, human};
+use connection::Connection;
+
+/// Move a ZooKeeper ensemble to an empty cluster, with its sessions and ephemeral nodes.
+///
+/// The cluster serves no clients until the migration is complete or aborted. Rerun an interrupted command to
+/// resume.
+#[derive(Args, Debug)]
+pub struct MigrateArguments {
+    #[command(subcommand)]
+    command: MigrateCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum MigrateCommand {
+    /// Import the snapshots and transaction logs of a stopped server: the last leader, if it had followers.
+    Files {
+        /// The server's dataDir, or a copy of it.
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+        /// The server's dataLogDir, if it has one.
+        #[arg(long, value_name = "DIR")]
+        log_dir: Option<PathBuf>,
+        /// Import the newest snapshot without the transactions after it.
+        #[arg(long, conflicts_with = "log_dir")]
+        snapshot_only: bool,
+        /// Continue if the tree does not match ZooKeeper's digest.
+        #[arg(long)]
+        ignore_digest: bool,
+    },
+    /// Copy a running ensemble as its observer, until the cutover.
+    Follow {
+        /// The servers' quorum addresses, comma-separated: the host and first port of each server.N line.
+        #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT", value_parser = address)]
+        from: Vec<String>,
+        /// Continue if the tree does not match ZooKeeper's digest.
+        #[arg(long)]
+        ignore_digest: bool,
+    },
+    /// Show the state and the lag of the migration.
+    Status,
+    /// Complete the copy of a stopped ensemble from its files, and start serving its clients.
+    ///
+    /// First rename myid to myid.retired on every server. Then stop the followers, and last the leader.
+    Cutover {
+        /// The dataDir of the last leader. Repeat it for a majority of the servers if the leader is unknown.
+        #[arg(long, required = true, value_name = "DIR")]
+        data_dir: Vec<PathBuf>,
+        /// The dataLogDir, if the servers have one. Pass one for each --data-dir, in the same order.
+        #[arg(long, value_name = "DIR")]
+        log_dir: Vec<PathBuf>,
+        /// Confirm that the followers stopped before the leader, and that no server can start again.
+        #[arg(long)]
+        confirm_stopped: bool,
+        /// Continue if the tree does not match ZooKeeper's digest.
+        #[arg(long)]
+        ignore_digest: bool,
+    },
+    /// Delete what an unfinished migration has copied, and serve clients again.
+    Abort,
+}
+
+#[derive(Debug, Serialize)]
+struct StatusJson {
+    /// `None` if no migration is in progress.
+    migration: Option<MigrationJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct MigrationJson {
+    phase: Phase,
+    zxid: u64,
+    lag: u64,
+    leader: Option<u64>,
+    epoch: u64,
+    updated_ms: i64,
+}
+
+/// Shows progress on standard error.
+struct Progress {
+    output: Output,
+    bar: ProgressBar,
+}
+
+impl Report for Progress {
+    fn progress(&self, stage: Stage, count: u64) {
+        self.bar.set_message(match stage {
+            Stage::Reading => format!("read {count} nodes"),
+            Stage::Replaying => format!("replayed {count} transactions"),
+            Stage::Comparing => format!("compared {count} nodes"),
+            Stage::Writing => format!("wrote {count} nodes"),
+            Stage::Following => format!("following, {count} transactions behind"),
+        });
+    }
+
+    fn note(&self, text: &str) {
+        self.bar.suspend(|| self.output.note(text));
+    }
+
+    fn warn(&self, text: &str) {
+        self.bar.suspend(|| self.output.warn(text));
+    }
+}
+
+pub async fn run(arguments: MigrateArguments, context: &mut Context) -> Outcome {
+    let output = context.output;
+    let progress = Arc::new(Progress { output, bar: output.progress("{spinner} {elapsed}  {msg}") });
+    let outcome = execute(arguments.command, context, &progress).await;
+    progress.bar.finish_and_clear();
+    outcome
+}
+
+async fn execute(command: MigrateCommand, context: &Context, progress: &Arc<Progress>) -> Outcome {
+    match command {
+        MigrateCommand::Files { data_dir, log_dir, snapshot_only, ignore_digest } => {
+            let files = ServerFiles::open(&data_dir, log_dir.as_deref())?;
+            let mut cluster = Connection::open(context).await?;
+            let options = ImportOptions { snapshot_only, ignore_digest };
+            let summary = quorate_migrate::import_files(&mut cluster, &files, options, &**progress).await?;
+            show_summary(progress, &summary)
+        }
+        MigrateCommand::Follow { from, ignore_digest } => {
+            let options = FollowOptions { addresses: from, timeout: context.timeout(), ignore_digest };
+            quorate_migrate::follow(&mut Connection::open(context).await?, options, progress.clone()).await?;
+            progress.note("another command has taken over the migration");
+            Ok(())
+        }
+        MigrateCommand::Status => {
+            show_status(context.output, quorate_migrate::status(&mut Connection::open(context).await?).await?)
+        }
+        MigrateCommand::Cutover { data_dir, log_dir, confirm_stopped, ignore_digest } => {
+            if !log_dir.is_empty() && log_dir.len() != data_dir.len() {
+                return Err(Failure::usage("pass one --log-dir for each --data-dir, or none"));
+            }
+            let mut log_dirs = log_dir.iter().map(PathBuf::as_path);
+            let servers = data_dir.iter().map(|directory| ServerFiles::open(directory, log_dirs.next()));
+            let servers = servers.collect::<Result<Vec<_>, _>>()?;
+            let mut cluster = Connection::open(context).await?;
+            let options = CutoverOptions { is_stop_confirmed: confirm_stopped, ignore_digest };
+            let summary = quorate_migrate::cut_over(&mut cluster, &servers, options, &**progress).await?;
+            show_summary(progress, &summary)
+        }
+        MigrateCommand::Abort => {
+            quorate_migrate::abort(&mut Connection::open(context).await?, &**progress).await?;
+            progress.bar.finish_and_clear();
+            let text = "the migration is aborted; the cluster is empty and serves clients";
+            context.output.show(&StatusJson { migration: None }, |_| text.into())
+        }
+    }
+}
+
+fn show_summary(progress: &Progress, summary: &Summary) -> Outcome {
+    progress.bar.finish_and_clear();
+    let Summary { nodes, sessions, zxid, digest } = summary;
+    let digest = match digest {
+        DigestCheck::Verified => "the tree matches ZooKeeper's digest",
+        DigestCheck::Absent => "the files contain no digest to verify",
+        DigestCheck::Mismatch => "the tree does NOT match ZooKeeper's digest",
+    };
+    progress.output.show(summary, |_| {
+        format!("imported {nodes} nodes and {sessions} sessions up to zxid {zxid:#x}\n{digest}")
+    })
+}
+
+fn show_status(output: Output, record: Option<Record>) -> Outcome {
+    let migration = record.map(|Record { phase, seen, lag, leader, epoch, updated_ms, .. }| MigrationJson {
+        phase,
+        zxid: seen,
+        lag,
+        leader,
+        epoch,
+        updated_ms,
+    });
+    let document = StatusJson { migration };
+    output.show(&document, |style| {
+        let Some(migration) = &document.migration else { return style.dim("no migration is in progress") };
+        let phase = match migration.phase {
+            Phase::Copying => "copying the tree",
+            Phase::Following => "following",
+            Phase::Searching => "looking for ZooKeeper's leader",
+            Phase::Stopped => "the ensemble has stopped; ready for the cutover",
+            Phase::Aborting => "aborting",
+        };
+        let leader =
+            migration.leader.map_or("unknown".into(), |id| format!("server {id}, epoch {}", migration.epoch));
+        let facts = [
+            ("phase", phase.into()),
+            ("leader", leader),
+            ("zxid", format!("{:#x}", migration.zxid)),
+            ("lag", format!("{} transactions", migration.lag)),
+            ("updated", human::time(Timestamp(migration.updated_ms), human::now_ms())),
+        ];
+        Table::facts(style, &facts.map(|(name, value)| (name, Cell::text(value))))
+    })
+}
+
+fn address(text: &str) -> Result<String, &'static str> {
+    match text.rsplit_once(':') {
+        Some((host, port)) if !host.is_empty() && port.parse::<u16>().is_ok() => Ok(text.into()),
+        _ => Err("expected HOST:PORT, such as zk1:2888"),
+    }
+}

@@ -1,0 +1,170 @@
+"""Runs ZooKeeper servers on loopback, and fills and reads their tree with kazoo.
+
+ZOOKEEPER_CLASSPATH selects the ZooKeeper release. The default is Debian's libzookeeper-java.
+"""
+
+import os
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+
+from kazoo.client import KazooClient
+from kazoo.protocol.serialization import Create2, int_struct, long_struct
+from kazoo.security import OPEN_ACL_UNSAFE, make_acl, make_digest_acl
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+from ports import free_port
+
+CLASSPATH = os.environ.get("ZOOKEEPER_CLASSPATH", "/usr/share/java/zookeeper.jar")
+JAVA = ["java", "-Xshare:auto", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+CREDENTIAL = ("digest", "ann:secret")
+
+
+def wait_until(condition: Callable, what: str, seconds: float = 120):
+    """Returns the first true result of `condition`."""
+    deadline = time.monotonic() + seconds
+    while not (result := condition()):
+        assert time.monotonic() < deadline, f"timed out after {seconds} s waiting until {what}"
+        time.sleep(0.05)
+    return result
+
+
+class Server:
+    """One ZooKeeper server. Its snapshots and logs are in `directory`."""
+
+    def __init__(self, directory: Path, settings: Sequence[str] = (), properties: Sequence[str] = ()):
+        directory.mkdir(parents=True)
+        self.directory, self.port, self.process = directory, free_port(), None
+        self.address = f"127.0.0.1:{self.port}"
+        self.properties = [f"-Dzookeeper.{item}" for item in ("extendedTypesEnabled=true", *properties)]
+        common = [f"dataDir={directory}", f"clientPort={self.port}", "clientPortAddress=127.0.0.1"]
+        common += ["admin.enableServer=false", "tickTime=2000", "initLimit=30", "syncLimit=10"]
+        (directory / "zoo.cfg").write_text("\n".join([*common, *settings, ""]))
+
+    def start(self) -> None:
+        main = "org.apache.zookeeper.server.quorum.QuorumPeerMain"
+        with (self.directory / "server.log").open("a") as log:
+            command = [*JAVA, *self.properties, "-cp", CLASSPATH, main, self.directory / "zoo.cfg"]
+            self.process = subprocess.Popen(command, stdout=log, stderr=log)
+
+    def stop(self) -> None:
+        if self.process:
+            self.process.terminate()
+            self.process.wait()
+
+    def mode(self) -> str | None:
+        """Returns leader, follower or standalone, or None if the server does not serve clients."""
+        try:
+            with socket.create_connection(("127.0.0.1", self.port), timeout=5) as connection:
+                connection.sendall(b"srvr")
+                lines = connection.makefile().read().splitlines()
+        except OSError:
+            return None
+        return next((line.removeprefix("Mode: ") for line in lines if line.startswith("Mode: ")), None)
+
+
+class Ensemble:
+    """Three ZooKeeper servers."""
+
+    def __init__(self, directory: Path):
+        ports = {number: (free_port(), free_port()) for number in (1, 2, 3)}
+        lines = [f"server.{number}=127.0.0.1:{quorum}:{election}" for number, (quorum, election) in ports.items()]
+        self.quorum_addresses = ",".join(f"127.0.0.1:{quorum}" for quorum, _ in ports.values())
+        properties = ["preAllocSize=1024", "snapCount=500"]
+        self.servers = [Server(directory / f"zookeeper-{number}", lines, properties) for number in ports]
+        for number, server in zip(ports, self.servers):
+            (server.directory / "myid").write_text(f"{number}\n")
+        self.addresses = ",".join(server.address for server in self.servers)
+
+    def start(self) -> None:
+        for server in self.servers:
+            server.start()
+        wait_until(lambda: all(server.mode() for server in self.servers), "the ensemble serves clients")
+
+    def leader(self) -> Server:
+        return wait_until(lambda: next((s for s in self.servers if s.mode() == "leader"), None), "a server leads")
+
+    def stop(self) -> None:
+        for server in self.servers:
+            server.stop()
+
+
+def connect(hosts: str, timeout: float = 15) -> KazooClient:
+    retry = {"max_tries": -1, "delay": 0.1, "max_delay": 0.3}
+    client = KazooClient(hosts, timeout=timeout, auth_data=[CREDENTIAL], connection_retry=retry)
+    client.start(60)
+    return client
+
+
+class CreateContainer(Create2):
+    type = 19
+
+
+class CreateTtl(Create2):
+    """Creates a node with a TTL of one day."""
+
+    type = 21
+
+    def serialize(self):
+        return super().serialize()[:-4] + int_struct.pack(5) + long_struct.pack(86_400_000)
+
+
+def fill(client: KazooClient, has_extended_types: bool = True) -> None:
+    """Writes nodes of every kind, with every type of transaction."""
+    client.set("/", b"root")
+    client.create("/app", b"first")
+    client.create("/app/null", None)
+    client.create("/app/private", b"secret", acl=[make_digest_acl("ann", "secret", all=True)])
+    client.create("/app/queue")
+    for _ in range(12):
+        item = client.create("/app/queue/item-", b"work", sequence=True)
+        client.set("/app", item.encode())
+    for number in range(9):
+        client.delete(f"/app/queue/item-{number:010}")
+    client.set_acls("/app/null", [make_acl("world", "anyone", read=True), make_acl("ip", "10.0.0.0/8", all=True)])
+    client.create("/app/owned", b"by the first session", ephemeral=True)
+    for version in (12, 0):  # the second transaction fails
+        transaction = client.transaction()
+        transaction.create("/app/multi-", b"one", sequence=True)
+        transaction.check("/app", version)
+        transaction.set_data("/app/queue", b"two")
+        transaction.commit()
+    other = connect(",".join(f"{host}:{port}" for host, port in client.hosts))
+    other.create("/app/closed", ephemeral=True)
+    other.stop()
+    other.close()
+    client.create("/app/recreated/child", makepath=True)
+    client.delete("/app/recreated", recursive=True)
+    client.create("/app/recreated", b"again", ephemeral=True)
+    client.create("/zookeeper/quota/app/zookeeper_limits", b"count=100,bytes=-1", makepath=True)
+    client.create("/zookeeper/quota/app/zookeeper_stats", b"count=0,bytes=0")
+    if has_extended_types:
+        for request in (
+            CreateContainer("/app/container", b"", OPEN_ACL_UNSAFE, 4),
+            CreateTtl("/app/ttl", b"", OPEN_ACL_UNSAFE, 0),
+        ):
+            result = client.handler.async_result()
+            client._call(request, result)  # kazoo has no methods for these kinds
+            result.get()
+        client.create("/app/container/child")
+
+
+def dump(client: KazooClient, path: str = "/") -> list[str]:
+    """Returns one line for each node of the subtree, with its data, Stat and ACL.
+
+    Leaves out the nodes whose content each server maintains itself.
+    """
+    if path == "/zookeeper/config" or path.endswith("/zookeeper_stats"):
+        return []
+    data, stat = client.get(path)
+    acl = ",".join(f"{entry.id.scheme}:{entry.id.id}:{entry.perms}" for entry in client.get_acls(path)[0])
+    numbers = [stat.czxid, stat.mzxid, stat.pzxid, stat.ctime, stat.mtime, stat.version, stat.aversion]
+    numbers += [(stat.cversion + stat.numChildren) // 2, stat.ephemeralOwner]
+    line = " ".join([path, "null" if data is None else f"[{data.decode()}]", *map(str, numbers), acl])
+    lines = [] if path == "/zookeeper" else [line]
+    for name in client.get_children(path):
+        lines += dump(client, f"{path.rstrip('/')}/{name}")
+    return sorted(lines)

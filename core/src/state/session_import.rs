@@ -1,0 +1,103 @@
+//! Applies the [bulk operations](crate::bulk) that copy another system's sessions.
+//!
+//! An imported session keeps its id and password, so its client resumes it like any other session. Unlike the
+//! ids that the cluster allocates, an imported id can be of any size, and can be used again after a deletion.
+
+use super::State;
+use crate::id::{MemberId, SessionId};
+use crate::sessions::Session;
+
+/// The member of an imported session until its client has resumed it. No member has this id.
+const NO_MEMBER: MemberId = MemberId(0);
+
+impl State {
+    /// Creates or replaces an imported session. Returns false, without changing anything, on a conflict.
+    pub(super) fn put_session(&mut self, id: SessionId, password: [u8; 16], timeout_ms: u32) -> bool {
+        if !self.may_import_session(id) {
+            return false;
+        }
+        if self.sessions.contains_key(&id) {
+            self.edit_session(id, |session, _| {
+                (session.password, session.timeout_ms) = (password, timeout_ms)
+            });
+            return true;
+        }
+        // The frozen view may have yet to emit the deletion of an earlier session with this id.
+        if let Some(frozen) = &mut self.journal.frozen {
+            frozen.sessions.save(id, || None);
+        }
+        self.add_session(id, Session::new(password, NO_MEMBER, timeout_ms));
+        true
+    }
+
+    /// Deletes an imported session if it exists. Returns false, without changing anything, on a conflict.
+    pub(super) fn delete_session(&mut self, id: SessionId) -> bool {
+        let owns_nodes = self.sessions.get(&id).is_some_and(|session| !session.ephemerals.is_empty());
+        if owns_nodes || !self.may_import_session(id) {
+            return false;
+        }
+        self.remove_session(id);
+        true
+    }
+
+    /// Returns whether the whole tree is being imported, and no client has ever been attached to this session.
+    fn may_import_session(&self, id: SessionId) -> bool {
+        self.cluster_version().supports_session_import()
+            && self.is_importing_all()
+            && id != SessionId(0)
+            && self.sessions.get(&id).is_none_or(|session| session.member == NO_MEMBER)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use bytes::Bytes;
+
+    use super::*;
+    use crate::bulk::{BulkOperation, BulkWrite};
+    use crate::command::{Command, EntryHeader, Operation, Origin};
+
+    fn apply(state: &mut State, operation: Operation) {
+        state.apply(
+            &EntryHeader::default(),
+            &Command { origin: Origin::Internal, identities: Vec::new(), operation },
+        );
+    }
+
+    fn bulk(state: &mut State, operation: BulkOperation) {
+        apply(state, Operation::Bulk(BulkWrite { operations: vec![operation], ..BulkWrite::default() }));
+    }
+
+    #[test]
+    fn checkpoints_stay_exact_when_an_id_is_imported_again() {
+        let session = SessionId(u64::MAX);
+        // Each bit decides whether one step deletes the session or writes it.
+        for steps in 0..1_u32 << 8 {
+            let (mut state, mut stored) = (State::new(), BTreeMap::<Bytes, Bytes>::new());
+            apply(&mut state, Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 });
+            bulk(&mut state, BulkOperation::BeginImport { path: "/".into() });
+            let step = |state: &mut State, number: u32| match steps >> number & 1 {
+                0 => bulk(state, BulkOperation::DeleteSession { session }),
+                _ => {
+                    bulk(state, BulkOperation::PutSession { session, password: [1; 16], timeout_ms: number })
+                }
+            };
+            for first in [0, 4] {
+                (first..first + 3).for_each(|number| step(&mut state, number));
+                state.freeze();
+                let expected: BTreeMap<_, _> =
+                    state.all_records().map(|record| (record.key, record.value)).collect();
+                step(&mut state, first + 3);
+                for write in state.frozen_chunk(usize::MAX) {
+                    match write.value {
+                        Some(value) => stored.insert(write.key, value),
+                        None => stored.remove(&write.key),
+                    };
+                }
+                assert_eq!(stored, expected, "steps {steps:b}");
+            }
+        }
+    }
+}

@@ -1,0 +1,193 @@
+//! Completes the copy of a stopped ensemble from its files, and lets clients in.
+//!
+//! The observer is told of a commit without acknowledging it, so the last writes that clients saw succeed may
+//! be missing from the copy. A server's files contain all of them in two cases:
+//! - the server is the most recent of a set that includes one from every quorum, as in an election;
+//! - the server was the last leader, and was stopped after its followers. The observer witnesses that no
+//!   other server led later, and the operator confirms the order.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use crate::Report;
+use crate::cluster::Cluster;
+use crate::ensemble::Ensemble;
+use crate::error::Error;
+use crate::files::{ServerFiles, read_number};
+use crate::import::{Summary, complete, status};
+use crate::record::{Phase, Record};
+use crate::replica::{Replica, is_transaction};
+use crate::target::{Target, check_nodes, no_migration};
+
+/// The name that the operator gives `myid`. ZooKeeper reads that file only when it starts, and does not start
+/// without it.
+const RETIRED_ID_FILE: &str = "myid.retired";
+/// How long to wait for the observer to notice that the ensemble has stopped.
+const OBSERVER_TIMEOUT: Duration = Duration::from_secs(3);
+const OBSERVER_POLL: Duration = Duration::from_millis(25);
+
+/// The options of [`cut_over`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct CutoverOptions {
+    /// The operator confirms that the followers were stopped before the leader, and that no server can start
+    /// again.
+    pub is_stop_confirmed: bool,
+    /// Continue if the tree does not match ZooKeeper's digest.
+    pub ignore_digest: bool,
+}
+
+/// Finishes the migration that [`follow`](crate::follow()) began, from the files of one or more servers.
+///
+/// # Errors
+/// Fails without a change if a server is running or can restart, or if the files may lack a committed
+/// transaction. After a failure of the cluster, a rerun resumes.
+pub async fn cut_over<C: Cluster>(
+    cluster: &mut C,
+    servers: &[ServerFiles],
+    options: CutoverOptions,
+    report: &dyn Report,
+) -> Result<Summary, C::Error> {
+    let mut record = status(cluster).await?.ok_or_else(no_migration)?;
+    let ensemble = record.ensemble.clone().ok_or_else(|| {
+        Error::conflict("the cluster is not following an ensemble")
+            .with_hint("run `quorate migrate follow` first")
+    })?;
+    check_stopped(&ensemble, options)?;
+    let servers = retired_servers(servers, &ensemble)?;
+    let files = if servers.len() >= ensemble.blocking_count() {
+        most_recent(&servers)?
+    } else {
+        let deadline = Instant::now() + OBSERVER_TIMEOUT;
+        while options.is_stop_confirmed && record.phase != Phase::Stopped && Instant::now() < deadline {
+            sleep(OBSERVER_POLL).await;
+            record = status(cluster).await?.ok_or_else(no_migration)?;
+        }
+        last_leader(&servers, &record, &ensemble, options)?
+    };
+    let (mut replica, passed) = files.load(record.complete.map(|position| position.zxid), report)?;
+    check_complete(files, &replica, &record)?;
+    if !options.ignore_digest {
+        replica.check_digest()?;
+        if passed.is_some() && passed != record.complete {
+            let problem = "these files are not from the ensemble that the cluster has followed";
+            return Err(Error::in_file(files.data_dir(), problem).into());
+        }
+    }
+    // If the files pass through the position of the copy, only the nodes that changed later are written.
+    let dirty = replica.tree.take_dirty().filter(|_| passed == record.complete);
+    match &dirty {
+        Some(dirty) => check_nodes(cluster, &replica.tree, dirty.paths.iter().map(String::as_str))?,
+        None => check_nodes(cluster, &replica.tree, replica.tree.paths())?,
+    }
+    let epoch = files.accepted_epoch()?.max(record.epoch);
+
+    let mut target = Target::take_over(cluster, report).await?;
+    // The observer may have written more while the files were read.
+    check_complete(files, &replica, &target.record)?;
+    let dirty = dirty.filter(|_| target.record.complete.is_some() && target.record.epoch == record.epoch);
+    target.record.complete = target.record.complete.filter(|_| dirty.is_some());
+    target.record.seen = target.record.seen.max(replica.zxid);
+    target.save().await?;
+    match dirty {
+        Some(dirty) => target.copy_dirty(&replica.tree, &dirty).await?,
+        None => target.copy_all(&replica.tree).await?,
+    }
+    target.save().await?;
+    check_stopped(&ensemble, options)?;
+    complete(target, &replica, epoch, report).await
+}
+
+fn check_stopped(ensemble: &Ensemble, options: CutoverOptions) -> Result<(), Error> {
+    match ensemble.check_stopped()?.first() {
+        Some(id) if !options.is_stop_confirmed => Err(Error::conflict(format!(
+            "cannot reach the host of ZooKeeper server {id} to check that it has stopped"
+        ))
+        .with_hint("if it has, pass --confirm-stopped")),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that none of the servers can start again, and returns them by id.
+fn retired_servers<'a>(
+    servers: &'a [ServerFiles],
+    ensemble: &Ensemble,
+) -> Result<BTreeMap<u64, &'a ServerFiles>, Error> {
+    let mut by_id = BTreeMap::new();
+    for files in servers {
+        let directory = files.data_dir();
+        if directory.join("myid").exists() {
+            let message = format!("{}: this ZooKeeper server can start again", directory.display());
+            let hint = format!("on every server, rename myid to {RETIRED_ID_FILE}");
+            return Err(Error::conflict(message).with_hint(hint));
+        }
+        let id = read_number(&directory.join(RETIRED_ID_FILE))?;
+        if !ensemble.voters.iter().any(|voter| voter.id == id) {
+            return Err(Error::in_file(directory, format!("server {id} is not a voter of the ensemble")));
+        }
+        if by_id.insert(id, files).is_some() {
+            return Err(Error::in_file(directory, format!("the files of server {id} are given twice")));
+        }
+    }
+    Ok(by_id)
+}
+
+/// Returns the server that would win an election among these.
+fn most_recent<'a>(servers: &BTreeMap<u64, &'a ServerFiles>) -> Result<&'a ServerFiles, Error> {
+    let mut ranked = Vec::new();
+    for files in servers.values() {
+        let logged = files.last_logged_zxid()?;
+        ranked.push(((files.current_epoch()?, logged.max(files.snapshot_zxid()), logged), *files));
+    }
+    Ok(ranked.into_iter().max_by_key(|(rank, _)| *rank).expect("an ensemble has a voter").1)
+}
+
+/// Returns the server that led last, if that is certain.
+fn last_leader<'a>(
+    servers: &BTreeMap<u64, &'a ServerFiles>,
+    record: &Record,
+    ensemble: &Ensemble,
+    options: CutoverOptions,
+) -> Result<&'a ServerFiles, Error> {
+    let alternative = format!("pass --data-dir for {} of the servers", ensemble.blocking_count());
+    if !options.is_stop_confirmed {
+        return Err(Error::conflict("these files do not prove that no server has later transactions")
+            .with_hint(format!(
+                "if the followers stopped before the leader and no server can start again, pass \
+                 --confirm-stopped; otherwise {alternative}"
+            )));
+    }
+    let Some(leader) = record.leader.filter(|_| record.phase == Phase::Stopped) else {
+        let error = Error::conflict("`quorate migrate follow` has not seen which server led last");
+        return Err(error.with_hint(alternative));
+    };
+    let Some(files) = servers.get(&leader) else {
+        let error =
+            Error::conflict(format!("server {leader} was the last leader, and its files are not given"));
+        return Err(error.with_hint(format!("pass its dataDir, or {alternative}")));
+    };
+    if files.accepted_epoch()? != record.epoch {
+        let error = Error::conflict(format!(
+            "server {leader} did not stop in epoch {}, in which it led",
+            record.epoch
+        ));
+        return Err(error.with_hint(alternative));
+    }
+    Ok(files)
+}
+
+/// Fails if the files lack a transaction or an epoch that the observer has seen.
+fn check_complete(files: &ServerFiles, replica: &Replica, record: &Record) -> Result<(), Error> {
+    let (last, seen, epoch) = (replica.zxid, record.seen, files.current_epoch()?);
+    let problem = if is_transaction(seen) && last < seen {
+        format!("the logs end at zxid {last:#x}, but the ensemble has committed {seen:#x}")
+    } else if epoch < record.epoch {
+        format!("the files are from epoch {epoch}, but the ensemble has reached epoch {}", record.epoch)
+    } else {
+        return Ok(());
+    };
+    Err(Error::in_file(files.data_dir(), problem).with_hint(
+        "use files that were copied after the server stopped, or pass --data-dir for more servers",
+    ))
+}

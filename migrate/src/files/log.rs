@@ -1,0 +1,61 @@
+//! Reads a ZooKeeper transaction log.
+//!
+//! After a header, each record is the Adler-32 of its body (8 bytes), the body's length, the body and the
+//! byte `B`. ZooKeeper extends a log with zeros before it appends. So a write that a crash interrupted is
+//! followed by zeros, whereas an incomplete copy of the file just ends.
+
+use std::io::Read;
+
+use crate::input::{Input, ReadError};
+use crate::transaction::Transaction;
+
+const RECORD_HEADER_BYTES: usize = 12;
+const END_OF_RECORD: u8 = b'B';
+
+/// What a log contains next.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LogEntry {
+    Transaction(Transaction),
+    /// Only zeros remain.
+    End,
+    /// The file ends after a record, without zeros. ZooKeeper leaves such a file when it truncates its log.
+    UnpaddedEnd,
+    /// A partly written record is followed by zeros. The server never acknowledged it.
+    TornEnd,
+}
+
+pub struct LogReader<R> {
+    input: Input<R>,
+}
+
+impl<R: Read> LogReader<R> {
+    pub fn new(file: R) -> Result<LogReader<R>, ReadError> {
+        let mut input = Input::new(file);
+        if input.bytes(8)? != b"ZKLG\0\0\0\x02" {
+            return Err(input.corrupt("not a ZooKeeper transaction log of format 2"));
+        }
+        let _database = input.long()?;
+        Ok(LogReader { input })
+    }
+
+    pub fn read(&mut self) -> Result<LogEntry, ReadError> {
+        let input = &mut self.input;
+        let header = input.peek(RECORD_HEADER_BYTES + 1)?;
+        if header.len() <= RECORD_HEADER_BYTES && header.iter().all(|byte| *byte == 0) {
+            return Ok(LogEntry::UnpaddedEnd);
+        }
+        let (checksum, length) = (input.long()?, input.length()?.unwrap_or(0));
+        let (body, last) = input.bytes(length + 1)?.split_at(length);
+        if length == 0 || last != [END_OF_RECORD] {
+            if last != [0] || !input.skip_zeros()? {
+                return Err(input.corrupt("a record is incomplete, and more data follows it"));
+            }
+            return Ok(if (checksum, length) == (0, 0) { LogEntry::End } else { LogEntry::TornEnd });
+        }
+        if u64::from(adler2::adler32_slice(body)) != checksum {
+            return Err(input.corrupt("the checksum of a record does not match"));
+        }
+        let transaction = Transaction::decode(body);
+        transaction.map(LogEntry::Transaction).map_err(|_| input.corrupt("unknown type of transaction"))
+    }
+}

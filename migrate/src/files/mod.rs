@@ -1,0 +1,264 @@
+//! Rebuilds ZooKeeper's state from one server's files: the newest readable snapshot, then the logs.
+//!
+//! The files are only read.
+
+pub(crate) mod log;
+mod snappy;
+pub(crate) mod snapshot;
+
+use std::fs::{self, File};
+use std::io::ErrorKind::NotFound;
+use std::path::{Path, PathBuf};
+
+use self::log::{LogEntry, LogReader};
+use self::snapshot::Compression;
+use crate::error::Error;
+use crate::replica::{Position, Replica, is_transaction};
+use crate::transaction::Transaction;
+use crate::tree::Tree;
+use crate::{Report, Stage};
+
+/// Progress is reported after this many transactions.
+const PROGRESS_TRANSACTIONS: u64 = 4096;
+const INCOMPLETE_HINT: &str = "stop the server, and copy all of its snapshots and logs again";
+
+/// The snapshots and logs of one ZooKeeper server.
+#[derive(Debug)]
+pub struct ServerFiles {
+    /// The server's `dataDir`.
+    data_dir: PathBuf,
+    /// The directory with the snapshots and epochs, normally `version-2` in `data_dir`.
+    snapshot_dir: PathBuf,
+    log_dir: PathBuf,
+    /// Oldest first.
+    snapshots: Vec<NumberedFile>,
+    logs: Vec<NumberedFile>,
+}
+
+#[derive(Debug)]
+struct NumberedFile {
+    /// The zxid in the file's name.
+    zxid: u64,
+    path: PathBuf,
+    compression: Compression,
+}
+
+impl ServerFiles {
+    /// Lists the files in a server's `dataDir` and `dataLogDir`, or in their `version-2` subdirectories.
+    ///
+    /// # Errors
+    /// Fails if a directory cannot be read, or if there are no files.
+    pub fn open(data_dir: &Path, log_dir: Option<&Path>) -> Result<ServerFiles, Error> {
+        let versioned = |directory: &Path| {
+            Some(directory.join("version-2"))
+                .filter(|inner| inner.is_dir())
+                .unwrap_or_else(|| directory.into())
+        };
+        let (snapshot_dir, log_dir) = (versioned(data_dir), versioned(log_dir.unwrap_or(data_dir)));
+        let (snapshots, logs) = (list(&snapshot_dir, "snapshot.")?, list(&log_dir, "log.")?);
+        if snapshots.is_empty() && logs.is_empty() {
+            let error = Error::in_file(data_dir, "contains no ZooKeeper snapshot or transaction log");
+            return Err(error.with_hint("pass the dataDir of zoo.cfg, which contains version-2"));
+        }
+        let data_dir =
+            data_dir.parent().filter(|_| data_dir.ends_with("version-2")).unwrap_or(data_dir).into();
+        Ok(ServerFiles { data_dir, snapshot_dir, log_dir, snapshots, logs })
+    }
+
+    pub(crate) fn data_dir(&self) -> &Path {
+        &self.data_dir
+    }
+
+    /// Returns the epoch of the last leader that this server synchronized with.
+    pub(crate) fn current_epoch(&self) -> Result<u64, Error> {
+        read_number(&self.snapshot_dir.join("currentEpoch"))
+    }
+
+    /// Returns the epoch of the last leader that this server heard from, or 0 for a standalone server.
+    pub(crate) fn accepted_epoch(&self) -> Result<u64, Error> {
+        let path = self.snapshot_dir.join("acceptedEpoch");
+        match fs::metadata(&path) {
+            Err(error) if error.kind() == NotFound => Ok(0),
+            _ => read_number(&path),
+        }
+    }
+
+    /// Returns the zxid in the name of the newest snapshot, or 0.
+    pub(crate) fn snapshot_zxid(&self) -> u64 {
+        self.snapshots.last().map_or(0, |snapshot| snapshot.zxid)
+    }
+
+    /// Returns the zxid of the last logged transaction, or 0.
+    pub(crate) fn last_logged_zxid(&self) -> Result<u64, Error> {
+        let mut last = 0;
+        for log in self.logs.iter().rev() {
+            read_log(&log.path, |transaction| {
+                last = transaction.zxid;
+                Ok(())
+            })?;
+            if last != 0 {
+                break;
+            }
+        }
+        Ok(last)
+    }
+
+    /// Returns the state in the newest snapshot, and ignores the logs.
+    pub(crate) fn load_snapshot(&self, report: &dyn Report) -> Result<Replica, Error> {
+        let newest =
+            self.snapshots.last().ok_or_else(|| Error::in_file(&self.snapshot_dir, "has no snapshot"))?;
+        let replica = read_snapshot(newest, report)?;
+        if replica.consistent_from > replica.zxid {
+            let (first, last) = (replica.zxid, replica.consistent_from);
+            let problem =
+                format!("was written during the transactions {first:#x} to {last:#x}, and needs their log");
+            return Err(Error::in_file(&newest.path, problem));
+        }
+        Ok(replica)
+    }
+
+    /// Returns the state after the last logged transaction.
+    ///
+    /// If the replay passes the zxid `since` with a consistent tree, the tree tracks its changes from there,
+    /// and the position there is returned too.
+    pub(crate) fn load(
+        &self,
+        since: Option<u64>,
+        report: &dyn Report,
+    ) -> Result<(Replica, Option<Position>), Error> {
+        if self.logs.is_empty() {
+            return Err(Error::in_file(&self.log_dir, "contains no transaction log").with_hint(
+                "pass the dataLogDir of zoo.cfg as --log-dir. `migrate files --snapshot-only` imports a \
+                 snapshot without the transactions after it",
+            ));
+        }
+        let mut replica = self.newest_readable_snapshot(report)?;
+        let mut since = since.filter(|zxid| *zxid >= replica.zxid.max(replica.consistent_from));
+        let mut passed = None;
+        let mut note_position = |replica: &mut Replica, next: u64| {
+            if let Some(zxid) = since.take_if(|zxid| next > *zxid) {
+                passed = Some(Position { zxid, ..replica.position() });
+                replica.tree.take_dirty();
+            }
+        };
+        let first = self.logs.iter().rposition(|log| log.zxid <= replica.zxid).unwrap_or(0);
+        let (mut last, mut count) = (0, 0_u64);
+        for (index, log) in self.logs.iter().enumerate().skip(first) {
+            let end = read_log(&log.path, |transaction| {
+                (last, count) = (transaction.zxid, count + 1);
+                if count.is_multiple_of(PROGRESS_TRANSACTIONS) {
+                    report.progress(Stage::Replaying, count);
+                }
+                note_position(&mut replica, transaction.zxid);
+                replica
+                    .apply(transaction)
+                    .map_err(|gap| Error::in_file(&log.path, gap).with_hint(INCOMPLETE_HINT))
+            })?;
+            let path = log.path.display();
+            match end {
+                LogEntry::TornEnd => {
+                    report.warn(&format!("{path}: ignored a partly written last transaction"))
+                }
+                LogEntry::UnpaddedEnd if index + 1 == self.logs.len() => {
+                    report.warn(&format!(
+                        "{path}: ends at zxid {last:#x} without padding; is the copy complete?"
+                    ));
+                }
+                _ => {}
+            }
+        }
+        note_position(&mut replica, u64::MAX);
+        // A snapshot that could not be read also proves that its transactions were applied.
+        let newest = Some(self.snapshot_zxid()).filter(|zxid| is_transaction(*zxid));
+        let required = replica.consistent_from.max(newest.unwrap_or(0));
+        if last < required {
+            let problem =
+                format!("the logs end at zxid {last:#x}, but the newest snapshot reaches {required:#x}");
+            return Err(Error::in_file(&self.log_dir, problem).with_hint(INCOMPLETE_HINT));
+        }
+        Ok((replica, passed))
+    }
+
+    /// Falls back to older snapshots, as ZooKeeper does: a server that stops while it writes one leaves it
+    /// truncated.
+    fn newest_readable_snapshot(&self, report: &dyn Report) -> Result<Replica, Error> {
+        let mut failures = Vec::new();
+        for snapshot in self.snapshots.iter().rev() {
+            match read_snapshot(snapshot, report) {
+                // An older snapshot is of no use once its logs have been purged.
+                Ok(_) if !failures.is_empty() && !self.has_log_after(snapshot.zxid) => break,
+                Ok(replica) => {
+                    for failure in failures {
+                        report.warn(&format!("{failure}; using an older snapshot and its logs"));
+                    }
+                    return Ok(replica);
+                }
+                Err(error) => failures.push(error),
+            }
+        }
+        match failures.into_iter().next() {
+            Some(newest) => Err(newest),
+            // ZooKeeper 3.4 writes no snapshot until its first log is full.
+            None if self.has_log_after(0) => Ok(Replica::new(Tree::initial(), 0, 0, None)),
+            None => {
+                Err(Error::in_file(&self.snapshot_dir, "contains no snapshot").with_hint(INCOMPLETE_HINT))
+            }
+        }
+    }
+
+    /// Returns whether the oldest log can contain the transaction after `zxid`.
+    fn has_log_after(&self, zxid: u64) -> bool {
+        self.logs.first().is_some_and(|log| log.zxid <= zxid.saturating_add(1) || log.zxid as u32 == 1)
+    }
+}
+
+/// Reads a file that holds a decimal number, such as `myid`.
+pub(crate) fn read_number(path: &Path) -> Result<u64, Error> {
+    let text = fs::read_to_string(path).map_err(|error| Error::in_file(path, error))?;
+    text.trim().parse().map_err(|_| Error::in_file(path, "does not contain a number"))
+}
+
+/// Lists the files named `prefix`, a hexadecimal zxid, and optionally the suffix of a compression.
+fn list(directory: &Path, prefix: &str) -> Result<Vec<NumberedFile>, Error> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(directory).map_err(|error| Error::in_file(directory, error))? {
+        let entry = entry.map_err(|error| Error::in_file(directory, error))?;
+        let name = entry.file_name();
+        let Some(name) = name.to_str().and_then(|name| name.strip_prefix(prefix)) else { continue };
+        let (number, compression) = match name.split_once('.') {
+            None => (name, Compression::None),
+            Some((number, "gz")) => (number, Compression::Gzip),
+            Some((number, "snappy")) => (number, Compression::Snappy),
+            Some(_) => continue,
+        };
+        if let Ok(zxid) = u64::from_str_radix(number, 16) {
+            files.push(NumberedFile { zxid, path: entry.path(), compression });
+        }
+    }
+    files.sort_by_key(|file| file.zxid);
+    Ok(files)
+}
+
+fn read_snapshot(snapshot: &NumberedFile, report: &dyn Report) -> Result<Replica, Error> {
+    let file = File::open(&snapshot.path).map_err(|error| Error::in_file(&snapshot.path, error))?;
+    let progress = |nodes: usize| report.progress(Stage::Reading, nodes as u64);
+    snapshot::read_file(file, snapshot.compression, snapshot.zxid, &progress)
+        .map_err(|error| Error::in_file(&snapshot.path, error))
+}
+
+/// Passes each transaction of a log to `accept`, and returns how the log ends.
+fn read_log(
+    path: &Path,
+    mut accept: impl FnMut(Transaction) -> Result<(), Error>,
+) -> Result<LogEntry, Error> {
+    let file = File::open(path).map_err(|error| Error::in_file(path, error))?;
+    let unreadable =
+        |error| Error::in_file(path, error).with_hint("copy the file again, or use another server's files");
+    let mut reader = LogReader::new(file).map_err(unreadable)?;
+    loop {
+        match reader.read().map_err(unreadable)? {
+            LogEntry::Transaction(transaction) => accept(transaction)?,
+            end => return Ok(end),
+        }
+    }
+}

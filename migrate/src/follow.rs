@@ -1,0 +1,165 @@
+//! Keeps the cluster equal to a running ensemble, until another command takes over.
+//!
+//! Transactions are applied to a replica in memory. The nodes that they changed are then written in batches,
+//! so a node that changes often is written once per batch.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::observer::{Event, Observer};
+use crate::record::Phase;
+use crate::replica::Replica;
+use crate::target::{Target, check_available, check_nodes};
+use crate::{Report, Stage};
+
+/// How long transactions are collected before they are written.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// How often the record is written while nothing changes, to show that the observer is alive.
+const HEARTBEAT: Duration = Duration::from_secs(5);
+/// How often a takeover is checked for once the ensemble has stopped.
+const TAKEOVER_POLL: Duration = Duration::from_millis(500);
+
+/// The options of [`follow`].
+#[derive(Clone, Debug)]
+pub struct FollowOptions {
+    /// The quorum addresses of the ensemble's servers.
+    pub addresses: Vec<String>,
+    /// How long to look for the first leader.
+    pub timeout: Duration,
+    /// Continue if the tree does not match ZooKeeper's digest.
+    pub ignore_digest: bool,
+}
+
+/// Copies a running ensemble into an empty cluster, or resumes such a copy. Returns when the ensemble has
+/// stopped and another command has taken over.
+///
+/// # Errors
+/// Fails if no first leader is found, a node exceeds a limit, the digests differ, or the cluster fails.
+///
+/// # Cancel safety
+/// The cluster keeps the partial copy and serves no clients. A later call resumes.
+pub async fn follow<C: Cluster>(
+    cluster: &mut C,
+    options: FollowOptions,
+    report: Arc<dyn Report>,
+) -> Result<(), C::Error> {
+    check_available(cluster).await?;
+    let mut observer = Observer::start(options.addresses, options.timeout, report.clone());
+    let first = observer.next().await;
+    match &first {
+        Event::Synchronized { replica, .. } => check_replica(cluster, replica, options.ignore_digest)?,
+        Event::Failed(error) => return Err(error.clone().into()),
+        other => unreachable!("the observer starts with a snapshot or a failure, not {other:?}"),
+    }
+    let target = Target::begin(cluster, &*report).await?;
+    let ignore_digest = options.ignore_digest;
+    let mut follower = Follower { target, observer, replica: None, ignore_digest, report: &*report };
+    follower.handle(first).await?;
+    follower.run().await
+}
+
+fn check_replica(cluster: &impl Cluster, replica: &Replica, ignore_digest: bool) -> Result<(), Error> {
+    if !ignore_digest {
+        replica.check_digest()?;
+    }
+    check_nodes(cluster, &replica.tree, replica.tree.paths())
+}
+
+struct Follower<'a, C> {
+    target: Target<'a, C>,
+    observer: Observer,
+    /// The leader's state, while the observer is connected.
+    replica: Option<Box<Replica>>,
+    ignore_digest: bool,
+    report: &'a dyn Report,
+}
+
+impl<C: Cluster> Follower<'_, C> {
+    async fn run(mut self) -> Result<(), C::Error> {
+        loop {
+            let is_stopped = self.target.record.phase == Phase::Stopped;
+            match timeout(if is_stopped { TAKEOVER_POLL } else { HEARTBEAT }, self.observer.next()).await {
+                Ok(event) => {
+                    self.handle(event).await?;
+                    sleep(BATCH_DELAY).await;
+                    for _ in 0..self.observer.backlog() {
+                        let event = self.observer.next().await;
+                        self.handle(event).await?;
+                    }
+                    self.write_changes().await?;
+                }
+                Err(_) if !is_stopped => self.target.save().await?,
+                Err(_) if self.target.is_taken_over().await? => return Ok(()),
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn handle(&mut self, event: Event) -> Result<(), C::Error> {
+        match event {
+            Event::Synchronized { mut replica, ensemble, epoch, leader } => {
+                let record = &mut self.target.record;
+                if record.ensemble.is_some() && record.phase != Phase::Copying {
+                    self.report.note("comparing the leader's state with the copy");
+                }
+                (record.phase, record.complete, record.seen) = (Phase::Copying, None, replica.zxid);
+                (record.ensemble, record.epoch, record.leader) = (Some(ensemble), epoch, leader);
+                self.target.save().await?;
+                check_replica(self.target.cluster(), &replica, self.ignore_digest)?;
+                self.target.copy_all(&replica.tree).await?;
+                let record = &mut self.target.record;
+                (record.phase, record.complete) = (Phase::Following, Some(replica.position()));
+                self.target.save().await?;
+                let leader = leader.map_or("the leader".into(), |id| format!("server {id}"));
+                let (nodes, sessions) = (replica.tree.node_count(), replica.tree.sessions().len());
+                self.report.note(&format!(
+                    "following {leader} in epoch {epoch}: {nodes} nodes, {sessions} sessions"
+                ));
+                replica.tree.take_dirty();
+                self.replica = Some(replica);
+            }
+            Event::Committed(transaction) => {
+                self.replica.as_mut().expect("a snapshot precedes transactions").apply(transaction)?;
+            }
+            Event::Disconnected(reason) => {
+                self.write_changes().await?;
+                self.replica = None;
+                self.target.record.phase = Phase::Searching;
+                self.target.save().await?;
+                self.report.note(&format!("lost the leader: {reason}"));
+            }
+            Event::Stopped { last_leader } => {
+                (self.target.record.phase, self.target.record.leader) = (Phase::Stopped, last_leader);
+                self.target.save().await?;
+                self.report.note("the ensemble has stopped; run `quorate migrate cutover`");
+            }
+            Event::Failed(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Writes what has changed since the last complete position.
+    async fn write_changes(&mut self) -> Result<(), C::Error> {
+        let seen = self.target.record.seen;
+        let Some(replica) = self.replica.as_mut().filter(|replica| replica.zxid > seen) else {
+            return Ok(());
+        };
+        if !self.ignore_digest {
+            replica.check_digest()?;
+        }
+        let dirty = replica.tree.take_dirty().unwrap_or_default();
+        check_nodes(self.target.cluster(), &replica.tree, dirty.paths.iter().map(String::as_str))?;
+        // The changes may take several requests, so record how far they reach before the first.
+        self.target.record.seen = replica.zxid;
+        self.target.save().await?;
+        self.target.copy_dirty(&replica.tree, &dirty).await?;
+        let lag = self.observer.backlog() as u64;
+        (self.target.record.complete, self.target.record.lag) = (Some(replica.position()), lag);
+        self.report.progress(Stage::Following, lag);
+        self.target.save().await
+    }
+}

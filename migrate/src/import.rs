@@ -1,0 +1,105 @@
+//! Imports a stopped server's files, and reports on or aborts an unfinished migration.
+
+use quorate_core::id::Zxid;
+use serde::Serialize;
+
+use crate::Report;
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::files::ServerFiles;
+use crate::record::{Phase, Record};
+use crate::replica::{DigestCheck, Replica, epoch_of};
+use crate::target::{Target, check_available, check_nodes, read_record};
+
+/// The options of [`import_files`].
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ImportOptions {
+    /// Import the newest snapshot without the transactions after it.
+    pub snapshot_only: bool,
+    /// Import a tree that does not match ZooKeeper's digest.
+    pub ignore_digest: bool,
+}
+
+/// What a finished migration has imported.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Summary {
+    /// The number of nodes.
+    pub nodes: u64,
+    /// The number of sessions.
+    pub sessions: u64,
+    /// ZooKeeper's last zxid.
+    pub zxid: u64,
+    /// Whether the tree matches the digest that ZooKeeper computed.
+    pub digest: DigestCheck,
+}
+
+/// Imports the nodes and sessions in a server's files into an empty cluster, or resumes such an import.
+///
+/// # Errors
+/// Fails before the first write if the files are incomplete or corrupt, if a node exceeds a limit, or if the
+/// cluster is not empty. After a later failure the cluster serves no clients until a rerun or an [`abort`].
+pub async fn import_files<C: Cluster>(
+    cluster: &mut C,
+    files: &ServerFiles,
+    options: ImportOptions,
+    report: &dyn Report,
+) -> Result<Summary, C::Error> {
+    if check_available(cluster).await?.is_some_and(|record| record.ensemble.is_some()) {
+        let error = Error::conflict("the cluster is following a running ensemble");
+        return Err(error
+            .with_hint("run `quorate migrate cutover`, or `quorate migrate abort` first")
+            .into());
+    }
+    let replica =
+        if options.snapshot_only { files.load_snapshot(report)? } else { files.load(None, report)?.0 };
+    if !options.ignore_digest {
+        replica.check_digest()?;
+    }
+    check_nodes(cluster, &replica.tree, replica.tree.paths())?;
+    let epoch = files.accepted_epoch()?;
+    let mut target = Target::begin(cluster, report).await?;
+    target.copy_all(&replica.tree).await?;
+    complete(target, &replica, epoch, report).await
+}
+
+/// Lets clients in. The cluster's zxid continues in the epoch after ZooKeeper's last, as after an election.
+pub(crate) async fn complete<C: Cluster>(
+    target: Target<'_, C>,
+    replica: &Replica,
+    epoch: u64,
+    report: &dyn Report,
+) -> Result<Summary, C::Error> {
+    let tree = &replica.tree;
+    let orphans = tree.orphans().inspect(|path| {
+        report.warn(&format!("left out the ephemeral node {path}, because its session does not exist"));
+    });
+    let nodes = (tree.node_count() - orphans.count()) as u64;
+    let next_epoch = epoch.max(epoch_of(replica.zxid)).saturating_add(1);
+    target.finish(Zxid(next_epoch.saturating_mul(1 << 32))).await?;
+    Ok(Summary {
+        nodes,
+        sessions: tree.sessions().len() as u64,
+        zxid: replica.zxid,
+        digest: replica.digest_check,
+    })
+}
+
+/// Returns the unfinished migration, if there is one.
+///
+/// # Errors
+/// Fails if the cluster cannot be read.
+pub async fn status<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, C::Error> {
+    Ok(read_record(cluster).await?.map(|(record, _)| record))
+}
+
+/// Removes what an unfinished migration has written, and lets clients in.
+///
+/// # Errors
+/// Fails if no migration is in progress.
+pub async fn abort<C: Cluster>(cluster: &mut C, report: &dyn Report) -> Result<(), C::Error> {
+    let mut target = Target::take_over(cluster, report).await?;
+    let record = &mut target.record;
+    (record.phase, record.complete, record.ensemble) = (Phase::Aborting, None, None);
+    target.save().await?;
+    target.roll_back().await
+}

@@ -1,0 +1,208 @@
+//! Observes a running ensemble across elections.
+//!
+//! A thread of its own reads from the leader, and never waits for the cluster. Otherwise a slow cluster would
+//! make the leader queue transactions in its own memory. If the queue here fills up, the observer disconnects
+//! and starts again from a snapshot.
+
+pub(crate) mod protocol;
+
+use std::net::TcpStream;
+use std::sync::Arc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use self::protocol::{Connection, Interruption};
+use crate::ensemble::{Ensemble, connect};
+use crate::error::Error;
+use crate::replica::Replica;
+use crate::transaction::Transaction;
+use crate::{Report, Stage};
+
+/// The memory that queued transactions may take.
+const QUEUE_BYTES: usize = 512 << 20;
+/// The estimated memory of a queued event, apart from its encoded size.
+const EVENT_BYTES: usize = 256;
+/// The delay between attempts to find the leader.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A leader pings twice per tick, so one that sends nothing for this long is gone.
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// What the observer has seen.
+#[derive(Debug)]
+pub enum Event {
+    /// A leader has sent its whole state. Transactions continue from there.
+    Synchronized {
+        replica: Box<Replica>,
+        ensemble: Ensemble,
+        epoch: u64,
+        leader: Option<u64>,
+    },
+    Committed(Transaction),
+    /// The connection to the leader has ended, for this reason.
+    Disconnected(String),
+    /// No server accepts connections. `last_leader` is unknown if a later leader than the one that last
+    /// synchronized the observer was seen.
+    Stopped {
+        last_leader: Option<u64>,
+    },
+    /// The observer has given up.
+    Failed(Error),
+}
+
+/// The handle of the observer's thread. The thread ends at its next event after the handle is dropped.
+pub struct Observer {
+    /// The permits bound the channel. Events other than transactions are few: the thread does not connect
+    /// again until the queue is empty.
+    events: mpsc::UnboundedReceiver<(Event, Option<OwnedSemaphorePermit>)>,
+}
+
+impl Observer {
+    /// Starts observing the ensemble with these quorum addresses. Gives up if it finds no first leader within
+    /// `timeout`.
+    pub fn start(addresses: Vec<String>, timeout: Duration, report: Arc<dyn Report>) -> Observer {
+        let (sender, events) = mpsc::unbounded_channel();
+        let space = Arc::new(Semaphore::new(QUEUE_BYTES));
+        let task = ObserverThread {
+            addresses,
+            sender,
+            space,
+            report,
+            ensemble: None,
+            leader: None,
+            is_stopped: false,
+        };
+        thread::spawn(move || task.run(timeout));
+        Observer { events }
+    }
+
+    /// Waits for the next event.
+    pub async fn next(&mut self) -> Event {
+        self.events.recv().await.expect("the thread reports a failure before it ends").0
+    }
+
+    /// Returns the number of queued events.
+    pub fn backlog(&self) -> usize {
+        self.events.len()
+    }
+}
+
+struct ObserverThread {
+    addresses: Vec<String>,
+    sender: mpsc::UnboundedSender<(Event, Option<OwnedSemaphorePermit>)>,
+    space: Arc<Semaphore>,
+    report: Arc<dyn Report>,
+    /// The configuration of the last leader that synchronized the observer.
+    ensemble: Option<Ensemble>,
+    /// The id and epoch of the last leader, if it synchronized the observer.
+    leader: Option<(u64, u64)>,
+    is_stopped: bool,
+}
+
+impl ObserverThread {
+    fn run(mut self, timeout: Duration) {
+        let started = Instant::now();
+        while !self.sender.is_closed() {
+            if self.space.available_permits() == QUEUE_BYTES {
+                let failures = match self.try_servers() {
+                    Ok(failures) => failures,
+                    Err(error) => return self.send(Event::Failed(error)),
+                };
+                if self.ensemble.is_none() && started.elapsed() > timeout {
+                    let error =
+                        Error::unreachable(format!("found no ZooKeeper leader ({})", failures.join("; ")));
+                    return self.send(Event::Failed(error.with_hint(
+                        "--from takes the first port of each server.N line of zoo.cfg, usually 2888. A standalone \
+                         server, sslQuorum and quorum.auth need `quorate migrate files` instead",
+                    )));
+                }
+                self.note_if_stopped();
+            }
+            thread::sleep(RETRY_DELAY);
+        }
+    }
+
+    /// Follows each server that leads, for as long as it does. Returns why the servers could not be followed.
+    fn try_servers(&mut self) -> Result<Vec<String>, Error> {
+        let mut failures = Vec::new();
+        for address in self.addresses.clone() {
+            let reason = match connect(address.as_str()).map(|stream| self.follow(&stream)) {
+                Ok(Ok(reason)) => {
+                    self.send(Event::Disconnected(reason));
+                    break;
+                }
+                Ok(Err(Interruption::Fatal(error))) => return Err(error),
+                Ok(Err(Interruption::Disconnected(reason))) => reason,
+                Err(error) => error.to_string(),
+            };
+            failures.push(format!("{address}: {reason}"));
+        }
+        Ok(failures)
+    }
+
+    /// Follows one leader. Returns `Ok` with the reason if the connection ends after it has synchronized.
+    fn follow(&mut self, stream: &TcpStream) -> Result<String, Interruption> {
+        let configured = stream.set_read_timeout(Some(SILENCE_TIMEOUT)).and(stream.set_nodelay(true));
+        let address = configured
+            .and(stream.peer_addr())
+            .map_err(|error| Interruption::Disconnected(error.to_string()))?;
+        let mut connection = Connection::open(stream, stream)?;
+        let epoch = connection.epoch;
+        self.leader = self.leader.filter(|(_, known)| *known == epoch);
+        self.is_stopped = false;
+        let (replica, configuration) =
+            connection.synchronize(&|nodes| self.report.progress(Stage::Reading, nodes as u64))?;
+        let ensemble = Ensemble::parse(&configuration, address.ip()).ok_or_else(|| {
+            let error = Error::invalid("the leader did not list its servers, as ZooKeeper 3.5 and later do");
+            Interruption::Fatal(error.with_hint("stop the ensemble, and use `quorate migrate files`"))
+        })?;
+        let leader = ensemble.id_at(address);
+        self.leader = leader.map(|id| (id, epoch));
+        self.add_addresses(&ensemble);
+        self.ensemble = Some(ensemble.clone());
+        let synchronized = Event::Synchronized { replica: Box::new(replica), ensemble, epoch, leader };
+        let mut next = (synchronized, 0);
+        while self.try_queue(next.0, next.1) {
+            next = match connection.next_transaction() {
+                Ok((transaction, bytes)) => (Event::Committed(transaction), bytes),
+                Err(Interruption::Disconnected(reason)) => return Ok(reason),
+                Err(fatal) => return Err(fatal),
+            };
+        }
+        // Elections go unnoticed until the queue has drained.
+        self.leader = None;
+        Ok("the cluster does not keep up with the ensemble's writes".into())
+    }
+
+    /// Adds the voters that the operator did not list, because any of them may lead next.
+    fn add_addresses(&mut self, ensemble: &Ensemble) {
+        for voter in &ensemble.voters {
+            let (host, port) = (&voter.host, voter.quorum_port);
+            let address =
+                if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+            if !self.addresses.contains(&address) {
+                self.addresses.push(address);
+            }
+        }
+    }
+
+    fn note_if_stopped(&mut self) {
+        if !self.is_stopped && self.ensemble.as_ref().is_some_and(|ensemble| ensemble.check_stopped().is_ok())
+        {
+            self.is_stopped = true;
+            self.send(Event::Stopped { last_leader: self.leader.map(|(id, _)| id) });
+        }
+    }
+
+    /// Queues an event of `bytes` encoded bytes. Returns false if the queue is full or closed.
+    fn try_queue(&self, event: Event, bytes: usize) -> bool {
+        let permit = self.space.clone().try_acquire_many_owned((bytes + EVENT_BYTES) as u32);
+        permit.is_ok_and(|permit| self.sender.send((event, Some(permit))).is_ok())
+    }
+
+    fn send(&self, event: Event) {
+        // If the handle is gone, the main loop ends.
+        let _ = self.sender.send((event, None));
+    }
+}

@@ -1,0 +1,108 @@
+//! A [`Tree`] at a zxid. Checks that transactions arrive without gaps, and compares ZooKeeper's digests.
+
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::transaction::Transaction;
+use crate::tree::Tree;
+
+/// Returns the epoch of a ZooKeeper zxid.
+pub fn epoch_of(zxid: u64) -> u64 {
+    zxid >> 32
+}
+
+/// Returns whether a zxid belongs to a transaction. A leader's first zxid, with counter 0, does not.
+pub fn is_transaction(zxid: u64) -> bool {
+    zxid as u32 != 0
+}
+
+/// A point in an ensemble's history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    pub zxid: u64,
+    /// The digest of the tree at that zxid, which tells ensembles apart.
+    pub digest: u64,
+}
+
+/// The result of the latest comparison with a digest that ZooKeeper computed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DigestCheck {
+    /// ZooKeeper provided no digest: it is older than 3.6, or digests are switched off.
+    #[default]
+    Absent,
+    /// The digests were equal.
+    Verified,
+    /// The digests differed.
+    Mismatch,
+}
+
+/// ZooKeeper's state after the transaction `zxid`.
+#[derive(Debug)]
+pub struct Replica {
+    pub tree: Tree,
+    pub zxid: u64,
+    /// The last transaction that the snapshot is known to contain a part of. The tree is inconsistent until
+    /// it has been applied.
+    pub consistent_from: u64,
+    pub digest_check: DigestCheck,
+    /// The digest that ends a snapshot file.
+    snapshot_digest: Option<Position>,
+}
+
+impl Replica {
+    /// Starts from a snapshot that contains every transaction up to `zxid`.
+    pub fn new(tree: Tree, zxid: u64, consistent_from: u64, snapshot_digest: Option<Position>) -> Replica {
+        let digest_check = match snapshot_digest {
+            Some(at) if at.zxid <= zxid && tree.has_digest(at.digest) => DigestCheck::Verified,
+            Some(at) if at.zxid == zxid => DigestCheck::Mismatch,
+            _ => DigestCheck::Absent,
+        };
+        Replica { tree, zxid, consistent_from, digest_check, snapshot_digest }
+    }
+
+    pub fn position(&self) -> Position {
+        Position { zxid: self.zxid, digest: self.tree.digest() }
+    }
+
+    /// Applies the next transaction. Ignores one that the snapshot already contains.
+    ///
+    /// # Errors
+    /// Fails if transactions before this one are missing.
+    pub fn apply(&mut self, transaction: Transaction) -> Result<(), Error> {
+        let Transaction { zxid, time, changes, digest } = transaction;
+        if zxid <= self.zxid {
+            return Ok(());
+        }
+        let starts_epoch = epoch_of(zxid) > epoch_of(self.zxid) && zxid as u32 == 1;
+        if zxid != self.zxid + 1 && !starts_epoch {
+            let last = self.zxid;
+            return Err(Error::invalid(format!(
+                "the transactions between {last:#x} and {zxid:#x} are missing"
+            )));
+        }
+        for change in changes {
+            self.tree.apply(change, zxid, time);
+        }
+        self.zxid = zxid;
+        let of_snapshot = self.snapshot_digest.filter(|at| at.zxid == zxid).map(|at| at.digest);
+        if let Some(digest) = digest.or(of_snapshot).filter(|_| zxid >= self.consistent_from) {
+            self.digest_check =
+                if self.tree.has_digest(digest) { DigestCheck::Verified } else { DigestCheck::Mismatch };
+        }
+        Ok(())
+    }
+
+    /// Fails if ZooKeeper's latest digest differs from this tree's.
+    pub fn check_digest(&self) -> Result<(), Error> {
+        if self.digest_check != DigestCheck::Mismatch {
+            return Ok(());
+        }
+        let error =
+            Error::invalid(format!("the tree at zxid {:#x} does not match ZooKeeper's digest", self.zxid));
+        Err(error.with_hint(
+            "a log may be missing, or the files may be from different servers. If ZooKeeper itself reports \
+             a digest mismatch, --ignore-digest imports the tree as it is",
+        ))
+    }
+}

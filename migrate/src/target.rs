@@ -1,0 +1,319 @@
+//! Writes a [`Tree`] to the cluster, on behalf of the one command that owns the migration.
+//!
+//! Every request is guarded by the version of the [`Record`] that this command last wrote. Another command
+//! takes over by writing the record, after which this one's requests fail.
+
+use std::collections::BTreeSet;
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use quorate_core::acl::AclEntry;
+use quorate_core::bulk::{BulkOperation, NodeImage};
+use quorate_core::id::{SessionId, Zxid};
+use quorate_core::path::{is_reserved, is_within};
+
+use crate::cluster::Cluster;
+use crate::error::Error;
+use crate::password::password_of;
+use crate::record::{RECORD_PATH, Record};
+use crate::tree::{Dirty, Tree};
+use crate::{Report, Stage};
+
+/// An error lists at most this many paths.
+const LISTED_MAX: usize = 20;
+/// How often a takeover is attempted while the current owner keeps writing the record.
+const TAKEOVER_ATTEMPTS: usize = 50;
+/// Progress is reported after this many nodes.
+const PROGRESS_NODES: u64 = 1024;
+
+/// The cluster, while this command owns its migration.
+pub struct Target<'a, C> {
+    cluster: &'a mut C,
+    report: &'a dyn Report,
+    /// The record as it will be written next.
+    pub record: Record,
+    /// The version of the record's node.
+    version: i32,
+}
+
+/// What the cluster must change to equal a tree.
+#[derive(Default)]
+struct Difference<'a> {
+    written: BTreeSet<&'a str>,
+    deleted: BTreeSet<String>,
+    /// Sessions that only one side has.
+    sessions: BTreeSet<u64>,
+}
+
+/// Returns the record of the unfinished migration and the version of its node, if there is one.
+pub async fn read_record<C: Cluster>(cluster: &mut C) -> Result<Option<(Record, i32)>, C::Error> {
+    // Without the mark, a node at this path is a client's.
+    if !cluster.imports().iter().any(|root| root == "/") {
+        return Ok(None);
+    }
+    let Some(node) = cluster.node(RECORD_PATH).await? else { return Ok(None) };
+    let record = serde_json::from_slice(&node.data.unwrap_or_default()).map_err(|error| {
+        Error::conflict(format!("{RECORD_PATH} is not the record of a migration: {error}"))
+    })?;
+    Ok(Some((record, node.version)))
+}
+
+/// Fails unless the cluster is empty or has an unfinished migration. Returns that migration's record.
+pub async fn check_available<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, C::Error> {
+    if let Some((record, _)) = read_record(cluster).await? {
+        return Ok(Some(record));
+    }
+    if let Some(root) = cluster.imports().first() {
+        let error = Error::conflict(format!("another import of {root} is not complete"));
+        return Err(error.with_hint("migrate to a new cluster").into());
+    }
+    match first_content(cluster, &[]).await? {
+        Some(content) => Err(not_empty(&content).into()),
+        None => Ok(None),
+    }
+}
+
+/// Describes the first node or session that an empty cluster does not have, apart from `ignored` paths.
+async fn first_content<C: Cluster>(cluster: &mut C, ignored: &[&str]) -> Result<Option<String>, C::Error> {
+    let mut cursor = C::Cursor::default();
+    while let Some(NodeImage { path, data, .. }) = cluster.next_node(&mut cursor).await? {
+        let is_own = is_within(&path, "/quorate") || path == "/zookeeper/config" || ignored.contains(&&*path);
+        if !is_own && (!is_reserved(&path) || data.is_some_and(|data| !data.is_empty())) {
+            return Ok(Some(format!("the node {path}")));
+        }
+    }
+    Ok(cluster.sessions().await?.keys().next().map(|id| format!("the session {id:#x}")))
+}
+
+fn not_empty(content: &str) -> Error {
+    Error::conflict(format!("the cluster is not empty: it has {content}"))
+        .with_hint("migrate to a new cluster, or copy a subtree with `quorate import zookeeper --path`")
+}
+
+/// Fails if the cluster cannot store some of these nodes, and lists them.
+pub fn check_nodes<'a>(
+    cluster: &impl Cluster,
+    tree: &Tree,
+    paths: impl Iterator<Item = &'a str>,
+) -> Result<(), Error> {
+    let rejection = |node: NodeImage| match is_clusters_own(&node.path) {
+        true => Some(format!("{}: Quorate reserves this path", node.path)),
+        false => cluster.rejection(&node),
+    };
+    let mut rejections = paths.filter_map(|path| tree.image(path).and_then(rejection));
+    let listed: Vec<String> = rejections.by_ref().take(LISTED_MAX).collect();
+    if listed.is_empty() {
+        return Ok(());
+    }
+    let count = listed.len() + rejections.count();
+    Err(Error::invalid(format!("the cluster cannot store {count} of the nodes:\n  {}", listed.join("\n  ")))
+        .with_hint(
+            "raise the members' limits or change these nodes in ZooKeeper, then run the command again",
+        ))
+}
+
+/// Returns whether a node is one that a migration leaves alone.
+fn is_clusters_own(path: &str) -> bool {
+    is_within(path, "/quorate") || is_within(path, RECORD_PATH) || path == "/zookeeper/config"
+}
+
+impl<'a, C: Cluster> Target<'a, C> {
+    /// Takes over the unfinished migration, or starts one if the cluster is empty.
+    pub async fn begin(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, C::Error> {
+        if check_available(cluster).await?.is_some() {
+            report.note("resuming the unfinished migration");
+            return Target::take_over(cluster, report).await;
+        }
+        let mut record = Record::default();
+        for path in Tree::initial().paths() {
+            record.originals.extend(cluster.node(path).await?);
+        }
+        // A random first version keeps a command of an aborted migration from matching a later one.
+        let random =
+            getrandom::u32().map_err(|error| Error::invalid(format!("no random numbers: {error}")))?;
+        let mut target = Target { cluster, report, record, version: (random >> 2).cast_signed() };
+        target.cluster.set_guard(BulkOperation::Check { path: RECORD_PATH.into(), version: None });
+        target.cluster.push(BulkOperation::BeginImport { path: "/".into() }).await?;
+        target.save().await?;
+        // A client may have come between the check and the mark.
+        if let Some(content) = first_content(target.cluster, &[RECORD_PATH]).await? {
+            target.finish(Zxid(0)).await?;
+            return Err(not_empty(&content).into());
+        }
+        Ok(target)
+    }
+
+    /// Takes over the unfinished migration from the command that owns it.
+    pub async fn take_over(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, C::Error> {
+        let mut target = Target { cluster, report, record: Record::default(), version: 0 };
+        for _ in 0..TAKEOVER_ATTEMPTS {
+            (target.record, target.version) = read_record(target.cluster).await?.ok_or_else(no_migration)?;
+            target.guard();
+            match target.write_record().await {
+                Err(error) if C::is_guard_failure(&error) => {}
+                written => return written.map(|()| target),
+            }
+        }
+        Err(Error::conflict("another command keeps writing to this migration")
+            .with_hint("stop it first")
+            .into())
+    }
+
+    pub fn cluster(&self) -> &C {
+        self.cluster
+    }
+
+    /// Returns whether another command has taken over or finished the migration.
+    pub async fn is_taken_over(&mut self) -> Result<bool, C::Error> {
+        Ok(self.cluster.node(RECORD_PATH).await?.is_none_or(|node| node.version != self.version))
+    }
+
+    /// Sends the queued operations, followed by the record.
+    pub async fn save(&mut self) -> Result<(), C::Error> {
+        let saved = self.write_record().await;
+        saved.map_err(explain::<C>)
+    }
+
+    /// Makes the cluster equal to `tree`, whatever it contains, and verifies that by reading it back.
+    pub async fn copy_all(&mut self, tree: &Tree) -> Result<(), C::Error> {
+        let Difference { written, deleted, sessions } = self.compare(tree).await?;
+        if written.is_empty() && deleted.is_empty() && sessions.is_empty() {
+            return Ok(());
+        }
+        let deleted: Vec<&str> = deleted.iter().map(String::as_str).collect();
+        let queued = self.write(tree, &sessions, &deleted, written.into_iter()).await;
+        queued.map_err(explain::<C>)?;
+        self.save().await?;
+        let left = self.compare(tree).await?;
+        let path = left.written.first().map(|path| path.to_string()).or(left.deleted.first().cloned());
+        match path.or(left.sessions.first().map(|id| format!("session {id:#x}"))) {
+            None => Ok(()),
+            Some(what) => {
+                let error = Error::conflict(format!("the copy differs from ZooKeeper's state at {what}"));
+                Err(error
+                    .with_hint("another client may be writing to the cluster; run the command again")
+                    .into())
+            }
+        }
+    }
+
+    /// Queues the current state of the dirty nodes and sessions. [`Target::save`] completes the write.
+    pub async fn copy_dirty(&mut self, tree: &Tree, dirty: &Dirty) -> Result<(), C::Error> {
+        let (written, deleted): (Vec<&str>, Vec<&str>) =
+            dirty.paths.iter().map(String::as_str).partition(|path| tree.contains(path));
+        let deleted: Vec<&str> = deleted.into_iter().filter(|path| !is_clusters_own(path)).collect();
+        let queued = self.write(tree, &dirty.sessions, &deleted, written.into_iter()).await;
+        queued.map_err(explain::<C>)
+    }
+
+    /// Removes everything that the migration has written, and lets clients in.
+    pub async fn roll_back(mut self) -> Result<(), C::Error> {
+        self.copy_all(&Tree::initial()).await?;
+        for node in self.record.originals.clone() {
+            self.cluster.push(BulkOperation::Replace { node }).await.map_err(explain::<C>)?;
+        }
+        self.save().await?;
+        self.finish(Zxid(0)).await
+    }
+
+    /// Removes the record, raises the zxid and lets clients in, all in one transaction. Nothing may be queued.
+    pub async fn finish(self, zxid_floor: Zxid) -> Result<(), C::Error> {
+        self.cluster.push(BulkOperation::Delete { path: RECORD_PATH.into(), updates_parent: false }).await?;
+        self.cluster.push(BulkOperation::EndImport { path: "/".into() }).await?;
+        self.cluster.flush(zxid_floor).await.map(drop).map_err(explain::<C>)
+    }
+
+    /// Queues operations in an order in which none conflicts. Both lists of paths must be sorted.
+    async fn write(
+        &mut self,
+        tree: &Tree,
+        sessions: &BTreeSet<u64>,
+        deleted: &[&str],
+        written: impl Iterator<Item = &str>,
+    ) -> Result<(), C::Error> {
+        for (id, timeout_ms) in sessions.iter().filter_map(|id| Some((*id, *tree.sessions().get(id)?))) {
+            let (session, password) = (SessionId(id), password_of(id));
+            self.cluster.push(BulkOperation::PutSession { session, password, timeout_ms }).await?;
+        }
+        for path in deleted.iter().rev() {
+            self.cluster.push(BulkOperation::Delete { path: (*path).into(), updates_parent: false }).await?;
+        }
+        for (count, node) in (1_u64..).zip(written.filter_map(|path| tree.image(path))) {
+            self.cluster.push(BulkOperation::Replace { node }).await?;
+            if count.is_multiple_of(PROGRESS_NODES) {
+                self.report.progress(Stage::Writing, count);
+            }
+        }
+        for id in sessions.iter().filter(|id| !tree.sessions().contains_key(id)) {
+            self.cluster.push(BulkOperation::DeleteSession { session: SessionId(*id) }).await?;
+        }
+        Ok(())
+    }
+
+    async fn compare<'t>(&mut self, tree: &'t Tree) -> Result<Difference<'t>, C::Error> {
+        let written = tree.paths().filter(|path| tree.contains(path)).collect();
+        let mut difference = Difference { written, ..Difference::default() };
+        let (mut cursor, mut count) = (C::Cursor::default(), 0_u64);
+        while let Some(node) = self.cluster.next_node(&mut cursor).await? {
+            count += 1;
+            if count.is_multiple_of(PROGRESS_NODES) {
+                self.report.progress(Stage::Comparing, count);
+            }
+            match tree.image(&node.path) {
+                Some(source) if is_copy(&source, &node) => {
+                    difference.written.remove(&*node.path);
+                }
+                None if !is_clusters_own(&node.path) => {
+                    difference.deleted.insert(node.path);
+                }
+                _ => {}
+            }
+        }
+        let (ours, theirs) = (self.cluster.sessions().await?, tree.sessions());
+        let differs = |id: &&u64| ours.get(id) != theirs.get(id);
+        difference.sessions = ours.keys().chain(theirs.keys()).filter(differs).copied().collect();
+        Ok(difference)
+    }
+
+    async fn write_record(&mut self) -> Result<(), C::Error> {
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        self.record.updated_ms = now.as_millis() as i64;
+        let data = serde_json::to_vec(&self.record).expect("the record has no maps");
+        let version = self.version.wrapping_add(1);
+        let (path, acl) = (RECORD_PATH.into(), AclEntry::open());
+        let node = NodeImage { path, data: Some(data.into()), acl, version, ..NodeImage::default() };
+        self.cluster.push(BulkOperation::Replace { node }).await?;
+        let skipped = self.cluster.flush(Zxid(0)).await?;
+        self.version = version;
+        self.guard();
+        let Some(path) = skipped.first() else { return Ok(()) };
+        // The record may now claim more than the cluster has. Withdraw the claim, so that a rerun compares.
+        if self.record.complete.take().is_some() {
+            Box::pin(self.write_record()).await?;
+        }
+        let error = Error::conflict(format!("the write of {path} conflicts with the cluster's tree"));
+        Err(error.with_hint("another client may be writing to the cluster; run the command again").into())
+    }
+
+    fn guard(&mut self) {
+        self.cluster
+            .set_guard(BulkOperation::Check { path: RECORD_PATH.into(), version: Some(self.version) });
+    }
+}
+
+/// Returns whether `copy` equals `source`. The cluster computes the usage of quotas itself.
+fn is_copy(source: &NodeImage, copy: &NodeImage) -> bool {
+    let is_usage = source.path.starts_with("/zookeeper/quota/") && source.path.ends_with("/zookeeper_stats");
+    source == copy || (is_usage && NodeImage { data: copy.data.clone(), ..source.clone() } == *copy)
+}
+
+pub fn no_migration() -> Error {
+    Error::conflict("no migration is in progress")
+}
+
+/// Replaces the failure of a guard with its meaning.
+fn explain<C: Cluster>(error: C::Error) -> C::Error {
+    match C::is_guard_failure(&error) {
+        true => Error::conflict("another command has taken over the migration").into(),
+        false => error,
+    }
+}

@@ -1,0 +1,251 @@
+//! A cluster that is one state machine in memory, and copies of the fixtures.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::sync::Mutex;
+
+use quorate_core::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
+use quorate_core::command::{Command, EntryHeader, Operation, Origin};
+use quorate_core::error::{Error as CoreError, ErrorKind};
+use quorate_core::id::{MemberId, Zxid};
+use quorate_core::reply::WriteResult;
+use quorate_core::state::{CommandOutcome, State, StateLoader};
+use tempfile::TempDir;
+
+use crate::{Cluster, Error, Report, Stage};
+
+/// Requests are small, so that even the fixtures need several.
+const REQUEST_OPERATIONS: usize = 4;
+
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    #[error(transparent)]
+    Migration(#[from] Error),
+    #[error(transparent)]
+    Cluster(#[from] CoreError),
+}
+
+/// A connection to a state machine.
+pub struct Memory {
+    pub state: Rc<RefCell<State>>,
+    /// The connection fails after this many more requests.
+    pub requests_left: usize,
+    pub data_bytes_max: usize,
+    /// The number of nodes that have been read through a cursor.
+    pub scanned: usize,
+    imports: Vec<String>,
+    guard: Option<BulkOperation>,
+    queued: Vec<BulkOperation>,
+    skipped: Vec<String>,
+}
+
+impl Memory {
+    pub fn new() -> Memory {
+        let cluster = Memory::of(Rc::default());
+        let upgrade = Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 };
+        cluster.apply(upgrade).expect("the upgrade succeeds");
+        cluster
+    }
+
+    /// Opens another connection, as the next command would.
+    pub fn connect(&self) -> Memory {
+        Memory::of(self.state.clone())
+    }
+
+    fn of(state: Rc<RefCell<State>>) -> Memory {
+        let imports = state.borrow().cluster().imports.iter().cloned().collect();
+        let (requests_left, data_bytes_max) = (usize::MAX, usize::MAX);
+        let (queued, skipped) = (Vec::new(), Vec::new());
+        Memory { state, requests_left, data_bytes_max, scanned: 0, imports, guard: None, queued, skipped }
+    }
+
+    pub fn apply(&self, operation: Operation) -> Result<WriteResult, CoreError> {
+        let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+        let command = Command { origin, identities: Vec::new(), operation };
+        match self.state.borrow_mut().apply(&EntryHeader::default(), &command).outcome {
+            CommandOutcome::Reply(reply) => reply.result,
+            CommandOutcome::Stale(error) => Err(error),
+            other => panic!("unexpected outcome of a call: {other:?}"),
+        }
+    }
+
+    /// Reloads the state from its records, as a restarted member does.
+    pub fn restart(&self) {
+        let mut loader = StateLoader::new();
+        for record in self.state.borrow().all_records() {
+            loader.push(&record.key, &record.value).expect("a valid record");
+        }
+        let loaded = loader.finish().expect("a consistent state");
+        assert_eq!(loaded.digest(), self.state.borrow().digest());
+        self.state.replace(loaded);
+    }
+
+    /// Lists the nodes in the format of a fixture's file `nodes`.
+    pub fn dump(&self) -> String {
+        let is_listed =
+            |path: &str| !["/zookeeper", "/zookeeper/config"].contains(&path) && !path.ends_with("_stats");
+        let line = |node: NodeImage| {
+            let NodeImage { path, czxid, mzxid, pzxid, ctime, mtime, version, aversion, sequence, .. } =
+                &node;
+            let data = node
+                .data
+                .as_ref()
+                .map_or("null".into(), |data| format!("[{}]", String::from_utf8_lossy(data)));
+            let owner = if let NodeKind::Ephemeral(owner) = node.kind { owner.0 } else { 0 };
+            let acl: Vec<_> = node
+                .acl
+                .iter()
+                .map(|entry| format!("{}:{}:{}", entry.scheme, entry.id, entry.permissions.0))
+                .collect();
+            let (ctime, mtime, acl) = (ctime.0, mtime.0, acl.join(","));
+            format!(
+                "{path} {data} {czxid} {mzxid} {pzxid} {ctime} {mtime} {version} {aversion} {sequence} {owner} {acl}\n"
+            )
+        };
+        let state = self.state.borrow();
+        let mut lines: Vec<String> =
+            state.scan("/", None).filter(|node| is_listed(&node.path)).map(line).collect();
+        lines.sort();
+        lines.concat()
+    }
+
+    fn send(&mut self, zxid_floor: Zxid) -> Result<(), Failure> {
+        let lost = || CoreError::new(ErrorKind::Unavailable, "the connection is lost");
+        self.requests_left = self.requests_left.checked_sub(1).ok_or_else(lost)?;
+        let operations: Vec<_> = self.guard.iter().cloned().chain(self.queued.drain(..)).collect();
+        let result = self.apply(Operation::Bulk(BulkWrite { zxid_floor, operations: operations.clone() }))?;
+        self.skipped
+            .extend(bulk::skipped(&result).into_iter().map(|index| operations[index as usize].path().into()));
+        Ok(())
+    }
+}
+
+impl Cluster for Memory {
+    type Error = Failure;
+    type Cursor = Option<String>;
+
+    fn is_guard_failure(error: &Failure) -> bool {
+        matches!(error, Failure::Cluster(error) if error.kind == ErrorKind::BadVersion)
+    }
+
+    fn imports(&self) -> &[String] {
+        &self.imports
+    }
+
+    fn rejection(&self, node: &NodeImage) -> Option<String> {
+        let is_too_large = node.data.as_ref().is_some_and(|data| data.len() > self.data_bytes_max);
+        is_too_large.then(|| format!("{}: too large", node.path))
+    }
+
+    fn set_guard(&mut self, guard: BulkOperation) {
+        (self.guard, self.queued) = (Some(guard), Vec::new());
+    }
+
+    async fn push(&mut self, operation: BulkOperation) -> Result<(), Failure> {
+        if self.queued.len() == REQUEST_OPERATIONS {
+            self.send(Zxid(0))?;
+        }
+        self.queued.push(operation);
+        Ok(())
+    }
+
+    async fn flush(&mut self, zxid_floor: Zxid) -> Result<Vec<String>, Failure> {
+        self.send(zxid_floor)?;
+        Ok(std::mem::take(&mut self.skipped))
+    }
+
+    async fn node(&mut self, path: &str) -> Result<Option<NodeImage>, Failure> {
+        Ok(self.state.borrow().node_image(path))
+    }
+
+    async fn next_node(&mut self, cursor: &mut Option<String>) -> Result<Option<NodeImage>, Failure> {
+        let node = self.state.borrow().scan("/", cursor.as_deref()).next();
+        *cursor = node.as_ref().map(|node| node.path.clone());
+        self.scanned += 1;
+        Ok(node)
+    }
+
+    async fn sessions(&mut self) -> Result<BTreeMap<u64, u32>, Failure> {
+        Ok(self.state.borrow().sessions().map(|session| (session.session.0, session.timeout_ms)).collect())
+    }
+}
+
+/// Collects warnings.
+#[derive(Default)]
+pub struct Warnings(pub Mutex<String>);
+
+impl Report for Warnings {
+    fn progress(&self, _: Stage, _: u64) {}
+
+    fn note(&self, _: &str) {}
+
+    fn warn(&self, text: &str) {
+        self.0.lock().expect("not poisoned").push_str(text);
+    }
+}
+
+/// A data directory with a copy of a fixture.
+pub struct Fixture(TempDir);
+
+impl Fixture {
+    pub fn copy(name: &str) -> Fixture {
+        let fixture = Fixture(TempDir::new().expect("a temporary directory"));
+        fs::create_dir(fixture.file("")).expect("a new directory");
+        let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures").join(name);
+        for entry in fs::read_dir(source).expect("the fixture exists").flatten() {
+            fs::copy(entry.path(), fixture.file("").join(entry.file_name())).expect("a copy");
+        }
+        fixture
+    }
+
+    pub fn data_dir(&self) -> &Path {
+        self.0.path()
+    }
+
+    pub fn file(&self, name: &str) -> PathBuf {
+        self.data_dir().join("version-2").join(name)
+    }
+
+    pub fn read(&self, name: &str) -> Vec<u8> {
+        fs::read(self.file(name)).expect("the file exists")
+    }
+
+    pub fn text(&self, name: &str) -> String {
+        String::from_utf8(self.read(name)).expect("a text file")
+    }
+
+    pub fn write(&self, name: &str, bytes: impl AsRef<[u8]>) {
+        fs::write(self.file(name), bytes).expect("a writable file");
+    }
+
+    pub fn edit(&self, name: &str, edit: impl FnOnce(&mut Vec<u8>)) {
+        let mut bytes = self.read(name);
+        edit(&mut bytes);
+        self.write(name, bytes);
+    }
+
+    /// Removes the files whose names start with one of the prefixes.
+    pub fn remove(&self, prefixes: &[&str]) {
+        for entry in fs::read_dir(self.file("")).expect("the directory exists").flatten() {
+            if prefixes.iter().any(|prefix| entry.file_name().to_string_lossy().starts_with(prefix)) {
+                fs::remove_file(entry.path()).expect("the file exists");
+            }
+        }
+    }
+}
+
+/// Returns the byte range of each transaction in a log.
+pub fn bodies(log: &[u8]) -> Vec<std::ops::Range<usize>> {
+    let (mut ranges, mut start) = (Vec::new(), 16 + 12);
+    loop {
+        let length = u32::from_be_bytes(log[start - 4..start].try_into().expect("four bytes")) as usize;
+        if length == 0 {
+            return ranges;
+        }
+        ranges.push(start..start + length);
+        start += length + 1 + 12;
+    }
+}
