@@ -3,14 +3,13 @@
 //!
 //! A selection is immutable. The channel builds a new one after each change.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub use quorate_core::registry::locality::Locale;
-use quorate_core::registry::locality::tiers;
-use quorate_core::registry::{Balancing, Policy, Status};
+use quorate_core::registry::{Balancing, Policy};
 use quorate_core::ring::{Maglev, Placement};
 
 use super::picker::{self, Choice, Picker};
@@ -59,7 +58,8 @@ pub(super) type WeightedTarget = (Arc<Entry>, Arc<Target>, f64);
 /// An immutable view of the instances that are currently eligible.
 pub struct Selection {
     policy: Policy,
-    /// One weighted pool per version if the policy splits traffic, otherwise a single pool.
+    /// One weighted pool per version if the policy splits traffic, otherwise a single pool. Empty if no
+    /// instance is available.
     pools: Vec<(u32, Pool)>,
     picker: Arc<dyn Picker>,
 }
@@ -88,27 +88,22 @@ impl Selection {
         locale: &Locale,
         picker: Option<&Arc<dyn Picker>>,
     ) -> Selection {
-        let near = nearest(service, known, &policy, locale);
-        let weighed = near.into_iter().map(|(entry, target, part)| {
-            let weight = (f64::from(entry.instance.weight) * 1000.0 * part) as u64;
-            Candidate { weight: weight.max(1), entry, target }
-        });
-        let candidates: Vec<Candidate> = weighed.collect();
-        let of_version = |version: &str| -> Vec<Candidate> {
-            let is_one = |candidate: &&Candidate| candidate.entry.instance.version == version;
-            candidates.iter().filter(is_one).cloned().collect()
+        let targets: BTreeMap<&str, (&Arc<Target>, f64)> =
+            known.iter().map(|(entry, target, part)| (entry.instance.id.as_str(), (target, *part))).collect();
+        let is_reachable = |entry: &Entry| {
+            targets.get(entry.instance.id.as_str()).is_some_and(|(target, _)| target.is_available())
         };
-        let mut pools: Vec<(u32, Pool)> = policy
-            .split
-            .iter()
-            .filter(|part| part.weight > 0)
-            .map(|part| (part.weight, Pool::new(of_version(&part.version), service, &policy)))
-            // The traffic share of a version without instances is spread over the other versions.
-            .filter(|(_, pool)| !pool.candidates.is_empty())
-            .collect();
-        if pools.is_empty() {
-            pools.push((1, Pool::new(candidates, service, &policy)));
-        }
+        let candidate = |entry: &Arc<Entry>| {
+            let (target, part) = *targets.get(entry.instance.id.as_str())?;
+            let weight = (f64::from(entry.instance.weight) * 1000.0 * part) as u64;
+            Some(Candidate { weight: weight.max(1), entry: entry.clone(), target: target.clone() })
+        };
+        let selected = service.select(&policy, locale, service.entries(), is_reachable).pools.into_iter();
+        let pools = selected.map(|pool| {
+            let candidates = pool.entries.into_iter().filter_map(candidate).collect();
+            (pool.weight, Pool::new(candidates, service, &policy))
+        });
+        let pools = pools.collect();
         let picker = picker.cloned().unwrap_or_else(|| picker::of(policy.balancing));
         Selection { policy, pools, picker }
     }
@@ -205,29 +200,4 @@ impl KeyedPlacement {
         let candidates = placement.members().iter().map(|member| by_id.get(&*member.id).copied()).collect();
         KeyedPlacement { placement, candidates }
     }
-}
-
-/// Returns the instances in the caller's nearest usable failover tier. Instances whose health is critical
-/// count towards the size of their tier, but are not returned.
-fn nearest(
-    service: &Service,
-    known: Vec<WeightedTarget>,
-    policy: &Policy,
-    locale: &Locale,
-) -> Vec<WeightedTarget> {
-    let is_known: BTreeSet<String> = known.iter().map(|(entry, ..)| entry.instance.id.clone()).collect();
-    let critical = service.entries().iter().filter(|entry| {
-        entry.instance.status() == Status::Critical && !is_known.contains(&entry.instance.id)
-    });
-    let critical = critical.map(|entry| ((entry.clone(), None), false));
-    let known = known.into_iter().map(|(entry, target, part)| {
-        let is_available = target.is_available();
-        ((entry, Some((target, part))), is_available)
-    });
-    let tiers = tiers(policy, locale, known.chain(critical), |(entry, _)| entry);
-    let first = tiers.into_iter().next().into_iter().flatten();
-    let mut near: Vec<WeightedTarget> =
-        first.filter_map(|(entry, target)| target.map(|(target, part)| (entry, target, part))).collect();
-    near.sort_by(|a, b| a.0.instance.id.cmp(&b.0.instance.id));
-    near
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Instance;
+use super::extensions::{TAGS, decode_tags, encode_tags};
 
 /// Selects the instances that match all of the given criteria.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,11 +19,20 @@ pub struct Filter {
 }
 
 impl Filter {
+    /// Restricts the filter to instances that have all of these tags, ignoring ASCII case.
+    pub fn with_tags(mut self, tags: impl IntoIterator<Item = impl AsRef<str>>) -> Filter {
+        self.metadata.extend(encode_tags(tags).map(|tags| (TAGS.to_owned(), tags)));
+        self
+    }
+
     /// Returns whether an instance matches the filter.
     pub fn matches(&self, instance: &Instance) -> bool {
         (!self.usable_only || instance.status().is_usable())
             && (self.zone.is_empty() || self.zone == instance.locality.zone)
             && (self.version.is_empty() || self.version == instance.version)
-            && self.metadata.iter().all(|(key, value)| instance.metadata.get(key) == Some(value))
+            && self.metadata.iter().all(|(key, value)| match key.as_str() {
+                TAGS => decode_tags(value).all(|tag| instance.has_tag(tag)),
+                _ => instance.metadata.get(key) == Some(value),
+            })
     }
 }

@@ -51,7 +51,7 @@ impl Imported {
         instance.id = format!("{}.{link}", instance.id);
         instance.cluster = link.into();
         // Drop the health check and the drain deadline, because the exporting cluster enforces both.
-        instance.check = None;
+        instance.drop_checks();
         if let Mode::Draining { window_ms } = &mut instance.mode {
             *window_ms = 0;
         }

@@ -29,9 +29,6 @@ pub const INTERVAL_MS: (u32, u32) = (100, 3_600_000);
 /// The maximum value of [`Check::rise`] and [`Check::fall`].
 pub const CONSECUTIVE_RESULTS_MAX: u32 = 100;
 
-/// The initial status reason of an instance with a health check. This text is stored in the tree.
-const UNCHECKED: &str = "has not passed a check yet";
-
 /// One instance of a service, as stored in its znode's data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Instance {
@@ -48,7 +45,8 @@ pub struct Instance {
     pub weight: u32,
     /// The region and zone in which the instance runs.
     pub locality: Locality,
-    /// Arbitrary key-value pairs, for filtering and display.
+    /// Arbitrary key-value pairs, for filtering and display. A few reserved keys store other attributes, such as
+    /// tags; [`Instance::user_metadata`] omits them.
     pub metadata: BTreeMap<String, String>,
     /// The version of the instance's software. Traffic splits select instances by it.
     pub version: String,
@@ -68,7 +66,8 @@ pub struct Instance {
     /// The failover priority. Instances with a lower value are preferred. Instances with a higher value are
     /// used only when too few preferred instances are available.
     pub priority: u32,
-    /// The health check that the cluster runs against the instance, if any.
+    /// The health check that the cluster runs against the instance, if any. For more options or several checks,
+    /// use [`Instance::set_checks`].
     pub check: Option<Check>,
 }
 
@@ -189,23 +188,6 @@ impl Instance {
         }
     }
 
-    /// Sets the initial health for a registration. An instance with a health check starts as critical. If the
-    /// existing registration is also checked and has the same generation, address and ports, its health is
-    /// inherited instead.
-    pub fn init_health(&mut self, existing: Option<&Instance>) {
-        if self.check.is_none() {
-            return;
-        }
-        let is_same = |existing: &&Instance| {
-            let key = (self.generation, &self.address, &self.ports);
-            existing.check.is_some() && key == (existing.generation, &existing.address, &existing.ports)
-        };
-        (self.health, self.reason) = match existing.filter(is_same) {
-            Some(existing) => (existing.health, existing.reason.clone()),
-            None => (Health::Critical, UNCHECKED.into()),
-        };
-    }
-
     /// Sets the initial health for a registration. Deprecated name of [`Instance::init_health`].
     #[deprecated(note = "renamed to `init_health`")]
     pub fn begin(&mut self, existing: Option<&Instance>) {
@@ -250,7 +232,7 @@ impl Instance {
         }
     }
 
-    fn validate_metadata(&self) -> Result<(), Error> {
+    pub(super) fn validate_metadata(&self) -> Result<(), Error> {
         check_count("instance.metadata", self.metadata.len(), METADATA_ENTRIES_MAX)?;
         let bytes: usize = self.metadata.iter().map(|(key, value)| key.len() + value.len()).sum();
         if bytes > METADATA_BYTES_MAX {
@@ -279,6 +261,12 @@ impl Instance {
         }
     }
 
+    /// Returns whether the instance is meant to be serving: it is usable, or is critical and not
+    /// [withheld](Instance::is_withheld). Only such instances count towards failover and the panic threshold.
+    pub fn is_in_rotation(&self) -> bool {
+        self.mode == Mode::Serving && !self.is_withheld()
+    }
+
     /// Returns the port with this name. An empty name selects the main port: the one named `main`, else the
     /// one named after the protocol, else the first in name order.
     pub fn port(&self, name: &str) -> Option<u16> {
@@ -293,7 +281,10 @@ impl Instance {
     /// the hash ring uses it as the instance's key. IP addresses are normalised as in gRPC and Envoy, so that
     /// those clients build the same ring.
     pub fn endpoint(&self, port: &str) -> String {
-        let port = self.port(port).unwrap_or(0);
+        self.endpoint_at(self.port(port).unwrap_or(0))
+    }
+
+    pub(super) fn endpoint_at(&self, port: u16) -> String {
         match self.address.parse::<IpAddr>() {
             Ok(address) => SocketAddr::new(address, port).to_string(),
             Err(_) => format!("{}:{port}", self.address),
@@ -365,6 +356,7 @@ impl Check {
 
 #[cfg(test)]
 mod tests {
+    use super::super::withheld::UNCHECKED;
     use super::*;
 
     fn rejected(change: impl FnOnce(&mut Instance)) -> Error {

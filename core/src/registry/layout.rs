@@ -59,6 +59,12 @@ impl ServiceName {
         format!("{}/instances/{id}", self.path())
     }
 
+    /// Returns the path of the node that records that the ephemeral instance `id` is in maintenance. The node
+    /// outlives the instance, so that the instance is still in maintenance after a restart.
+    pub fn maintenance_path(&self, id: &str) -> String {
+        format!("{}/maintenance-{id}", self.path())
+    }
+
     /// Returns the path of the service's policy node.
     pub fn policy_path(&self) -> String {
         format!("{}/policy", self.path())

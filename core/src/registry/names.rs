@@ -5,6 +5,8 @@
 
 use std::net::IpAddr;
 
+use sha2::{Digest, Sha256};
+
 use crate::error::{Error, ErrorKind};
 
 /// The maximum length of a DNS label in bytes.
@@ -26,6 +28,32 @@ pub fn check_label(field: &str, text: &str) -> Result<(), Error> {
         return Err(bad(field, &format!("{:?} is not a DNS label (a-z, 0-9, hyphens inside)", shown(text))));
     }
     Ok(())
+}
+
+/// Returns the DNS label that stands for any `name`, ignoring ASCII case. That is the lowercase name if it is a
+/// label. Otherwise it is a readable prefix, a hyphen and a hash: `Order_Service` becomes `order-service-…`.
+pub fn to_label(name: &str) -> String {
+    let name = name.to_ascii_lowercase();
+    match check_label("name", &name) {
+        Ok(()) => name,
+        Err(_) => hashed_label(&name, &name),
+    }
+}
+
+/// Returns the DNS label for a `name` that is unique only within `scope`, such as an instance id on one host.
+/// The label always ends in a hash of both. Ignores ASCII case.
+pub fn scoped_label(scope: &str, name: &str) -> String {
+    let (scope, name) = (scope.to_ascii_lowercase(), name.to_ascii_lowercase());
+    hashed_label(&name, &format!("{scope}\0{name}"))
+}
+
+/// Joins the letters and digits of the lowercase `name` with the first 48 bits of the SHA-256 of `hashed`.
+fn hashed_label(name: &str, hashed: &str) -> String {
+    let hash = Sha256::digest(hashed)[..6].iter().fold(0u64, |hash, byte| (hash << 8) | u64::from(*byte));
+    let words = name.split(|character: char| !character.is_ascii_alphanumeric());
+    let mut prefix = words.filter(|word| !word.is_empty()).collect::<Vec<_>>().join("-");
+    prefix.truncate(LABEL_BYTES_MAX - 13);
+    format!("{}-{hash:012x}", prefix.trim_end_matches('-')).trim_start_matches('-').to_owned()
 }
 
 /// Checks that `text` is an IP address or a host name.
@@ -117,6 +145,19 @@ mod tests {
         {
             let error = check_label("instance.id", hostile).expect_err(hostile);
             assert!(error.detail.contains("instance.id"), "{error}");
+        }
+    }
+
+    #[test]
+    fn any_name_has_a_label() {
+        assert_eq!(to_label("Orders"), "orders");
+        assert_eq!(to_label("Order_Service"), "order-service-e896b9aff5ee");
+        assert_ne!(to_label("order.service"), to_label("order_service"));
+        assert_eq!(scoped_label("Host", "WEB"), scoped_label("host", "web"));
+        assert_ne!(scoped_label("host-1", "web"), scoped_label("host-2", "web"));
+        for name in ["", "_", "é", "10.0.0.5:8080", "-a-", &"x_".repeat(100)] {
+            assert_eq!(check_label("label", &to_label(name)), Ok(()), "{name}");
+            assert_eq!(check_label("label", &scoped_label("host", name)), Ok(()), "{name}");
         }
     }
 

@@ -21,7 +21,7 @@ const IMPORT_BYTES_MAX: usize = 64 << 20;
 impl Instance {
     /// Encodes the instance as znode data.
     pub fn encode(&self) -> Bytes {
-        encode(self)
+        encode(&self.to_stored())
     }
 
     /// Reads and validates a znode's data.
@@ -30,8 +30,9 @@ impl Instance {
     /// [`ErrorKind::MarshallingError`] if the bytes are malformed or have an unknown format version, or any
     /// error of [`Instance::validate`].
     pub fn decode(bytes: &[u8]) -> Result<Instance, Error> {
-        let instance: Instance = decode(bytes, "instance", BYTES_MAX)?;
+        let mut instance: Instance = decode(bytes, "instance", BYTES_MAX)?;
         instance.validate()?;
+        instance.restore_from_stored();
         Ok(instance)
     }
 }
@@ -56,7 +57,11 @@ impl Policy {
 impl Import {
     /// Encodes the import as znode data.
     pub fn encode(&self) -> Bytes {
-        encode(self)
+        let mut stored = self.clone();
+        for imported in stored.instances.iter_mut().filter(|imported| imported.instance.is_withheld()) {
+            imported.instance = imported.instance.to_stored().into_owned();
+        }
+        encode(&stored)
     }
 
     /// Reads and validates a znode's data.
@@ -64,8 +69,11 @@ impl Import {
     /// # Errors
     /// The same as [`Instance::decode`].
     pub fn decode(bytes: &[u8]) -> Result<Import, Error> {
-        let import: Import = decode(bytes, "import", IMPORT_BYTES_MAX)?;
-        import.instances.iter().try_for_each(|imported| imported.instance.validate())?;
+        let mut import: Import = decode(bytes, "import", IMPORT_BYTES_MAX)?;
+        for imported in &mut import.instances {
+            imported.instance.validate()?;
+            imported.instance.restore_from_stored();
+        }
         Ok(import)
     }
 }

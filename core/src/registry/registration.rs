@@ -9,12 +9,50 @@
 //! at version 0 again.
 
 use super::service::Entry;
-use super::{Instance, ServiceName};
+use super::{Instance, Mode, ServiceName};
 use crate::acl::AclEntry;
 use crate::command::{Create, Guard, MultiOperation, Operation};
 use crate::error::{Error, ErrorKind};
 use crate::id::SessionId;
 use crate::znode::CreateMode;
+
+/// Checks all fields of an instance that is about to be registered.
+///
+/// # Errors
+/// Any error of [`Instance::validate_extensions`] or [`Instance::validate`].
+pub fn validate(instance: &Instance) -> Result<(), Error> {
+    instance.validate_extensions()?;
+    instance.validate()
+}
+
+/// Checks that the cluster can store `instance`. `is_extended` tells whether the cluster version
+/// [supports](crate::cluster_version::ClusterVersion::supports_extended_registry) extensions.
+///
+/// # Errors
+/// [`ErrorKind::BadArguments`] if the instance has extensions and the cluster does not support them.
+pub fn check_supported(instance: &Instance, is_extended: bool) -> Result<(), Error> {
+    let detail = "tags, check options, several checks, maintenance reasons and turning off panic mode require \
+                  cluster version 3; run: quorate cluster upgrade";
+    match is_extended || !instance.has_extensions() {
+        true => Ok(()),
+        false => Err(Error::new(ErrorKind::BadArguments, detail)),
+    }
+}
+
+/// Keeps `instance` in maintenance if an operator has put the registration that it replaces into maintenance.
+/// `marker` is the data of its [maintenance node](ServiceName::maintenance_path), if that exists.
+pub fn inherit_maintenance(instance: &mut Instance, existing: Option<&Instance>, marker: Option<&[u8]>) {
+    let reason = match existing.filter(|existing| existing.mode == Mode::Maintenance) {
+        Some(existing) => Some(existing.maintenance_reason()),
+        None => marker.map(|reason| std::str::from_utf8(reason).unwrap_or_default()),
+    };
+    if let Some(reason) = reason.filter(|_| instance.mode == Mode::Serving) {
+        instance.set_mode(Mode::Maintenance, reason);
+        if validate(instance).is_err() {
+            instance.set_mode(Mode::Maintenance, "");
+        }
+    }
+}
 
 /// Builds the write that registers `instance`, given the `existing` registration, if any. With a `session`
 /// the instance is ephemeral; without one it is persistent.
@@ -28,7 +66,7 @@ pub fn register(
     session: Option<SessionId>,
     existing: Option<&Entry>,
 ) -> Result<Operation, Error> {
-    instance.validate()?;
+    validate(instance)?;
     let Some(existing) = existing else {
         return Ok(Operation::Create(creation(service, instance, session)));
     };
@@ -61,7 +99,7 @@ pub fn replace(
     session: Option<SessionId>,
     existing: &Entry,
 ) -> Result<Operation, Error> {
-    instance.validate()?;
+    validate(instance)?;
     let create = creation(service, instance, session);
     let path = create.path.clone();
     let delete = MultiOperation::Delete { path: path.clone(), version: existing.version };
@@ -82,11 +120,52 @@ fn creation(service: &ServiceName, instance: &Instance, session: Option<SessionI
 /// # Errors
 /// Any error of [`Instance::validate`].
 pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> Result<Operation, Error> {
-    instance.validate()?;
+    change_with(service, existing, instance, None)
+}
+
+/// Like [`change`], but also creates or deletes the instance's [maintenance node](ServiceName::maintenance_path)
+/// as its mode requires. `has_marker` tells whether that node exists.
+///
+/// # Errors
+/// Any error of [`validate`].
+pub fn change_mode(
+    service: &ServiceName,
+    existing: &Entry,
+    instance: &Instance,
+    has_marker: bool,
+) -> Result<Operation, Error> {
+    let path = service.maintenance_path(&instance.id);
+    let data = Some(instance.maintenance_reason().to_owned().into());
+    let marker = match (instance.mode, has_marker) {
+        (Mode::Maintenance, true) => Some(MultiOperation::SetData { path, data, version: -1 }),
+        (Mode::Maintenance, false) if existing.owner != SessionId(0) => {
+            Some(MultiOperation::Create(Create {
+                path,
+                data,
+                acl: AclEntry::open(),
+                mode: CreateMode::Persistent,
+            }))
+        }
+        (Mode::Serving, true) => Some(MultiOperation::Delete { path, version: -1 }),
+        _ => None,
+    };
+    change_with(service, existing, instance, marker)
+}
+
+fn change_with(
+    service: &ServiceName,
+    existing: &Entry,
+    instance: &Instance,
+    further: Option<MultiOperation>,
+) -> Result<Operation, Error> {
+    if instance.metadata != existing.instance.metadata {
+        instance.validate_extensions()?;
+    }
+    instance.to_stored().validate()?;
     let path = service.instance_path(&instance.id);
     let data = Some(instance.encode());
     let set = MultiOperation::SetData { path: path.clone(), data, version: existing.version };
-    Ok(guarded(path, existing, [set]))
+    Ok(guarded(path, existing, std::iter::once(set).chain(further)))
 }
 
 /// Builds the write that removes the `existing` registration. The write fails if the registration has changed

@@ -80,7 +80,7 @@ pub struct ServiceRing {
     /// The instances, in the order of the ring's members.
     pub entries: Vec<Arc<Entry>>,
     /// Whether the service is in panic mode: too few instances are usable, so the ring also includes
-    /// unhealthy instances. Instances that are draining or in maintenance are still excluded.
+    /// unhealthy instances. Instances that are draining, in maintenance or withheld are still excluded.
     pub is_panicking: bool,
 }
 
@@ -163,7 +163,7 @@ impl Service {
 
     /// Returns the instances that may receive new requests, and whether the service is in panic mode. In
     /// panic mode too few instances are usable, so unhealthy instances are returned too, unless they are
-    /// draining or in maintenance.
+    /// draining, in maintenance or [withheld](Instance::is_withheld).
     ///
     /// Instances of linked clusters are included only while nearer clusters have too few usable instances.
     pub fn serving(&self) -> (Vec<Arc<Entry>>, bool) {
@@ -176,10 +176,16 @@ impl Service {
         (self.entries.iter().filter(serves).cloned().collect(), is_panicking)
     }
 
+    /// Returns whether the service is in panic mode: fewer instances are usable than the policy's threshold, and
+    /// no linked cluster can take over.
+    pub fn is_panicking(&self) -> bool {
+        self.failover_limit(&self.policy()).1
+    }
+
     /// Returns the instances that may receive requests, from all clusters. Use it for a caller that cannot
     /// reach the instances that [`Service::serving`] returns.
     pub fn candidates(&self) -> Vec<Arc<Entry>> {
-        let is_panicking = self.failover_limit(&self.policy()).1;
+        let is_panicking = self.is_panicking();
         self.entries.iter().filter(|entry| may_serve(entry, is_panicking)).cloned().collect()
     }
 
@@ -187,15 +193,14 @@ impl Service {
     /// whether the service is in panic mode.
     fn failover_limit(&self, policy: &Policy) -> (Option<ClusterRank>, bool) {
         let permille = u64::from(policy.panic_permille);
-        // For each cluster, count the usable instances, and the instances that are usable or critical.
-        // Instances that are draining or in maintenance were taken out of service on purpose, so neither
-        // count includes them.
+        // For each cluster, count the usable instances, and the instances that are meant to be serving. Released
+        // SDKs build the ring by the same rule, so its result must not change.
         let mut clusters: BTreeMap<ClusterRank, (u64, u64)> = BTreeMap::new();
         for entry in self.entries.iter() {
             let status = entry.instance.status();
             let (usable, could_be) = clusters.entry(cluster(entry, policy)).or_default();
             *usable += u64::from(status.is_usable());
-            *could_be += u64::from(status.is_usable() || status == Status::Critical);
+            *could_be += u64::from(entry.instance.is_in_rotation());
         }
         let is_enough = |usable: u64, could_be: u64| usable * 1000 >= permille * could_be;
         if let [(usable, could_be)] = clusters.values().collect::<Vec<_>>()[..] {
@@ -302,8 +307,7 @@ fn cluster(entry: &Entry, policy: &Policy) -> ClusterRank {
 }
 
 fn may_serve(entry: &Entry, is_panicking: bool) -> bool {
-    let status = entry.instance.status();
-    status.is_usable() || is_panicking && status == Status::Critical
+    entry.instance.status().is_usable() || is_panicking && entry.instance.is_in_rotation()
 }
 
 fn member(entry: &Entry, port: &str) -> Member {

@@ -18,6 +18,7 @@ mod bulk;
 pub mod errors;
 pub mod events;
 pub mod health;
+mod instance_checks;
 pub mod reads;
 pub mod registry;
 pub mod replies;

@@ -2,18 +2,19 @@
 
 use std::collections::BTreeMap;
 
+use quorate_core::registry::extensions::is_reserved_key;
 use quorate_core::registry::instance::{Check, CheckKind, Health, Instance, Locality, Mode, Status};
 use quorate_core::registry::policy::{
     Balancing, CircuitBreaker, Outlier, Policy, RateLimit, RetryBudget, Split,
 };
-use quorate_core::registry::{Entry, Filter, Service};
+use quorate_core::registry::{Alias, Entry, Filter, HealthCheck, Service};
 use quorate_core::ring::size::RING_POINTS_DEFAULT;
 
 use super::{WireError, required};
 use crate::v1;
 
 /// Returns `default` if a health check field is 0 (unset), and `value` otherwise.
-fn or_default(value: u32, default: u32) -> u32 {
+pub(super) fn or_default(value: u32, default: u32) -> u32 {
     if value == 0 { default } else { value }
 }
 
@@ -87,15 +88,22 @@ impl From<Instance> for v1::Instance {
             Mode::Draining { window_ms } => (v1::Mode::Draining, window_ms),
             Mode::Maintenance => (v1::Mode::Maintenance, 0),
         };
-        let Locality { region, zone, sub_zone } = instance.locality;
+        let checks = if instance.check.is_none() { instance.checks() } else { Vec::new() };
+        let Locality { region, zone, sub_zone } = instance.locality.clone();
         v1::Instance {
+            checks: checks.into_iter().map(Into::into).collect(),
+            tags: instance.tags().map(Into::into).collect(),
+            no_panic: !instance.allows_panic(),
+            maintenance_reason: instance.maintenance_reason().into(),
+            alias: instance.alias().map(Into::into),
+            check_results: Vec::new(),
             id: instance.id,
             address: instance.address,
             ports: instance.ports.into_iter().map(|(name, port)| (name, port.into())).collect(),
             protocol: instance.protocol,
             weight: Some(instance.weight),
             locality: Some(v1::Locality { region, zone, sub_zone }),
-            metadata: instance.metadata.into_iter().collect(),
+            metadata: instance.metadata.into_iter().filter(|(key, _)| !is_reserved_key(key)).collect(),
             version: instance.version,
             generation: instance.generation,
             health: v1::Health::from(instance.health).into(),
@@ -116,13 +124,22 @@ impl From<Instance> for v1::Instance {
 }
 
 impl From<&Entry> for v1::Instance {
+    /// Converts a registered instance for a response. Omits the header values and bodies of HTTP checks, which may
+    /// hold credentials.
     fn from(entry: &Entry) -> v1::Instance {
+        let mut instance = v1::Instance::from(entry.instance.clone());
+        for check in &mut instance.checks {
+            if let Some(v1::instance_check::Probe::Http(http)) = &mut check.probe {
+                http.headers.iter_mut().for_each(|header| header.value.clear());
+                http.body.clear();
+            }
+        }
         v1::Instance {
             registered_zxid: entry.registered.0,
             changed_zxid: entry.changed.0,
             session_id: entry.owner.0,
             stale: entry.is_stale,
-            ..entry.instance.clone().into()
+            ..instance
         }
     }
 }
@@ -139,7 +156,11 @@ impl TryFrom<v1::Instance> for Instance {
             ports.insert(name, port);
         }
         let v1::Locality { region, zone, sub_zone } = wire.locality.unwrap_or_default();
-        Ok(Instance {
+        if wire.metadata.keys().any(|key| is_reserved_key(key)) {
+            let problem = "has a reserved key that starts with quorate:";
+            return Err(WireError::Malformed { field: "instance.metadata", problem });
+        }
+        let mut instance = Instance {
             id: wire.id,
             address: wire.address,
             ports,
@@ -156,7 +177,39 @@ impl TryFrom<v1::Instance> for Instance {
             cluster: wire.cluster,
             priority: wire.priority,
             check: wire.check.map(TryInto::try_into).transpose()?,
-        })
+        };
+        instance.set_tags(wire.tags);
+        instance.set_allows_panic(!wire.no_panic);
+        instance.set_mode(instance.mode, &wire.maintenance_reason);
+        instance.set_alias(wire.alias.map(Alias::from).as_ref());
+        if !wire.checks.is_empty() {
+            let mut checks = instance.checks();
+            for check in wire.checks {
+                checks.push(HealthCheck::try_from(check)?);
+            }
+            // The message has no states of checks, so keep its health.
+            let health = (instance.health, instance.reason.clone());
+            instance.set_checks(&checks);
+            (instance.health, instance.reason) = health;
+        }
+        Ok(instance)
+    }
+}
+
+impl From<Alias> for v1::InstanceAlias {
+    fn from(alias: Alias) -> v1::InstanceAlias {
+        let Alias { service, id, node, node_address, uses_node_address, warning_weight, .. } = alias;
+        v1::InstanceAlias { service, id, node, node_address, uses_node_address, warning_weight }
+    }
+}
+
+impl From<v1::InstanceAlias> for Alias {
+    fn from(wire: v1::InstanceAlias) -> Alias {
+        let mut alias = Alias::new(wire.service, wire.id, wire.node);
+        alias.node_address = wire.node_address;
+        alias.uses_node_address = wire.uses_node_address;
+        alias.warning_weight = wire.warning_weight;
+        alias
     }
 }
 
@@ -213,12 +266,9 @@ impl TryFrom<v1::HealthCheck> for Check {
 
 impl From<v1::InstanceFilter> for Filter {
     fn from(wire: v1::InstanceFilter) -> Filter {
-        Filter {
-            usable_only: wire.usable_only,
-            zone: wire.zone,
-            version: wire.version,
-            metadata: wire.metadata.into_iter().collect(),
-        }
+        let metadata = wire.metadata.into_iter().collect();
+        Filter { usable_only: wire.usable_only, zone: wire.zone, version: wire.version, metadata }
+            .with_tags(wire.tags)
     }
 }
 
@@ -232,6 +282,7 @@ impl From<&Service> for v1::ServiceSummary {
             instances: service.entries().len() as u32,
             usable: service.filtered(&usable).count() as u32,
             unreadable: service.unreadable(),
+            panicking: service.is_panicking(),
         }
     }
 }

@@ -24,6 +24,7 @@ pub mod cluster_id;
 pub mod config;
 mod configuration_conflicts;
 mod digests;
+pub mod discovery_calls;
 pub mod fair_queue;
 pub mod fast_failover;
 pub mod handshake;

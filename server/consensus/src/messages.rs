@@ -98,6 +98,8 @@ pub enum PeerRequest {
     Report(Bytes),
     /// Asks the recipient to echo the payload, to test the network path.
     Echo(Bytes),
+    /// A request of the discovery layer, such as heartbeats of TTL checks.
+    Discovery(Bytes),
 }
 
 /// The response to a [`PeerRequest`].
@@ -138,6 +140,8 @@ pub enum PeerResponse {
     Echo(Bytes),
     /// Rejects a read index request because the sender is not in the membership.
     NotMember,
+    /// The discovery layer's response.
+    Discovery(Bytes),
 }
 
 /// The leader's acknowledgement of session heartbeats.

@@ -152,6 +152,7 @@ impl PeerService {
             PeerRequest::Sessions(sessions) => Ok(PeerResponse::Sessions(inner.session_details(&sessions))),
             PeerRequest::Report(request) => inner.health_report(from, request).await,
             PeerRequest::Echo(bytes) => Ok(PeerResponse::Echo(bytes)),
+            PeerRequest::Discovery(request) => inner.handle_discovery(request).await,
             PeerRequest::Status => Ok(PeerResponse::Status(Box::new(inner.own_status()))),
             PeerRequest::Digest { mark, recompute } => {
                 let (digest, again) = inner.digest_at(mark, recompute).await.map_err(rejected)?;

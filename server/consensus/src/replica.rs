@@ -84,6 +84,8 @@ pub(crate) struct Inner {
     pub(crate) clock: Arc<ClusterClock>,
     pub(crate) link_lags: LinkLags,
     pub(crate) health_reporter: std::sync::OnceLock<std::sync::Weak<dyn health_report::HealthReporter>>,
+    pub(crate) discovery_handler:
+        std::sync::OnceLock<std::sync::Weak<crate::discovery_calls::DiscoveryHandler>>,
     pub(crate) ticker: Ticker,
     pub(crate) timeouts: Timeouts,
     pub(crate) serving: ServingState,
@@ -200,6 +202,7 @@ impl Replica {
             clock,
             link_lags: LinkLags::default(),
             health_reporter: Default::default(),
+            discovery_handler: Default::default(),
             ticker: Ticker::start(),
             timeouts: Timeouts::new(wiring.lease),
             serving: ServingState::default(),

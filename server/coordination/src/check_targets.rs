@@ -105,7 +105,7 @@ impl CheckTargets {
     /// # Errors
     /// `BadArguments`, naming the field.
     pub fn check(&self, instance: &Instance) -> Result<(), Error> {
-        if instance.check.is_none() {
+        if instance.checks().iter().all(|check| check.ttl_ms().is_some()) {
             return Ok(());
         }
         let rejected = |field: &str, reason: &str| {

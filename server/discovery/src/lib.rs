@@ -2,13 +2,16 @@
 //!
 //! - [`directory`]: this member's view of the registry, which all frontends share;
 //! - [`registrar`]: registers and removes instances; [`reports`]: the load and health that instances report;
+//! - `admission`: what the cluster accepts; `maintenance`: the modes of instances;
 //! - [`checks`]: the leader's health checks; [`demand`]: requests that wait for a service;
 //! - [`links`]: imports and exports between linked clusters.
 
+mod admission;
 pub mod checks;
 pub mod demand;
 pub mod directory;
 pub mod links;
+mod maintenance;
 pub mod registrar;
 pub mod reports;
 
@@ -30,6 +33,7 @@ struct Shared {
     directory: directory::Directory,
     limiter: registrar::RegistrationLimiter,
     reports: reports::Reports,
+    checks: checks::Checks,
 }
 
 impl Discovery {

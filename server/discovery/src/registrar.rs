@@ -13,7 +13,7 @@ use quorate_core::acl::{AclEntry, Identity};
 use quorate_core::command::{Create, Operation, RequestId};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
-use quorate_core::registry::{Entry, Instance, Mode, Policy, ServiceName, registration};
+use quorate_core::registry::{Entry, Instance, Policy, ServiceName, registration};
 use quorate_core::reply::WriteReply;
 use quorate_core::request::Consistency;
 use quorate_core::znode::CreateMode;
@@ -51,6 +51,18 @@ pub enum Lifetime {
         /// The session's password.
         password: [u8; 16],
     },
+}
+
+/// What a registration keeps of the one that it replaces, besides the states of its checks.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Inheritance {
+    /// The instance stays in maintenance.
+    #[default]
+    Maintenance,
+    /// The instance stays in maintenance, and keeps the checks that the new registration omits.
+    MaintenanceAndChecks,
+    /// The new registration is stored as given.
+    Nothing,
 }
 
 /// The result of a registration.
@@ -148,22 +160,39 @@ impl Discovery {
     pub async fn register(
         &self,
         service: &ServiceName,
-        mut instance: Instance,
+        instance: Instance,
         lifetime: Lifetime,
         request: Option<RequestId>,
         identities: Vec<Identity>,
     ) -> Result<Registered, Error> {
-        instance.validate()?;
+        self.register_inheriting(service, instance, Inheritance::default(), lifetime, request, identities)
+            .await
+    }
+
+    /// Like [`Discovery::register`], but `inheritance` selects what is kept of an existing registration.
+    pub async fn register_inheriting(
+        &self,
+        service: &ServiceName,
+        instance: Instance,
+        inheritance: Inheritance,
+        lifetime: Lifetime,
+        request: Option<RequestId>,
+        identities: Vec<Identity>,
+    ) -> Result<Registered, Error> {
+        registration::validate(&instance)?;
         self.coordinator.limits().check_targets.check(&instance)?;
         self.shared.limiter.admit(service, &instance.id)?;
         self.wait_directory(Consistency::Linearizable).await?;
+        if instance.has_checks() || instance.has_extensions() {
+            self.wait_first_upgrade().await;
+        }
+        registration::check_supported(&instance, self.is_extended())?;
         // Check for a conflicting registration first, to avoid opening a session for a registration that
         // would fail.
         let existing = self.service(service).entry(&instance.id).cloned();
         if let (Some(existing), Lifetime::Leased { .. }, None) = (&existing, lifetime, &request) {
             registration::register(service, &instance, Some(SessionId(0)), Some(existing))?;
         }
-        instance.init_health(existing.as_ref().map(|existing| &existing.instance));
         let mut guard = None;
         let mut lease = match lifetime {
             Lifetime::Persistent => None,
@@ -182,7 +211,8 @@ impl Discovery {
                 Some(lease)
             }
         };
-        let registered = self.register_with(service, &instance, lease.as_mut(), &identities).await;
+        let registered =
+            self.register_with(service, &instance, inheritance, lease.as_mut(), &identities).await;
         if let Some(guard) = &mut guard {
             guard.disarm_on_success(&registered);
         }
@@ -196,6 +226,7 @@ impl Discovery {
         &self,
         service: &ServiceName,
         instance: &Instance,
+        inheritance: Inheritance,
         mut lease: Option<&mut Connection>,
         identities: &[Identity],
     ) -> Result<Zxid, Error> {
@@ -203,7 +234,9 @@ impl Discovery {
         let mut last = Error::from(ErrorKind::Overloaded);
         for _ in 0..ATTEMPTS_MAX {
             let existing = self.service(service).entry(&instance.id).cloned();
-            let operation = registration::register(service, instance, session, existing.as_deref())?;
+            let earlier = existing.as_ref().map(|existing| &existing.instance);
+            let instance = self.inherit(service, instance.clone(), earlier, inheritance)?;
+            let operation = registration::register(service, &instance, session, existing.as_deref())?;
             let reply = match &mut lease {
                 None => self.coordinator.write(identities.to_vec(), operation, None).await?,
                 Some(lease) => self.write_in_lease(lease, operation).await?,
@@ -222,6 +255,32 @@ impl Discovery {
             }
         }
         Err(without_operation_index(last))
+    }
+
+    /// Returns the record to store for `instance`, given the registration that it replaces.
+    fn inherit(
+        &self,
+        service: &ServiceName,
+        mut instance: Instance,
+        existing: Option<&Instance>,
+        inheritance: Inheritance,
+    ) -> Result<Instance, Error> {
+        if let (Some(existing), Inheritance::MaintenanceAndChecks) = (existing, inheritance) {
+            let (mut checks, mut omitted) = (instance.checks(), existing.checks());
+            omitted.retain(|earlier| !checks.iter().any(|check| check.id.eq_ignore_ascii_case(&earlier.id)));
+            checks.append(&mut omitted);
+            instance.set_checks(&checks);
+            self.check_acceptable(&instance)?;
+        }
+        instance.init_health(existing);
+        if self.is_extended() {
+            instance.withhold_until_passing();
+        }
+        if inheritance != Inheritance::Nothing {
+            let marker = self.maintenance_marker(service, &instance.id);
+            registration::inherit_maintenance(&mut instance, existing, marker.as_deref());
+        }
+        Ok(instance)
     }
 
     /// Attaches to a lease's session, or opens a new session if `resume` is `None`.
@@ -301,28 +360,11 @@ impl Discovery {
             let is_same = *registered_at.get_or_insert(entry.registered) == entry.registered;
             Ok(is_same.then(|| registration::deregister(service, entry)))
         };
-        match self.change_entry(service, id, identities, removal).await {
-            Err(error) if error.kind == ErrorKind::NoNode => Ok(Zxid(0)),
-            outcome => outcome,
-        }
-    }
-
-    /// Changes an instance's mode.
-    ///
-    /// # Errors
-    /// `NoNode` if it is not registered.
-    pub async fn set_mode(
-        &self,
-        service: &ServiceName,
-        id: &str,
-        mode: Mode,
-        identities: &[Identity],
-    ) -> Result<Zxid, Error> {
-        let change = |entry: &Entry| {
-            let instance = Instance { mode, ..entry.instance.clone() };
-            registration::change(service, entry, &instance).map(Some)
+        let zxid = match self.change_entry(service, id, identities, removal).await {
+            Err(error) if error.kind == ErrorKind::NoNode => Zxid(0),
+            outcome => outcome?,
         };
-        self.change_entry(service, id, identities, change).await
+        Ok(self.delete_maintenance_marker(service, id, identities).await?.unwrap_or(zxid))
     }
 
     /// Changes an instance's weight.
@@ -350,13 +392,24 @@ impl Discovery {
         service: &ServiceName,
         id: &str,
         identities: &[Identity],
-        mut change: impl FnMut(&Entry) -> Result<Option<Operation>, Error>,
+        change: impl FnMut(&Entry) -> Result<Option<Operation>, Error>,
     ) -> Result<Zxid, Error> {
         self.wait_directory(Consistency::Linearizable).await?;
+        self.change_current_entry(service, id, identities, change).await
+    }
+
+    /// Like [`Discovery::change_entry`], for a caller that has just waited for the directory.
+    pub(super) async fn change_current_entry(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        identities: &[Identity],
+        mut change: impl FnMut(&Entry) -> Result<Option<Operation>, Error>,
+    ) -> Result<Zxid, Error> {
         let mut last = Error::from(ErrorKind::Overloaded);
         for _ in 0..ATTEMPTS_MAX {
             let Some(entry) = self.service(service).entry(id).cloned() else {
-                return Err(Error::new(ErrorKind::NoNode, format!("{service} has no instance {id:?}")));
+                return Err(no_instance(service, id));
             };
             if entry.is_imported() {
                 let detail = format!(
@@ -370,7 +423,10 @@ impl Discovery {
             match reply.result {
                 Ok(_) => return Ok(reply.zxid),
                 Err(error) => match error.kind {
-                    ErrorKind::BadVersion | ErrorKind::GuardFailed | ErrorKind::NoNode => last = error,
+                    ErrorKind::BadVersion
+                    | ErrorKind::GuardFailed
+                    | ErrorKind::NoNode
+                    | ErrorKind::NodeExists => last = error,
                     _ => return Err(without_operation_index(error)),
                 },
             }
@@ -428,6 +484,10 @@ impl Discovery {
         }
         Err(last)
     }
+}
+
+pub(crate) fn no_instance(service: &ServiceName, id: &str) -> Error {
+    Error::new(ErrorKind::NoNode, format!("{service} has no instance {id:?}"))
 }
 
 /// Removes the operation index from an error, because the caller did not send a multi.

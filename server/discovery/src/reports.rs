@@ -13,13 +13,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_core::acl::{Identity, Permissions};
+use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::instance::{LOAD_MAX, TEXT_BYTES_MAX};
 use quorate_core::registry::names::{check_label, check_range, check_text};
 use quorate_core::registry::{Entry, Health, Instance, ServiceName, registration};
-use quorate_core::state::State;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
@@ -146,7 +145,7 @@ impl Discovery {
         let known = reports.into_iter().filter_map(|report| Some((current.entry(&report.id)?, report)));
         let known: Vec<(&Arc<Entry>, Report)> = known.collect();
         for (entry, report) in &known {
-            if report.health.is_some() && entry.instance.check.is_some() {
+            if report.health.is_some() && entry.instance.has_checks() {
                 let detail = format!(
                     "reports.health: instance {} is checked by the cluster, so it cannot report its own health",
                     report.id
@@ -156,15 +155,7 @@ impl Discovery {
         }
         // Check permissions now, although the write checks them again. Otherwise an unauthorized report could
         // replace a pending, authorized one.
-        self.coordinator.local().with_state(|state| {
-            known.iter().try_for_each(|(_, report)| {
-                let path = service.instance_path(&report.id);
-                match may_change(state, &path, identities) {
-                    true => Ok(()),
-                    false => Err(Error::new(ErrorKind::NoAuth, path)),
-                }
-            })
-        })?;
+        known.iter().try_for_each(|(entry, _)| self.check_changeable(service, entry, identities))?;
         let unknown = given - known.len();
         let identities: Arc<[Identity]> = identities.into();
         for (entry, report) in known {
@@ -294,13 +285,6 @@ impl Discovery {
 fn may_be_written_later(kind: ErrorKind) -> bool {
     use ErrorKind::{BadVersion, GuardFailed, OutcomeUnknown};
     kind.is_retryable() || matches!(kind, OutcomeUnknown | BadVersion | GuardFailed)
-}
-
-/// Returns whether `identities` have the READ and WRITE permissions needed to update an instance's record.
-/// Returns `true` if the instance no longer exists.
-fn may_change(state: &State, path: &str, identities: &[Identity]) -> bool {
-    let may = |permissions| state.permits_path(path, permissions, identities).unwrap_or(true);
-    may(Permissions::READ) && may(Permissions::WRITE)
 }
 
 struct DueReport {

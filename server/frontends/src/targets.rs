@@ -81,7 +81,7 @@ fn labels(instance: &Instance) -> BTreeMap<String, String> {
     let own = own.into_iter().map(|(key, value)| (format!("__meta_quorate_{key}"), value.to_owned()));
     // Prometheus label names may contain only letters, digits and underscores.
     let sanitise = |key: &str| key.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
-    let metadata = instance.metadata.iter();
+    let metadata = instance.user_metadata();
     own.chain(
         metadata.map(|(key, value)| (format!("__meta_quorate_metadata_{}", sanitise(key)), value.clone())),
     )

@@ -173,10 +173,15 @@ fn registry(lease: &v1::Lease) -> Vec<Row> {
         row("Registry/ListServices", PathRoleToSee, message!(ListServicesRequest)),
         row("Registry/Discover", PathRoleToSee, of_web!(DiscoverRequest)),
         row("Registry/WatchService", PathRoleToSee, of_web!(WatchServiceRequest)),
-        row("Registry/Register", PathRole, of_web!(RegisterRequest, instance: instance("a"))),
+        row("Registry/Register", PathRole, {
+            let ttl = message!(InstanceCheck, id: "ttl", probe: v1::instance_check::Probe::TtlMs(60_000));
+            of_web!(RegisterRequest, instance: v1::Instance { checks: vec![ttl], ..instance("a") })
+        }),
         row("Registry/Keep", PathRole, of_web!(RegisterRequest, instance: instance("b"), ttl_ms: 40_000_u32)),
         row("Registry/Heartbeat", Lease, message!(HeartbeatRequest, lease: lease.clone())),
         row("Registry/Report", PathRole, of_web!(ReportRequest, reports: [report])),
+        row("Registry/ReportCheck", PathRole, of_web!(ReportCheckRequest, instance_id: "a")),
+        row("Registry/GetFeatures", Nothing, message!(GetFeaturesRequest)),
         row("Registry/ReportDemand", PathRole, of_web!(ReportDemandRequest, caller: "a", waiting: 9_u32)),
         row(
             "Registry/SetMode",

@@ -192,6 +192,7 @@ pub fn instance(wire: v1::Instance) -> Outcome<InstanceJson> {
     let instance = Instance::try_from(wire)
         .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
     let (status, endpoint) = (instance.status().name(), instance.endpoint(""));
+    let metadata = instance.user_metadata().map(|(key, value)| (key.clone(), value.clone())).collect();
     Ok(InstanceJson {
         id: instance.id,
         address: instance.address,
@@ -206,7 +207,7 @@ pub fn instance(wire: v1::Instance) -> Outcome<InstanceJson> {
         priority: instance.priority,
         generation: instance.generation,
         load: instance.load,
-        metadata: instance.metadata,
+        metadata,
         registered_zxid,
         changed_zxid,
         session: match session {
@@ -236,6 +237,7 @@ pub async fn run(arguments: ServiceArguments, context: &mut Context) -> Outcome 
                 zone,
                 version: String::new(),
                 metadata: meta.into_iter().collect(),
+                tags: Vec::new(),
             };
             show(context, service, filter).await
         }
@@ -305,6 +307,8 @@ async fn show(context: &mut Context, service: ServiceName, filter: v1::InstanceF
         namespace: service.namespace().into(),
         service: service.service().into(),
         filter: Some(filter),
+        with_check_results: false,
+        caller_zone: String::new(),
         consistency: context.api.consistency(),
         credentials: context.api.credentials(),
     };
@@ -374,6 +378,7 @@ async fn set_mode(
         instance_id: id.clone(),
         mode: mode.into(),
         drain_window_ms,
+        reason: String::new(),
         credentials: context.api.credentials(),
     };
     // Setting a mode is idempotent, so it is safe to retry.

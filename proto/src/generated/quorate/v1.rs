@@ -3356,7 +3356,8 @@ pub struct Instance {
     /// The location of the instance.
     #[prost(message, optional, tag = "6")]
     pub locality: ::core::option::Option<Locality>,
-    /// Free-form metadata, usable in filters: at most 64 entries and 16 KiB.
+    /// Free-form metadata, usable in filters: at most 64 entries and 16 KiB. `tags`, `checks` and `alias` count
+    /// towards these limits.
     #[prost(map = "string, string", tag = "7")]
     pub metadata: ::std::collections::HashMap<
         ::prost::alloc::string::String,
@@ -3390,9 +3391,18 @@ pub struct Instance {
     /// Failover priority, 0 to 255: lower is preferred.
     #[prost(uint32, tag = "16")]
     pub priority: u32,
-    /// The health check that the cluster runs against the instance, if any.
+    /// The health check that the cluster runs against the instance, if any. Its id is `main`. For more options or
+    /// several checks, use `checks`.
     #[prost(message, optional, tag = "17")]
     pub check: ::core::option::Option<HealthCheck>,
+    /// Health checks, at most 8 including `check`. The instance's health is the worst of theirs. A single check
+    /// that `check` can express is returned there instead. Requires cluster version 3.
+    #[prost(message, repeated, tag = "18")]
+    pub checks: ::prost::alloc::vec::Vec<InstanceCheck>,
+    /// Tags for filtering: at most 128, of up to 1,024 bytes each. Order and duplicates are kept. Requires cluster
+    /// version 3.
+    #[prost(string, repeated, tag = "19")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// Output only: health and mode combined.
     #[prost(enumeration = "InstanceStatus", tag = "20")]
     pub status: i32,
@@ -3409,6 +3419,193 @@ pub struct Instance {
     /// it only if there is no other instance.
     #[prost(bool, tag = "24")]
     pub stale: bool,
+    /// Never send traffic to the instance while it is critical, even in panic mode. Set this if a failing check is
+    /// normal, as it is for the replicas of a primary. Requires cluster version 3.
+    #[prost(bool, tag = "25")]
+    pub no_panic: bool,
+    /// For MODE_MAINTENANCE: the operator's reason.
+    #[prost(string, tag = "26")]
+    pub maintenance_reason: ::prost::alloc::string::String,
+    /// The names that the instance was registered with through Consul's API, if any.
+    #[prost(message, optional, tag = "27")]
+    pub alias: ::core::option::Option<InstanceAlias>,
+    /// Output only, with DiscoverRequest.with_check_results: the state and last result of each health check.
+    #[prost(message, repeated, tag = "28")]
+    pub check_results: ::prost::alloc::vec::Vec<CheckResult>,
+}
+/// The names that an instance was registered with through Consul's API. They need not be DNS labels.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct InstanceAlias {
+    /// The service's name as given.
+    #[prost(string, tag = "1")]
+    pub service: ::prost::alloc::string::String,
+    /// The instance's id as given, which is unique on its node.
+    #[prost(string, tag = "2")]
+    pub id: ::prost::alloc::string::String,
+    /// The name of the host that registered the instance.
+    #[prost(string, tag = "3")]
+    pub node: ::prost::alloc::string::String,
+    /// The address of that host.
+    #[prost(string, tag = "4")]
+    pub node_address: ::prost::alloc::string::String,
+    /// The registration had no address, so the instance uses its node's.
+    #[prost(bool, tag = "5")]
+    pub uses_node_address: bool,
+    /// The weight to report while the instance's health is warning.
+    #[prost(uint32, optional, tag = "6")]
+    pub warning_weight: ::core::option::Option<u32>,
+}
+/// One of an instance's health checks. The rules of HealthCheck apply.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct InstanceCheck {
+    /// The check's id, unique within the instance, ignoring case.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// A name for display.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// A description for operators.
+    #[prost(string, tag = "3")]
+    pub notes: ::prost::alloc::string::String,
+    /// The name of the port to check. Defaults to the main port.
+    #[prost(string, tag = "8")]
+    pub port: ::prost::alloc::string::String,
+    /// A port to check instead of a named one; 0 means none.
+    #[prost(uint32, tag = "9")]
+    pub port_number: u32,
+    /// The TLS settings. Absent means plaintext.
+    #[prost(message, optional, tag = "10")]
+    pub tls: ::core::option::Option<ProbeTls>,
+    /// The interval between checks, with 10% jitter: 100 ms to 1 h; 0 means 10 s.
+    #[prost(uint32, tag = "11")]
+    pub interval_ms: u32,
+    /// The timeout of one check; 0 means 2 s, or less for a short interval.
+    #[prost(uint32, tag = "12")]
+    pub timeout_ms: u32,
+    /// The number of consecutive successes after which the check is passing; 0 means 2.
+    #[prost(uint32, tag = "13")]
+    pub rise: u32,
+    /// The number of consecutive failures after which the check is critical; 0 means 3.
+    #[prost(uint32, tag = "14")]
+    pub fall: u32,
+    /// How long the check may be critical before the instance is removed; 0 means no limit.
+    #[prost(uint32, tag = "15")]
+    pub remove_after_ms: u32,
+    /// The check's health until it has a result. Defaults to critical.
+    #[prost(enumeration = "Health", optional, tag = "16")]
+    pub initial_health: ::core::option::Option<i32>,
+    /// The kind of check. Required.
+    #[prost(oneof = "instance_check::Probe", tags = "4, 5, 6, 7")]
+    pub probe: ::core::option::Option<instance_check::Probe>,
+}
+/// Nested message and enum types in `InstanceCheck`.
+pub mod instance_check {
+    /// The kind of check. Required.
+    #[derive(Clone, PartialEq, ::prost::Oneof)]
+    pub enum Probe {
+        /// Passes if a connection can be opened.
+        #[prost(message, tag = "4")]
+        Tcp(super::TcpCheck),
+        /// Passes if an HTTP/1.1 request returns an accepted status.
+        #[prost(message, tag = "5")]
+        Http(super::HttpProbe),
+        /// Passes if grpc.health.v1 returns SERVING.
+        #[prost(message, tag = "6")]
+        Grpc(super::GrpcCheck),
+        /// The instance calls ReportCheck, and becomes critical after this long without a call: 100 ms to 30 days.
+        #[prost(uint32, tag = "7")]
+        TtlMs(u32),
+    }
+}
+/// The request of an HTTP check, and the responses that pass.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct HttpProbe {
+    /// The path and query, starting with a slash.
+    #[prost(string, tag = "1")]
+    pub path: ::prost::alloc::string::String,
+    /// `GET`, `HEAD` or `POST`. Defaults to `GET`.
+    #[prost(string, tag = "2")]
+    pub method: ::prost::alloc::string::String,
+    /// Request headers, at most 16. Responses omit their values.
+    #[prost(message, repeated, tag = "3")]
+    pub headers: ::prost::alloc::vec::Vec<ProbeHeader>,
+    /// The request body, at most 2 KiB. Responses omit it.
+    #[prost(string, tag = "4")]
+    pub body: ::prost::alloc::string::String,
+    /// The status codes that pass. Defaults to 200 to 299. Status 429 is a warning unless it is listed.
+    #[prost(message, repeated, tag = "5")]
+    pub statuses: ::prost::alloc::vec::Vec<StatusRange>,
+    /// Follow up to 5 redirects to the same host.
+    #[prost(bool, tag = "6")]
+    pub follow_redirects: bool,
+}
+/// A request header of an HTTP check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeHeader {
+    /// The header's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The header's value.
+    #[prost(string, tag = "2")]
+    pub value: ::prost::alloc::string::String,
+}
+/// An inclusive range of HTTP status codes.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StatusRange {
+    /// The lowest code.
+    #[prost(uint32, tag = "1")]
+    pub first: u32,
+    /// The highest code; 0 means the same as `first`.
+    #[prost(uint32, tag = "2")]
+    pub last: u32,
+}
+/// The TLS settings of a health check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ProbeTls {
+    /// The name to send with SNI and to verify. Defaults to the Host header, or else the instance's address.
+    #[prost(string, tag = "1")]
+    pub server_name: ::prost::alloc::string::String,
+    /// The CA certificates to trust, as PEM. Defaults to those of the members' operating system.
+    #[prost(string, tag = "2")]
+    pub ca_pem: ::prost::alloc::string::String,
+    /// Accept any certificate.
+    #[prost(bool, tag = "3")]
+    pub skip_verification: bool,
+}
+/// The state of a health check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckResult {
+    /// The check's id.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// `tcp`, `http`, `grpc` or `ttl`.
+    #[prost(string, tag = "2")]
+    pub kind: ::prost::alloc::string::String,
+    /// The check's health, which changes after enough consecutive results.
+    #[prost(enumeration = "Health", tag = "3")]
+    pub health: i32,
+    /// The reason for the last change of health.
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// The last result. Absent if the current leader has none yet, or is unreachable.
+    #[prost(message, optional, tag = "5")]
+    pub last: ::core::option::Option<LastCheckResult>,
+}
+/// The last probe result, heartbeat or expiry of a health check.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LastCheckResult {
+    /// The health that this result alone stands for.
+    #[prost(enumeration = "Health", tag = "1")]
+    pub health: i32,
+    /// The instance's response or output, or the reason for the failure.
+    #[prost(string, tag = "2")]
+    pub output: ::prost::alloc::string::String,
+    /// The time since the result.
+    #[prost(uint64, tag = "3")]
+    pub age_ms: u64,
+    /// The check would remove the instance, but removals are suspended because most instances are failing.
+    #[prost(bool, tag = "4")]
+    pub removal_suspended: bool,
 }
 /// An active health check that the cluster runs against an instance. Only changes of health are written.
 /// Checks connect only to networks that the members' `check_targets` setting allows; by default this excludes
@@ -3578,6 +3775,9 @@ pub struct SetModeRequest {
     /// For MODE_DRAINING: the time until the cluster removes the instance, at most 1 h; 0 means no limit.
     #[prost(uint32, tag = "5")]
     pub drain_window_ms: u32,
+    /// For MODE_MAINTENANCE: a reason to show with the instance. Requires cluster version 3.
+    #[prost(string, tag = "6")]
+    pub reason: ::prost::alloc::string::String,
     /// Credentials of the caller.
     #[prost(message, repeated, tag = "15")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
@@ -3633,6 +3833,9 @@ pub struct ServiceSummary {
     /// The number of nodes whose data is not a valid instance.
     #[prost(uint32, tag = "6")]
     pub unreadable: u32,
+    /// The service is in panic mode.
+    #[prost(bool, tag = "7")]
+    pub panicking: bool,
 }
 /// A filter for instances. All given conditions must hold.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3652,6 +3855,9 @@ pub struct InstanceFilter {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
+    /// Match only instances that have all of these tags, ignoring ASCII case.
+    #[prost(string, repeated, tag = "5")]
+    pub tags: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The request for Registry.Discover.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3668,6 +3874,12 @@ pub struct DiscoverRequest {
     /// The consistency level of the read.
     #[prost(message, optional, tag = "4")]
     pub consistency: ::core::option::Option<Consistency>,
+    /// Also return the results of the instances' health checks.
+    #[prost(bool, tag = "5")]
+    pub with_check_results: bool,
+    /// The zone of the caller that DiscoverResponse.traffic describes. Empty means an unknown zone.
+    #[prost(string, tag = "6")]
+    pub caller_zone: ::prost::alloc::string::String,
     /// Credentials of the caller.
     #[prost(message, repeated, tag = "15")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
@@ -3687,10 +3899,13 @@ pub struct DiscoverResponse {
     /// The policy, if one was set.
     #[prost(message, optional, tag = "4")]
     pub policy: ::core::option::Option<Policy>,
-    /// Panic mode: too few instances are usable, so callers should use all instances that are neither draining
-    /// nor in maintenance.
+    /// Panic mode: too few instances are usable, so some critical instances receive traffic too.
     #[prost(bool, tag = "5")]
     pub panicking: bool,
+    /// The instances that receive the caller's traffic, by id, each with its share from 0 to 1. This applies
+    /// health, panic mode, failover, zones and the traffic split, but not the filter.
+    #[prost(map = "string, double", tag = "6")]
+    pub traffic: ::std::collections::HashMap<::prost::alloc::string::String, f64>,
 }
 /// Follows a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -3751,6 +3966,48 @@ pub struct ReportRequest {
     /// Credentials of the caller.
     #[prost(message, repeated, tag = "15")]
     pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// A heartbeat of a TTL check.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ReportCheckRequest {
+    /// The namespace. Empty means `default`.
+    #[prost(string, tag = "1")]
+    pub namespace: ::prost::alloc::string::String,
+    /// The service name.
+    #[prost(string, tag = "2")]
+    pub service: ::prost::alloc::string::String,
+    /// The instance's id.
+    #[prost(string, tag = "3")]
+    pub instance_id: ::prost::alloc::string::String,
+    /// The check's id. May be empty if the instance has only one TTL check.
+    #[prost(string, tag = "4")]
+    pub check_id: ::prost::alloc::string::String,
+    /// The check's health.
+    #[prost(enumeration = "Health", tag = "5")]
+    pub health: i32,
+    /// Text to show as the check's last result. Truncated to 256 bytes.
+    #[prost(string, tag = "6")]
+    pub output: ::prost::alloc::string::String,
+    /// Credentials of the caller.
+    #[prost(message, repeated, tag = "15")]
+    pub credentials: ::prost::alloc::vec::Vec<Credential>,
+}
+/// The leader has recorded the heartbeat.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ReportCheckResponse {
+    /// The zxid of the change of health; 0 if the health is unchanged.
+    #[prost(uint64, tag = "1")]
+    pub zxid: u64,
+}
+/// The request for Registry.GetFeatures.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetFeaturesRequest {}
+/// The features of the registry that depend on the cluster version.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetFeaturesResponse {
+    /// The cluster is at version 3 or later, and so supports tags, `checks` and `no_panic`.
+    #[prost(bool, tag = "1")]
+    pub extended: bool,
 }
 /// Reports how many of one caller's requests are waiting for a service.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -4148,7 +4405,7 @@ pub mod registry_client {
     {
         ///Registers an instance, replacing any instance with the same id and a lower generation. If the existing
         ///instance has the same or a higher generation, the call fails with ALREADY_EXISTS, unless both have the
-        ///same lease.
+        ///same lease. An instance in maintenance stays in maintenance.
         pub async fn register(
             &mut self,
             request: impl IntoRequest<super::RegisterRequest>,
@@ -4263,6 +4520,32 @@ pub mod registry_client {
             };
             self.unary(AT, request).await
         }
+        ///Sends a heartbeat for a TTL check, to any member. It is written to the log only if it changes the check's
+        ///health. Requires READ and WRITE on the instance's node. Fails with NOT_FOUND if the instance or the check
+        ///does not exist: register again.
+        pub async fn report_check(
+            &mut self,
+            request: impl IntoRequest<super::ReportCheckRequest>,
+        ) -> Result<Response<super::ReportCheckResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Registry",
+                method: "ReportCheck",
+                path: "/quorate.v1.Registry/ReportCheck",
+            };
+            self.unary(AT, request).await
+        }
+        ///Returns which features of the registry the cluster version supports.
+        pub async fn get_features(
+            &mut self,
+            request: impl IntoRequest<super::GetFeaturesRequest>,
+        ) -> Result<Response<super::GetFeaturesResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Registry",
+                method: "GetFeatures",
+                path: "/quorate.v1.Registry/GetFeatures",
+            };
+            self.unary(AT, request).await
+        }
         ///Reports how many requests are waiting for a service, so that an autoscaler can start instances, even from
         ///zero. A report expires after one minute, so repeat it within that time.
         pub async fn report_demand(
@@ -4312,7 +4595,7 @@ pub mod registry_server {
     pub trait Registry: Send + Sync + 'static {
         ///Registers an instance, replacing any instance with the same id and a lower generation. If the existing
         ///instance has the same or a higher generation, the call fails with ALREADY_EXISTS, unless both have the
-        ///same lease.
+        ///same lease. An instance in maintenance stays in maintenance.
         async fn register(
             &self,
             request: Request<super::RegisterRequest>,
@@ -4374,6 +4657,18 @@ pub mod registry_server {
             &self,
             request: Request<super::ReportRequest>,
         ) -> Result<Response<super::ReportResponse>, Status>;
+        ///Sends a heartbeat for a TTL check, to any member. It is written to the log only if it changes the check's
+        ///health. Requires READ and WRITE on the instance's node. Fails with NOT_FOUND if the instance or the check
+        ///does not exist: register again.
+        async fn report_check(
+            &self,
+            request: Request<super::ReportCheckRequest>,
+        ) -> Result<Response<super::ReportCheckResponse>, Status>;
+        ///Returns which features of the registry the cluster version supports.
+        async fn get_features(
+            &self,
+            request: Request<super::GetFeaturesRequest>,
+        ) -> Result<Response<super::GetFeaturesResponse>, Status>;
         ///Reports how many requests are waiting for a service, so that an autoscaler can start instances, even from
         ///zero. A report expires after one minute, so repeat it within that time.
         async fn report_demand(
@@ -4476,6 +4771,26 @@ pub mod registry_server {
                         Method::Unary(|service, request| Box::pin(async move {
                             Ok(
                                 service.report(decode(request)?).await?.map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Registry/ReportCheck" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .report_check(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Registry/GetFeatures" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .get_features(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
                             )
                         }))
                     }

@@ -250,7 +250,7 @@ fn instance(entry: &Entry) -> InstanceJson {
         weight: instance.weight,
         load: instance.load,
         version: instance.version.clone(),
-        metadata: instance.metadata.clone(),
+        metadata: instance.user_metadata().map(|(key, value)| (key.clone(), value.clone())).collect(),
         owner: owner(entry.owner),
     }
 }

@@ -7,7 +7,8 @@ use bytes::Bytes;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
-use quorate_core::registry::{Filter, Instance, Service, ServiceName};
+use quorate_core::registry::locality::Locale;
+use quorate_core::registry::{Entry, Filter, Instance, Policy, Service, ServiceName};
 use quorate_core::request::Consistency;
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::registry::{health, mode};
@@ -21,6 +22,7 @@ use super::large_responses::{Streamed, streaming};
 use super::leases;
 use super::service_watch::ServiceWatch;
 use quorate_discovery::Discovery;
+use quorate_discovery::checks::CheckResult;
 use quorate_discovery::registrar::{Lifetime, Registered};
 use quorate_discovery::reports::Report;
 use quorate_runtime::tasks::TaskGuard;
@@ -130,7 +132,9 @@ impl v1::registry_server::Registry for RegistryService {
         let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let mode = mode(message.mode, message.drain_window_ms).map_err(to_status)?;
         let discovery = &self.context.discovery;
-        let zxid = discovery.set_mode(&service, &message.instance_id, mode, &identities).await;
+        let zxid = discovery
+            .set_mode_with_reason(&service, &message.instance_id, mode, &message.reason, &identities)
+            .await;
         Ok(Response::new(v1::SetModeResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
 
@@ -166,13 +170,24 @@ impl v1::registry_server::Registry for RegistryService {
         let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
         let service = discovery.service(&name);
         let filter: Filter = message.filter.unwrap_or_default().into();
-        let visible = discovery.visible(&name, service.filtered(&filter), &identities);
+        let mut visible = discovery.visible(&name, service.entries(), &identities);
+        let traffic = traffic(discovery, &service, &visible, message.caller_zone, &identities);
+        visible.retain(|entry| filter.matches(&entry.instance));
+        let mut instances: Vec<v1::Instance> = visible.iter().map(|entry| entry.as_ref().into()).collect();
+        if message.with_check_results {
+            for (instance, results) in
+                instances.iter_mut().zip(discovery.check_results(&name, &visible).await)
+            {
+                instance.check_results = results.into_iter().map(check_result).collect();
+            }
+        }
         Ok(Response::new(v1::DiscoverResponse {
-            instances: visible.into_iter().map(|entry| entry.as_ref().into()).collect(),
+            instances,
             version: service.version().0,
             zxid: zxid.0,
             policy: policy(discovery, &service, &identities),
-            panicking: service.serving().1,
+            panicking: service.is_panicking(),
+            traffic: traffic.into_iter().collect(),
         }))
     }
 
@@ -224,6 +239,32 @@ impl v1::registry_server::Registry for RegistryService {
         }
         let unknown = discovery.report(&service, reports, &identities).map_err(to_status)?;
         Ok(Response::new(v1::ReportResponse { unknown }))
+    }
+
+    async fn report_check(
+        &self,
+        request: Request<v1::ReportCheckRequest>,
+    ) -> Result<Response<v1::ReportCheckResponse>, Status> {
+        let (message, identities) = self.context.open(request, |message| &message.credentials)?;
+        let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let health = health(message.health).map_err(to_status)?;
+        let v1::ReportCheckRequest { instance_id, check_id, output, .. } = &message;
+        let zxid =
+            self.context.discovery.report_check(&service, instance_id, check_id, health, output, &identities);
+        Ok(Response::new(v1::ReportCheckResponse { zxid: zxid.await.map_err(to_status)?.0 }))
+    }
+
+    async fn get_features(
+        &self,
+        _: Request<v1::GetFeaturesRequest>,
+    ) -> Result<Response<v1::GetFeaturesResponse>, Status> {
+        let discovery = &self.context.discovery;
+        if !discovery.is_extended() {
+            // This member may not have applied the upgrade yet.
+            discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
+            discovery.wait_first_upgrade().await;
+        }
+        Ok(Response::new(v1::GetFeaturesResponse { extended: discovery.is_extended() }))
     }
 
     async fn report_demand(
@@ -291,6 +332,36 @@ pub(super) fn policy(
 ) -> Option<v1::Policy> {
     let entry = service.policy_entry()?;
     discovery.may_read_policy(service.name(), identities).then(|| entry.policy.clone().into())
+}
+
+/// Returns the instances that receive the traffic of a caller in `zone`, each with its share.
+fn traffic(
+    discovery: &Discovery,
+    service: &Service,
+    visible: &[&Arc<Entry>],
+    zone: String,
+    identities: &[Identity],
+) -> Vec<(String, f64)> {
+    let may_read_policy = discovery.may_read_policy(service.name(), identities);
+    let policy = if may_read_policy { service.policy() } else { Policy::default() };
+    let locale = Locale { zone, ..Locale::default() };
+    let shares = service.select(&policy, &locale, visible.iter().copied(), |_| true).expected_shares(&policy);
+    shares.into_iter().map(|(entry, share)| (entry.instance.id.clone(), share)).collect()
+}
+
+fn check_result(CheckResult { check, last }: CheckResult) -> v1::CheckResult {
+    v1::CheckResult {
+        kind: check.probe.name().into(),
+        id: check.id,
+        health: v1::Health::from(check.state.health).into(),
+        reason: check.state.reason,
+        last: last.map(|last| v1::LastCheckResult {
+            health: v1::Health::from(last.health).into(),
+            output: last.output,
+            age_ms: last.age_ms,
+            removal_suspended: last.is_removal_suspended,
+        }),
+    }
 }
 
 fn missing(field: &str) -> Status {

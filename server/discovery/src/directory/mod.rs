@@ -11,6 +11,10 @@
 //!   instance is delivered, using the ACLs at that time.
 //! - The directory lock is taken before the local state lock.
 
+mod aliases;
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeSet, HashMap};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -28,6 +32,9 @@ use quorate_core::watches::WatcherId;
 use quorate_core::znode::Stat;
 use tokio::sync::{Notify, broadcast, watch};
 
+pub use self::aliases::Found;
+
+use self::aliases::Aliases;
 use crate::Discovery;
 use quorate_state::local_state::LocalState;
 use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outbox};
@@ -53,7 +60,7 @@ pub enum RegistryChange {
         /// The service's name.
         name: ServiceName,
         /// Whether more than the instances changed: the service was added or removed, or its policy or set of
-        /// releases changed.
+        /// releases changed. Always true with a traffic split, whose releases depend on each caller's location.
         has_new_shape: bool,
     },
 }
@@ -74,6 +81,9 @@ struct Inner {
     shapes: HashMap<ServiceName, Shape>,
     registry_watch: Option<RegistryWatch>,
     catalog: Catalog,
+    aliases: Aliases,
+    /// The last transaction that changed any service, or the zxid of the last full load if that is later.
+    version: Zxid,
     /// The zxid at which the catalog was last loaded in full.
     loaded: Zxid,
     subscriptions: HashMap<ServiceName, Subscription>,
@@ -102,6 +112,8 @@ impl Default for Inner {
             shapes: HashMap::new(),
             registry_watch: None,
             catalog: Catalog::default(),
+            aliases: Aliases::default(),
+            version: Zxid(0),
             loaded: Zxid(0),
             subscriptions: HashMap::new(),
             changes: 0,
@@ -149,6 +161,12 @@ impl Discovery {
     /// Returns all services, sorted by name.
     pub fn services(&self) -> Vec<Arc<Service>> {
         self.directory().catalog.services().cloned().collect()
+    }
+
+    /// Returns a zxid that increases whenever a service changes or is removed. It never decreases on one member,
+    /// but members may return different values for the same state.
+    pub fn registry_version(&self) -> Zxid {
+        self.directory().version
     }
 
     /// Waits until the catalog satisfies `consistency`, and returns the zxid that it has reached.
@@ -356,7 +374,7 @@ impl Inner {
         let (zxid, nodes) = local.with_state(|state| (state.zxid(), read_all(state)));
         self.catalog = Catalog::new(zxid);
         self.changes += 1;
-        self.loaded = zxid;
+        (self.loaded, self.version, self.aliases) = (zxid, zxid, Aliases::default());
         for (path, data, stat) in nodes {
             self.catalog.put(&path, data.as_deref(), &stat);
         }
@@ -411,7 +429,10 @@ impl Inner {
         let releases = releases.map(|entry| entry.instance.version.clone()).collect();
         let shape = (service.policy_entry().map(|entry| entry.changed), releases);
         let has_new_shape = match self.catalog.service(name) {
-            Some(_) => self.shapes.insert(name.clone(), shape.clone()).as_ref() != Some(&shape),
+            Some(_) => {
+                let has_split = service.policy_entry().is_some_and(|entry| !entry.policy.split.is_empty());
+                self.shapes.insert(name.clone(), shape.clone()).as_ref() != Some(&shape) || has_split
+            }
             None => {
                 self.shapes.remove(name);
                 true
@@ -424,6 +445,8 @@ impl Inner {
     fn settle(&mut self) {
         for service in self.catalog.settle() {
             self.changes += 1;
+            self.version = self.version.max(service.version());
+            self.aliases.update(&service);
             self.notify_subscribers(&service);
             if let Some(subscription) = self.subscriptions.get(service.name()) {
                 subscription.now.send_replace(service);
@@ -477,116 +500,4 @@ fn read_all(state: &State) -> Vec<LoadedNode> {
         }
     }
     found
-}
-
-#[cfg(test)]
-mod tests {
-    use quorate_core::acl::AclEntry;
-    use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
-    use quorate_core::error::ErrorKind;
-    use quorate_core::id::MemberId;
-    use quorate_core::registry::{Instance, registration};
-    use quorate_core::znode::CreateMode;
-
-    use super::*;
-
-    /// A member's state with a directory that is refreshed only on request.
-    struct Fixture {
-        local: LocalState,
-        applied: u64,
-        directory: Inner,
-        orders: ServiceName,
-    }
-
-    impl Fixture {
-        fn new() -> Fixture {
-            let local = LocalState::new(MemberId(1), State::new(), 0);
-            let orders: ServiceName = "orders".parse().expect("a valid name");
-            let mut fixture = Fixture { local, applied: 0, directory: Inner::default(), orders };
-            for (path, _) in fixture.orders.parents() {
-                let (acl, mode) = (AclEntry::open(), CreateMode::Persistent);
-                fixture.apply(Operation::Create(Create { path, data: None, acl, mode }));
-            }
-            fixture
-        }
-
-        /// Applies a write and returns its zxid.
-        fn apply(&mut self, operation: Operation) -> Zxid {
-            let before = self.local.progress_now().zxid;
-            self.applied += 1;
-            let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
-            self.local.apply(self.applied, &EntryHeader::default(), &[command]);
-            let zxid = self.local.progress_now().zxid;
-            assert!(zxid > before, "the write was rejected");
-            zxid
-        }
-
-        fn register(&mut self, instance: &Instance) -> Zxid {
-            let create = registration::register(&self.orders, instance, None, None);
-            self.apply(create.expect("a valid registration"))
-        }
-
-        fn rewrite(&mut self, instance: &Instance) -> Zxid {
-            let (path, data) = (self.orders.instance_path(&instance.id), Some(instance.encode()));
-            self.apply(Operation::SetData { path, data, version: -1 })
-        }
-
-        fn remove(&mut self, id: &str) -> Zxid {
-            self.apply(Operation::Delete { path: self.orders.instance_path(id), version: -1 })
-        }
-
-        /// Refreshes the directory and returns the service's version.
-        fn refresh(&mut self) -> Zxid {
-            self.directory.refresh(&self.local);
-            self.directory.service(&self.orders).version()
-        }
-
-        /// Returns the ids and weights of the instances at `version`.
-        fn at(&self, version: Zxid) -> Result<Vec<(String, u32)>, ErrorKind> {
-            let found = self.directory.catalog.service_at(&self.orders, version);
-            let service = found.map_err(|error| error.kind)?.expect("the service exists");
-            let entries = service.entries().iter();
-            Ok(entries.map(|entry| (entry.instance.id.clone(), entry.instance.weight)).collect())
-        }
-    }
-
-    /// Builds an instance whose record is too large to be included in a watch event.
-    fn large(id: &str) -> Instance {
-        let mut instance = Instance::new(id, "10.0.0.1", 8000);
-        instance.metadata.insert("notes".into(), "x".repeat(2000));
-        instance
-    }
-
-    fn shown(instances: &[(&str, u32)]) -> Result<Vec<(String, u32)>, ErrorKind> {
-        Ok(instances.iter().map(|(id, weight)| ((*id).to_string(), *weight)).collect())
-    }
-
-    #[test]
-    fn a_skipped_version_of_a_large_record_is_reported_as_a_gap() {
-        let mut fixture = Fixture::new();
-        fixture.refresh();
-        fixture.register(&large("a"));
-        let first = fixture.refresh();
-
-        // An instance is added and removed between two refreshes.
-        let with_b = fixture.register(&large("b"));
-        let without_b = fixture.remove("b");
-        assert_eq!(fixture.refresh(), without_b);
-        assert_eq!(fixture.at(with_b), Err(ErrorKind::WatchGap));
-        assert_eq!(fixture.at(first), shown(&[("a", 1)]));
-
-        // An instance changes twice between two refreshes.
-        let heavier = fixture.rewrite(&Instance { weight: 5, ..large("a") });
-        let loaded = fixture.rewrite(&Instance { weight: 5, load: Some(9), ..large("a") });
-        assert_eq!(fixture.refresh(), loaded);
-        assert_eq!(fixture.at(heavier), Err(ErrorKind::WatchGap));
-        assert_eq!(fixture.at(without_b), shown(&[("a", 1)]));
-        assert_eq!(fixture.at(loaded), shown(&[("a", 5)]));
-
-        // Writing data to the service's own node does not create a version.
-        let (path, data) = (fixture.orders.path(), Some(vec![0; 2000].into()));
-        let noted = fixture.apply(Operation::SetData { path, data, version: -1 });
-        assert_eq!(fixture.refresh(), loaded);
-        assert_eq!(fixture.at(noted), shown(&[("a", 5)]));
-    }
 }

@@ -1,4 +1,4 @@
-//! Runs health checks over TCP, HTTP/1.1 and gRPC. Each check opens a new connection, and only to an address
+//! Runs health checks over TCP, HTTP/1.1 and gRPC, with or without TLS. Each check opens a new connection, and only to an address
 //! that the operator allows. A host name is resolved only once per check, so it cannot resolve to a forbidden
 //! address between validation and connecting.
 //!
@@ -8,31 +8,31 @@
 //!
 //! [`quorate_discovery::checks`] decides what to check and when.
 
-use std::future::Future;
+mod http;
+mod tls;
+
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::registry::CheckKind;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use futures_util::future::BoxFuture;
+use hyper_util::rt::TokioIo;
+use quorate_core::registry::{HealthCheck, Probe, ProbeTls};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
-use tonic::codegen::http::Uri;
-use tonic::codegen::http::uri::InvalidUri;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::{Endpoint, Uri};
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+use self::tls::TlsDialer;
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_discovery::checks::{ProbeResult, Prober};
 
-/// Maximum number of bytes read from an HTTP response. Only the status line is needed.
-const HEAD_BYTES: usize = 1024;
 /// Maximum number of lookups in flight, including those whose checks have timed out. Further checks wait.
 const LOOKUPS_MAX: usize = 32;
 
@@ -42,6 +42,7 @@ pub struct NetworkProber {
     targets: CheckTargets,
     lookups: Arc<Semaphore>,
     resolver: Resolver,
+    tls: Arc<TlsDialer>,
 }
 
 /// A blocking function that resolves `host:port` to socket addresses.
@@ -51,7 +52,12 @@ impl NetworkProber {
     /// Creates a prober that connects only to addresses allowed by `targets`.
     pub fn new(targets: CheckTargets) -> NetworkProber {
         let resolver: Resolver = |address| Ok(address.to_socket_addrs()?.collect());
-        NetworkProber { targets, lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)), resolver }
+        NetworkProber {
+            targets,
+            lookups: Arc::new(Semaphore::new(LOOKUPS_MAX)),
+            resolver,
+            tls: Arc::default(),
+        }
     }
 
     /// Resolves `address` (`host:port`). Returns `None` if no lookup permit became available in time.
@@ -83,84 +89,95 @@ impl NetworkProber {
 }
 
 impl Prober for NetworkProber {
-    fn probe<'a>(
-        &'a self,
-        address: &'a str,
-        kind: &'a CheckKind,
-        limit: Duration,
-    ) -> Pin<Box<dyn Future<Output = ProbeResult> + Send + 'a>> {
+    fn probe<'a>(&'a self, address: &'a str, check: &'a HealthCheck) -> BoxFuture<'a, ProbeResult> {
         Box::pin(async move {
             // Wait at most half the timeout for a lookup permit, which leaves the rest for the instance to
             // respond.
-            let Some(found) = self.resolve(address, limit / 2).await else { return ProbeResult::Skipped };
-            let addrs = match self.filter_allowed(found) {
-                Ok(addrs) => addrs,
+            let permit_timeout = Duration::from_millis(check.timeout_ms.into()) / 2;
+            let Some(found) = self.resolve(address, permit_timeout).await else {
+                return ProbeResult::Skipped;
+            };
+            let host = match self.filter_allowed(found) {
+                Ok(allowed) => Host { address, port: allowed[0].port(), allowed, tls: &self.tls },
                 Err(why) => return ProbeResult::Failed(why),
             };
-            let finding = match kind {
-                CheckKind::Tcp => TcpStream::connect(&addrs[..]).await.map(|_| ProbeResult::Healthy),
-                CheckKind::Http { path } => http(&addrs, address, path).await,
-                CheckKind::Grpc { service } => return grpc(&addrs, address, service).await,
+            let tls = check.tls.as_ref();
+            let result = match &check.probe {
+                Probe::Tcp => host
+                    .connect(host.port, tls, address, b"")
+                    .await
+                    .map(|_| ProbeResult::Healthy("connected".into())),
+                Probe::Http(probe) => http::probe(&host, probe, tls).await,
+                Probe::Grpc { service } => grpc(&host, service, tls).await,
+                _ => Ok(ProbeResult::Skipped),
             };
-            finding.unwrap_or_else(|error| ProbeResult::Failed(error.to_string()))
+            result.unwrap_or_else(ProbeResult::Failed)
         })
     }
 }
 
-async fn http(addrs: &[SocketAddr], address: &str, path: &str) -> io::Result<ProbeResult> {
-    let mut stream = TcpStream::connect(addrs).await?;
-    let request =
-        format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nUser-Agent: quorate\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let (mut head, mut length) = ([0; HEAD_BYTES], 0);
-    while length < HEAD_BYTES && !head[..length].contains(&b'\n') {
-        match stream.read(&mut head[length..]).await? {
-            0 => break,
-            read => length += read,
-        }
-    }
-    Ok(parse_status_line(&String::from_utf8_lossy(&head[..length])))
+/// A plaintext or TLS connection.
+trait Connection: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Connection for T {}
+
+/// An instance whose address has been resolved.
+struct Host<'a> {
+    /// The `host:port` as registered.
+    address: &'a str,
+    port: u16,
+    /// The addresses that checks may connect to. Never empty.
+    allowed: Vec<SocketAddr>,
+    tls: &'a TlsDialer,
 }
 
-/// Maps an HTTP status line to a check result.
-fn parse_status_line(head: &str) -> ProbeResult {
-    let line = head.lines().next().unwrap_or_default();
-    let mut words = line.split(' ');
-    let is_http = words.next().is_some_and(|word| word.starts_with("HTTP/1."));
-    match words.next().and_then(|code| code.parse::<u16>().ok()).filter(|_| is_http) {
-        Some(200..=299) => ProbeResult::Healthy,
-        Some(429) => ProbeResult::Degraded("HTTP 429".into()),
-        Some(code) => ProbeResult::Failed(format!("HTTP {code}")),
-        None => ProbeResult::Failed("not an HTTP response".into()),
-    }
-}
-
-async fn grpc(addrs: &[SocketAddr], address: &str, service: &str) -> ProbeResult {
-    let channel = match connect(addrs, address).await {
-        Ok(channel) => channel,
-        Err(why) => return ProbeResult::Failed(why),
-    };
-    match HealthClient::new(channel).check(HealthCheckRequest { service: service.into() }).await {
-        Ok(response) => match response.into_inner().status() {
-            ServingStatus::Serving => ProbeResult::Healthy,
-            status => ProbeResult::Failed(status.as_str_name().into()),
-        },
-        Err(status) => ProbeResult::Failed(format!("{:?}: {}", status.code(), status.message())),
+impl Host<'_> {
+    /// Connects to the first address that accepts. With `tls`, verifies the host name in `authority`, and offers
+    /// the protocol `alpn` unless it is empty.
+    async fn connect(
+        &self,
+        port: u16,
+        tls: Option<&ProbeTls>,
+        authority: &str,
+        alpn: &[u8],
+    ) -> Result<Box<dyn Connection>, String> {
+        let addresses: Vec<_> =
+            self.allowed.iter().map(|allowed| SocketAddr::new(allowed.ip(), port)).collect();
+        let stream = TcpStream::connect(&addresses[..]).await.map_err(|error| error.to_string())?;
+        stream.set_nodelay(true).map_err(|error| error.to_string())?;
+        Ok(match tls {
+            Some(settings) => Box::new(self.tls.connect(stream, settings, host_of(authority), alpn).await?),
+            None => Box::new(stream),
+        })
     }
 }
 
-/// Connects to the first address that accepts, using the registered `address` as the HTTP/2 authority.
-async fn connect(addrs: &[SocketAddr], address: &str) -> Result<Channel, String> {
-    let origin: Uri = format!("http://{address}").parse().map_err(|error: InvalidUri| error.to_string())?;
-    let mut last = String::new();
-    for addr in addrs {
-        let endpoint = Endpoint::from_shared(format!("http://{addr}")).map_err(|error| error.to_string())?;
-        match endpoint.origin(origin.clone()).connect().await {
-            Ok(channel) => return Ok(channel),
-            Err(error) => last = error.to_string(),
-        }
-    }
-    Err(last)
+/// Returns the host of `host` or `host:port`, without the brackets of an IPv6 address.
+fn host_of(authority: &str) -> &str {
+    let with_port = authority.rsplit_once(':').filter(|(_, port)| !port.ends_with(']'));
+    with_port.map_or(authority, |(host, _)| host).trim_matches(['[', ']'])
+}
+
+async fn grpc(host: &Host<'_>, service: &str, tls: Option<&ProbeTls>) -> Result<ProbeResult, String> {
+    let mut stream = Some(TokioIo::new(host.connect(host.port, tls, host.address, b"h2").await?));
+    let connector = tower::service_fn(move |_: Uri| {
+        std::future::ready(
+            stream.take().ok_or_else(|| io::Error::other("the instance closed the connection")),
+        )
+    });
+    // The connection is already secured, so only the requests name the real scheme.
+    let origin = format!("{}://{}", if tls.is_some() { "https" } else { "http" }, host.address);
+    let origin = origin.parse::<Uri>().map_err(|error| error.to_string())?;
+    let endpoint =
+        Endpoint::from_shared(format!("http://{}", host.address)).map_err(|error| error.to_string())?;
+    let channel =
+        endpoint.origin(origin).connect_with_connector(connector).await.map_err(|error| error.to_string())?;
+    let response = HealthClient::new(channel).check(HealthCheckRequest { service: service.into() }).await;
+    let response = response.map_err(|status| format!("{:?}: {}", status.code(), status.message()))?;
+    Ok(match response.into_inner().status() {
+        ServingStatus::Serving => ProbeResult::Healthy("SERVING".into()),
+        status => ProbeResult::Unhealthy(status.as_str_name().into()),
+    })
 }
 
 #[cfg(test)]
@@ -171,21 +188,23 @@ mod tests {
 
     use super::*;
 
-    const LIMIT: Duration = Duration::from_secs(60);
+    fn check(probe: Probe, timeout_ms: u32) -> HealthCheck {
+        let mut check = HealthCheck::new("check", probe);
+        check.timeout_ms = timeout_ms;
+        check
+    }
 
     #[tokio::test]
     async fn probes_never_connect_to_forbidden_targets() {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("bound").port();
-        let kinds = [
-            CheckKind::Tcp,
-            CheckKind::Http { path: "/".into() },
-            CheckKind::Grpc { service: String::new() },
-        ];
+        let http = Probe::Http(quorate_core::registry::HttpProbe::new("/"));
+        let kinds =
+            [Probe::Tcp, http, Probe::Grpc { service: String::new() }].map(|probe| check(probe, 60_000));
         let usual = NetworkProber::new(CheckTargets::Standard { with_loopback: false });
         for host in ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]"] {
             for kind in &kinds {
-                let finding = usual.probe(&format!("{host}:{port}"), kind, LIMIT).await;
+                let finding = usual.probe(&format!("{host}:{port}"), kind).await;
                 let ProbeResult::Failed(why) = finding else {
                     panic!("the probe of the forbidden host {host} should have been rejected")
                 };
@@ -196,8 +215,8 @@ mod tests {
         assert!(accepted.is_none(), "a probe connected to a forbidden address");
         let allowed = NetworkProber::new(CheckTargets::parse("127.0.0.0/8").expect("valid"));
         assert_eq!(
-            allowed.probe(&format!("127.0.0.1:{port}"), &CheckKind::Tcp, LIMIT).await,
-            ProbeResult::Healthy
+            allowed.probe(&format!("127.0.0.1:{port}"), &check(Probe::Tcp, 60_000)).await,
+            ProbeResult::Healthy("connected".into())
         );
     }
 
@@ -225,10 +244,9 @@ mod tests {
             },
             ..NetworkProber::new(CheckTargets::parse("127.0.0.0/8").expect("valid"))
         };
-        let brief = Duration::from_millis(40);
+        let (brief, quick) = (Duration::from_millis(40), check(Probe::Tcp, 40));
         let named = format!("orders.example:{port}");
-        let checks =
-            (0..3 * LOOKUPS_MAX).map(|_| timeout(brief, prober.probe(&named, &CheckKind::Tcp, brief)));
+        let checks = (0..3 * LOOKUPS_MAX).map(|_| timeout(brief, prober.probe(&named, &quick)));
         let findings = futures_util::future::join_all(checks).await;
         let unasked = findings.iter().filter(|finding| matches!(finding, Ok(ProbeResult::Skipped))).count();
         assert_eq!(
@@ -237,31 +255,16 @@ mod tests {
             "only checks without a lookup permit should be skipped: {findings:?}"
         );
         // The checks have timed out, but their lookups still hold all permits.
-        assert_eq!(prober.probe(&named, &CheckKind::Tcp, brief).await, ProbeResult::Skipped);
+        assert_eq!(prober.probe(&named, &quick).await, ProbeResult::Skipped);
         while STARTED.load(Ordering::SeqCst) < LOOKUPS_MAX {
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
         assert_eq!(STARTED.load(Ordering::SeqCst), LOOKUPS_MAX);
         assert_eq!(
-            prober.probe(&format!("127.0.0.1:{port}"), &CheckKind::Tcp, LIMIT).await,
-            ProbeResult::Healthy
+            prober.probe(&format!("127.0.0.1:{port}"), &check(Probe::Tcp, 60_000)).await,
+            ProbeResult::Healthy("connected".into())
         );
         drop(outage);
-        assert_ne!(prober.probe(&named, &CheckKind::Tcp, LIMIT).await, ProbeResult::Skipped);
-    }
-
-    #[test]
-    fn status_lines_map_to_check_results() {
-        assert_eq!(parse_status_line("HTTP/1.1 200 OK\r\n"), ProbeResult::Healthy);
-        assert_eq!(parse_status_line("HTTP/1.0 204\r\n"), ProbeResult::Healthy);
-        assert_eq!(
-            parse_status_line("HTTP/1.1 429 Too Many Requests\r\n"),
-            ProbeResult::Degraded("HTTP 429".into())
-        );
-        for bad in
-            ["HTTP/1.1 500 x\r\n", "HTTP/1.1 301 x", "", "SSH-2.0-x 200", "HTTP/1.1 2000 x", "HTTP/1.1"]
-        {
-            assert!(matches!(parse_status_line(bad), ProbeResult::Failed(_)), "{bad}");
-        }
+        assert_ne!(prober.probe(&named, &check(Probe::Tcp, 60_000)).await, ProbeResult::Skipped);
     }
 }

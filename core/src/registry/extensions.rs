@@ -1,0 +1,266 @@
+//! Instance attributes that were added with cluster version 3: tags, an alias, a maintenance reason, the panic
+//! mode opt-out and [several health checks](super::health_check).
+//!
+//! Released SDKs decode instance records themselves and reject any change to the layout. So these attributes
+//! are stored as metadata entries with reserved keys, which those SDKs accept and preserve. The entries count
+//! towards the metadata limits. Frontends show [`Instance::user_metadata`], which omits them.
+//!
+//! Any client that may write an instance's node can store arbitrary text under a reserved key. The accessors
+//! treat a malformed value as absent, so that all clients still agree that the instance exists.
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::instance::TEXT_BYTES_MAX;
+use super::names::{bad, check_count, check_range, check_text};
+use super::{Instance, Mode};
+use crate::error::Error;
+
+/// The maximum number of tags of an instance.
+pub const TAGS_MAX: usize = 128;
+/// The maximum length of a tag in bytes.
+pub const TAG_BYTES_MAX: usize = 1024;
+
+/// The tags, each written as its length in bytes, a colon and its text.
+pub(super) const TAGS: &str = "quorate:tags";
+/// The health checks and their states, as JSON.
+pub(super) const CHECKS: &str = "quorate:checks";
+/// The [`Alias`], as JSON.
+const ALIAS: &str = "quorate:alias";
+/// The operator's reason for maintenance.
+const MAINTENANCE_REASON: &str = "quorate:maintenance";
+/// Present if the instance has opted out of panic mode.
+const NO_PANIC: &str = "quorate:no-panic";
+/// Present only in the stored record of a [withheld](super::withheld) instance.
+pub(super) const WITHHELD: &str = "quorate:withheld";
+
+const RESERVED_KEYS: [&str; 6] = [TAGS, CHECKS, ALIAS, MAINTENANCE_REASON, NO_PANIC, WITHHELD];
+
+/// How an instance was named by a registration through Consul's API, whose names need not be DNS labels. The
+/// registry stores the instance under the labels that [`super::names::to_label`] and
+/// [`super::names::scoped_label`] derive from these names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Alias {
+    /// The service's name as given.
+    pub service: String,
+    /// The instance's id as given. It is unique on its node, ignoring case.
+    pub id: String,
+    /// The name of the host that registered the instance.
+    pub node: String,
+    /// The address of that host.
+    pub node_address: String,
+    /// Whether the registration had no address, so that the instance uses its node's.
+    pub uses_node_address: bool,
+    /// The weight to report while the instance's health is warning, if the registration set one.
+    pub warning_weight: Option<u32>,
+}
+
+impl Alias {
+    /// Creates an alias for the instance `id` of `service` on `node`.
+    pub fn new(service: impl Into<String>, id: impl Into<String>, node: impl Into<String>) -> Alias {
+        Alias { service: service.into(), id: id.into(), node: node.into(), ..Alias::default() }
+    }
+
+    fn validate(&self) -> Result<(), Error> {
+        check_text("instance.alias.service", &self.service, TEXT_BYTES_MAX)?;
+        check_text("instance.alias.id", &self.id, TEXT_BYTES_MAX)?;
+        check_text("instance.alias.node", &self.node, TEXT_BYTES_MAX)?;
+        check_text("instance.alias.node_address", &self.node_address, TEXT_BYTES_MAX)?;
+        let weight = self.warning_weight.unwrap_or(0).into();
+        check_range("instance.alias.warning_weight", weight, 0, super::instance::WEIGHT_MAX.into())
+    }
+}
+
+impl Instance {
+    /// Returns the metadata without the entries that store tags, checks and other attributes.
+    pub fn user_metadata(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.metadata.iter().filter(|(key, _)| !is_reserved_key(key))
+    }
+
+    /// Returns whether the instance uses an attribute that requires cluster version 3.
+    pub fn has_extensions(&self) -> bool {
+        RESERVED_KEYS.iter().any(|key| self.metadata.contains_key(*key))
+    }
+
+    /// Returns the tags in the order in which they were set, including duplicates.
+    pub fn tags(&self) -> impl Iterator<Item = &str> {
+        decode_tags(self.metadata.get(TAGS).map_or("", String::as_str))
+    }
+
+    /// Returns whether the instance has this tag, ignoring ASCII case.
+    pub fn has_tag(&self, tag: &str) -> bool {
+        self.tags().any(|own| own.eq_ignore_ascii_case(tag))
+    }
+
+    /// Replaces the tags.
+    pub fn set_tags(&mut self, tags: impl IntoIterator<Item = impl AsRef<str>>) {
+        self.set_extension(TAGS, encode_tags(tags));
+    }
+
+    /// Returns the names that the instance was registered with, if it was registered through Consul's API.
+    pub fn alias(&self) -> Option<Alias> {
+        self.json_extension(ALIAS)
+    }
+
+    /// Sets or removes the alias.
+    pub fn set_alias(&mut self, alias: Option<&Alias>) {
+        self.set_extension(ALIAS, alias.map(to_json));
+    }
+
+    /// Returns why an operator put the instance into maintenance. Empty if no reason was given.
+    pub fn maintenance_reason(&self) -> &str {
+        let reason = self.metadata.get(MAINTENANCE_REASON).filter(|_| self.mode == Mode::Maintenance);
+        reason.map_or("", String::as_str)
+    }
+
+    /// Sets the mode. `reason` is stored only with [`Mode::Maintenance`].
+    pub fn set_mode(&mut self, mode: Mode, reason: &str) {
+        self.mode = mode;
+        let has_reason = mode == Mode::Maintenance && !reason.is_empty();
+        self.set_extension(MAINTENANCE_REASON, has_reason.then(|| reason.to_owned()));
+    }
+
+    /// Returns whether panic mode may send traffic to the instance while it is critical. The default is `true`.
+    pub fn allows_panic(&self) -> bool {
+        !self.metadata.contains_key(NO_PANIC)
+    }
+
+    /// Sets whether panic mode may send traffic to the instance while it is critical. Turn this off if a
+    /// failing check is a normal state, as it is for the replicas of a primary.
+    pub fn set_allows_panic(&mut self, allows_panic: bool) {
+        self.set_extension(NO_PANIC, (!allows_panic).then(String::new));
+    }
+
+    /// Checks the attributes that are stored under reserved metadata keys.
+    ///
+    /// # Errors
+    /// `BadArguments` or `TooLarge`, naming the field and the limit.
+    pub fn validate_extensions(&self) -> Result<(), Error> {
+        if !self.has_extensions() {
+            return Ok(());
+        }
+        if self.metadata.contains_key(WITHHELD) {
+            return Err(reserved_key_error(WITHHELD));
+        }
+        check_count("instance.tags", self.tags().count(), TAGS_MAX)?;
+        self.tags().try_for_each(|tag| check_text("instance.tags", tag, TAG_BYTES_MAX))?;
+        check_text("instance.maintenance_reason", self.maintenance_reason(), TEXT_BYTES_MAX)?;
+        self.alias().map_or(Ok(()), |alias| alias.validate())?;
+        self.validate_checks()?;
+        self.validate_headroom()
+    }
+
+    /// Checks that the metadata will still be within its limits after the cluster has stored check results.
+    fn validate_headroom(&self) -> Result<(), Error> {
+        let mut largest = self.clone();
+        let mut checks = self.checks();
+        // JSON escapes quotes and backslashes, so a stored reason can be twice as long as its limit.
+        checks.iter_mut().for_each(|check| check.state.reason = "\"".repeat(TEXT_BYTES_MAX + 8));
+        if self.metadata.contains_key(CHECKS) {
+            largest.set_extension(CHECKS, Some(to_json(&checks)));
+        }
+        largest.metadata.insert(WITHHELD.into(), String::new());
+        largest.validate_metadata().map_err(|error| {
+            let detail = format!("{}; tags, checks and their results count as metadata", error.detail);
+            Error::new(error.kind, detail)
+        })
+    }
+
+    pub(super) fn json_extension<T: DeserializeOwned>(&self, key: &str) -> Option<T> {
+        serde_json::from_str(self.metadata.get(key)?).ok()
+    }
+
+    pub(super) fn set_extension(&mut self, key: &str, value: Option<String>) {
+        match value {
+            Some(value) => self.metadata.insert(key.into(), value),
+            None => self.metadata.remove(key),
+        };
+    }
+}
+
+/// Returns whether a metadata key stores an attribute of the instance, and so is not available to users.
+pub fn is_reserved_key(key: &str) -> bool {
+    RESERVED_KEYS.contains(&key)
+}
+
+/// Returns the error for user metadata that has a reserved key.
+pub fn reserved_key_error(key: &str) -> Error {
+    bad("instance.metadata", &format!("has the reserved key {key:?}"))
+}
+
+/// Encodes `value` as JSON without control characters, which metadata must not contain.
+pub(super) fn to_json(value: &impl Serialize) -> String {
+    let json = serde_json::to_string(value).expect("an extension is always serializable");
+    // serde_json escapes only the control characters below U+0020.
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        match character.is_control() {
+            true => escaped.push_str(&format!("\\u{:04x}", u32::from(character))),
+            false => escaped.push(character),
+        }
+    }
+    escaped
+}
+
+/// Encodes a list of tags. Returns `None` for an empty list.
+pub(super) fn encode_tags(tags: impl IntoIterator<Item = impl AsRef<str>>) -> Option<String> {
+    let mut encoded = String::new();
+    for tag in tags {
+        let tag = tag.as_ref();
+        encoded.push_str(&format!("{}:{tag}", tag.len()));
+    }
+    (!encoded.is_empty()).then_some(encoded)
+}
+
+/// Decodes a list of tags, up to the first malformed one.
+pub(super) fn decode_tags(mut encoded: &str) -> impl Iterator<Item = &str> {
+    std::iter::from_fn(move || {
+        let (length, rest) = encoded.split_once(':')?;
+        let (tag, rest) = rest.split_at_checked(length.parse().ok()?)?;
+        encoded = rest;
+        Some(tag)
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tags_keep_their_order_duplicates_and_text() {
+        let tags = ["b", "", "traefik.rule=Host(`a`, `b`)", "3:x", "é", "b"];
+        let mut instance = Instance::new("a", "10.0.0.1", 80);
+        instance.set_tags(tags);
+        instance.validate_extensions().expect("the tags are valid");
+        let decoded = Instance::decode(&instance.encode()).expect("the record is valid");
+        assert_eq!(decoded.tags().collect::<Vec<_>>(), tags);
+        assert!(decoded.has_tag("B") && !decoded.has_tag("x"));
+        assert_eq!(decoded.user_metadata().count(), 0);
+        instance.set_tags([""; 0]);
+        assert_eq!(instance, Instance::new("a", "10.0.0.1", 80));
+    }
+
+    #[test]
+    fn malformed_extensions_count_as_absent() {
+        let mut instance = Instance::new("a", "10.0.0.1", 80);
+        for (key, value) in [(TAGS, "1:a1:é"), (ALIAS, "{"), (CHECKS, "[7]")] {
+            instance.metadata.insert(key.into(), value.into());
+        }
+        let decoded = Instance::decode(&instance.encode()).expect("the record is still readable");
+        assert_eq!(decoded.tags().collect::<Vec<_>>(), ["a"]);
+        assert_eq!((decoded.alias(), decoded.checks()), (None, Vec::new()));
+    }
+
+    #[test]
+    fn limits_name_the_field() {
+        let mut instance = Instance::new("a", "10.0.0.1", 80);
+        instance.set_tags(vec!["t"; 129]);
+        let error = instance.validate_extensions().expect_err("too many tags");
+        assert_eq!(error.detail, "instance.tags has 129 entries, but at most 128 are allowed");
+        instance.set_tags(vec!["t".repeat(1000); 17]);
+        let error = instance.validate_extensions().expect_err("too many bytes");
+        assert!(error.detail.contains("16384") && error.detail.contains("tags"), "{error}");
+    }
+}

@@ -1,0 +1,252 @@
+//! Decides which instances receive a caller's traffic. The SDK and all frontends use [`Service::select`].
+//!
+//! 1. **Health.** Passing and warning instances are available. So are critical ones in panic mode, unless they
+//!    are [withheld](super::withheld).
+//! 2. **Nearness.** Instances are grouped by [rank](super::locality). A group receives all traffic while at
+//!    least half of it is available. Otherwise it shares a failover tier with the next group.
+//! 3. **Staleness.** Instances of unreachable linked clusters never share a tier with other instances.
+//! 4. **Split.** The first tier's traffic is divided between the versions in the policy's split. A version that
+//!    is absent from that tier gets none. If all are absent, the split is ignored.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::locality::{Locale, Rank, rank};
+use super::{Entry, Policy, Service};
+
+/// The instances that receive a caller's traffic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Selection<'a> {
+    /// The available instances of all versions as failover tiers, nearest first. A tier is used only when all
+    /// earlier tiers have failed. No tier is empty, and each is sorted by id.
+    pub tiers: Vec<Vec<&'a Arc<Entry>>>,
+    /// How the traffic is divided: one pool per version of the split, or else a single pool. Empty if no instance
+    /// is available.
+    pub pools: Vec<Pool<'a>>,
+    /// Whether the service is in panic mode.
+    pub is_panicking: bool,
+}
+
+/// The instances that share one part of the traffic.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Pool<'a> {
+    /// The version of the pool's instances, or `None` if traffic is not split.
+    pub version: Option<String>,
+    /// The pool's part of the traffic, relative to the other pools. Never 0.
+    pub weight: u32,
+    /// The instances that receive the traffic, sorted by id. Never empty.
+    pub entries: Vec<&'a Arc<Entry>>,
+}
+
+/// The instances with one rank.
+#[derive(Default)]
+struct Group<'a> {
+    available: Vec<&'a Arc<Entry>>,
+    /// The number of available instances that are not critical.
+    healthy: usize,
+    /// The number of instances that should be serving, available or not.
+    size: usize,
+}
+
+impl Service {
+    /// Selects the instances that receive the traffic of a caller at `locale`.
+    ///
+    /// `entries` are this service's instances that the caller may use, whatever their status. An instance for
+    /// which `is_reachable` returns `false` counts as failed. Instances without the policy's port are ignored.
+    pub fn select<'a>(
+        &self,
+        policy: &Policy,
+        locale: &Locale,
+        entries: impl IntoIterator<Item = &'a Arc<Entry>>,
+        is_reachable: impl Fn(&Entry) -> bool,
+    ) -> Selection<'a> {
+        let is_panicking = self.is_panicking();
+        let mut groups: BTreeMap<Rank, Group<'a>> = BTreeMap::new();
+        for entry in entries {
+            let instance = &entry.instance;
+            let has_port = policy.port.is_empty() || instance.ports.contains_key(&policy.port);
+            if !instance.is_in_rotation() || !has_port {
+                continue;
+            }
+            let group = groups.entry(rank(entry, policy, locale)).or_default();
+            group.size += 1;
+            let is_healthy = instance.status().is_usable();
+            if (is_healthy || is_panicking) && is_reachable(entry) {
+                group.available.push(entry);
+                group.healthy += usize::from(is_healthy);
+            }
+        }
+        let tiers = tiers(groups);
+        let pools = tiers.first().map(|nearest| pools(policy, nearest)).unwrap_or_default();
+        Selection { tiers, pools, is_panicking }
+    }
+}
+
+impl<'a> Selection<'a> {
+    /// Returns all instances that receive traffic.
+    pub fn entries(&self) -> impl Iterator<Item = &'a Arc<Entry>> {
+        self.pools.iter().flat_map(|pool| pool.entries.iter().copied())
+    }
+
+    /// Returns the failover tiers of one version, or of all versions for `None`. No tier is empty.
+    pub fn tiers_of(&self, version: Option<&str>) -> Vec<Vec<&'a Arc<Entry>>> {
+        let tiers = self.tiers.iter().map(|tier| of_version(tier, version));
+        tiers.filter(|tier| !tier.is_empty()).collect()
+    }
+
+    /// Picks a pool by weight, given a uniformly distributed number.
+    pub fn pick_pool(&self, random: u64) -> Option<&Pool<'a>> {
+        let mut point = random.checked_rem(self.total_weight())?;
+        self.pools.iter().find(|pool| {
+            let is_picked = point < u64::from(pool.weight);
+            point = point.saturating_sub(pool.weight.into());
+            is_picked
+        })
+    }
+
+    /// Returns each instance's share of the traffic, from 0 to 1, if each pool is balanced by `weight`.
+    pub fn shares(&self, weight: impl Fn(&Entry) -> u32) -> Vec<(&'a Arc<Entry>, f64)> {
+        let mut shares = Vec::new();
+        for pool in &self.pools {
+            let part = f64::from(pool.weight) / self.total_weight() as f64;
+            let total: f64 = pool.entries.iter().map(|entry| f64::from(weight(entry).max(1))).sum();
+            let share = |entry: &&'a Arc<Entry>| (*entry, part * f64::from(weight(entry).max(1)) / total);
+            shares.extend(pool.entries.iter().map(share));
+        }
+        shares
+    }
+
+    /// Returns each instance's expected share of the traffic, from 0 to 1, under the policy's algorithm.
+    pub fn expected_shares(&self, policy: &Policy) -> Vec<(&'a Arc<Entry>, f64)> {
+        use super::Balancing::{Random, RoundRobin};
+        let is_unweighted = matches!(policy.balancing, RoundRobin | Random);
+        self.shares(|entry| if is_unweighted { 1 } else { entry.instance.weight })
+    }
+
+    fn total_weight(&self) -> u64 {
+        self.pools.iter().map(|pool| u64::from(pool.weight)).sum()
+    }
+}
+
+/// Merges groups into failover tiers.
+fn tiers(groups: BTreeMap<Rank, Group<'_>>) -> Vec<Vec<&Arc<Entry>>> {
+    let mut healthy_farther: usize = groups.values().map(|group| group.healthy).sum();
+    let (mut tiers, mut tier) = (Vec::new(), Vec::new());
+    let mut was_stale = false;
+    for (((is_stale, _), ..), group) in groups {
+        if is_stale != std::mem::replace(&mut was_stale, is_stale) {
+            tiers.push(std::mem::take(&mut tier));
+        }
+        healthy_farther -= group.healthy;
+        // In panic mode, critical instances must not keep traffic away from healthy ones in farther groups.
+        let counted = if healthy_farther > 0 { group.healthy } else { group.available.len() };
+        tier.extend(group.available);
+        if 2 * counted >= group.size {
+            tiers.push(std::mem::take(&mut tier));
+        }
+    }
+    tiers.push(tier);
+    tiers.retain(|tier| !tier.is_empty());
+    tiers.iter_mut().for_each(|tier| tier.sort_by(|a, b| a.instance.id.cmp(&b.instance.id)));
+    tiers
+}
+
+/// Divides a tier according to the policy's split.
+fn pools<'a>(policy: &Policy, tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
+    let mut pools: Vec<Pool<'a>> = Vec::new();
+    for part in policy.split.iter().filter(|part| part.weight > 0) {
+        let version = Some(part.version.clone());
+        match pools.iter_mut().find(|pool| pool.version == version) {
+            Some(pool) => pool.weight = pool.weight.saturating_add(part.weight),
+            None => {
+                let entries = of_version(tier, version.as_deref());
+                pools.push(Pool { version, weight: part.weight, entries });
+            }
+        }
+    }
+    pools.retain(|pool| !pool.entries.is_empty());
+    if pools.is_empty() {
+        pools.push(Pool { version: None, weight: 1, entries: tier.to_vec() });
+    }
+    pools
+}
+
+fn of_version<'a>(entries: &[&'a Arc<Entry>], version: Option<&str>) -> Vec<&'a Arc<Entry>> {
+    let matches = |entry: &&Arc<Entry>| version.is_none_or(|version| version == entry.instance.version);
+    entries.iter().copied().filter(matches).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::policy::Split;
+    use super::super::{Health, Instance};
+    use super::*;
+    use crate::id::{SessionId, Zxid};
+
+    /// Creates a service with one instance per word. A word is the instance's zone, followed by any of: a digit
+    /// for its version, `!` if it is critical, `-` if it has opted out of panic mode, and `?` if it is stale.
+    fn service(words: &str) -> Service {
+        let entries = words.split_whitespace().enumerate().map(|(number, word)| {
+            let is_stale = word.contains('?');
+            let link = if is_stale { ".west" } else { "" };
+            let mut instance = Instance::new(format!("i-{number}{link}"), "10.0.0.1", 80);
+            instance.cluster = link.trim_start_matches('.').into();
+            instance.locality.zone = word[..1].into();
+            instance.version = word.matches(|c: char| c.is_ascii_digit()).collect();
+            instance.health = if word.contains('!') { Health::Critical } else { Health::Passing };
+            instance.set_allows_panic(!word.contains('-'));
+            let (registered, changed, owner) = (Zxid(1), Zxid(1), SessionId(0));
+            Arc::new(Entry { instance, registered, changed, version: 0, owner, is_stale })
+        });
+        Service::new("orders".parse().expect("valid"), Zxid(1), entries.collect(), None, 0, None)
+    }
+
+    fn zone_aware() -> Policy {
+        Policy { is_zone_aware: true, failover_zones: vec!["c".into()], ..Policy::default() }
+    }
+
+    /// Returns the tiers for a caller in `zone`, each as the zones of its instances.
+    fn tiers_of(words: &str, zone: &str) -> Vec<String> {
+        let (service, locale) = (service(words), Locale { zone: zone.into(), ..Locale::default() });
+        let tiers = service.select(&zone_aware(), &locale, service.entries(), |_| true).tiers;
+        tiers.iter().map(|tier| tier.iter().map(|entry| &*entry.instance.locality.zone).collect()).collect()
+    }
+
+    #[test]
+    fn the_own_zone_serves_while_half_of_it_is_available() {
+        assert_eq!(tiers_of("a b c a", "a"), ["aa", "c", "b"]);
+        assert_eq!(tiers_of("a b c a!", "a"), ["a", "c", "b"]);
+        assert_eq!(tiers_of("a b c a! a!", "a"), ["ac", "b"]);
+        assert_eq!(tiers_of("a b", ""), ["ab"], "the caller's zone is unknown");
+        assert_eq!(tiers_of("", "a"), [""; 0]);
+    }
+
+    #[test]
+    fn panic_mode_does_not_hide_healthy_instances() {
+        assert_eq!(tiers_of("a! a! c b!", "a"), ["aac", "b"]);
+        assert_eq!(tiers_of("a! c! b!", "a"), ["a", "c", "b"]);
+        assert_eq!(tiers_of("a a!- a!- b", "a"), ["a", "b"], "replicas neither serve nor cause a failover");
+    }
+
+    #[test]
+    fn stale_instances_serve_only_when_no_others_do() {
+        assert_eq!(tiers_of("a a! a! b?", "a"), ["a", "b"]);
+        assert_eq!(tiers_of("a! b?", "a"), ["b"]);
+    }
+
+    #[test]
+    fn a_split_divides_the_nearest_tier() {
+        let shares = |words: &str| {
+            let part = |(version, weight): (&str, u32)| Split { version: version.into(), weight };
+            let policy = Policy { split: [("1", 2), ("2", 1), ("1", 1)].map(part).into(), ..zone_aware() };
+            let (service, locale) = (service(words), Locale { zone: "a".into(), ..Locale::default() });
+            let shares = service.select(&policy, &locale, service.entries(), |_| true).shares(|_| 1);
+            shares.iter().map(|(entry, share)| format!("{}={share}", entry.instance.id)).collect::<Vec<_>>()
+        };
+        assert_eq!(shares("a1 a1 a2 a3"), ["i-0=0.375", "i-1=0.375", "i-2=0.25"]);
+        assert_eq!(shares("a1 b2 a2?"), ["i-0=1"]);
+        assert_eq!(shares("a3 b1"), ["i-0=1"]);
+    }
+}

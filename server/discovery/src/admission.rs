@@ -1,0 +1,53 @@
+//! Checks that the cluster can store an instance, and that a caller may change it.
+
+use std::time::Duration;
+
+use quorate_core::acl::{Identity, Permissions};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::registry::{Entry, Instance, ServiceName, registration};
+use tokio::time::timeout;
+
+use crate::Discovery;
+
+/// How long a request waits for a new cluster to set its cluster version.
+const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Discovery {
+    /// Returns whether the cluster version supports tags, several checks and withheld instances.
+    pub fn is_extended(&self) -> bool {
+        self.coordinator.with_state(|state| state.cluster_version().supports_extended_registry())
+    }
+
+    /// Waits briefly until a new cluster has set its cluster version, which it does after its first election.
+    pub async fn wait_first_upgrade(&self) {
+        let mut applied = self.coordinator.local().progress();
+        let upgraded =
+            async { while self.coordinator.awaits_first_upgrade() && applied.changed().await.is_ok() {} };
+        // After a timeout, the caller proceeds with the current version.
+        let _ = timeout(FIRST_UPGRADE_TIMEOUT, upgraded).await;
+    }
+
+    /// Checks an instance's fields, the cluster version that they need, and the targets of its checks.
+    pub(crate) fn check_acceptable(&self, instance: &Instance) -> Result<(), Error> {
+        registration::validate(instance)?;
+        registration::check_supported(instance, self.is_extended())?;
+        self.coordinator.limits().check_targets.check(instance)
+    }
+
+    /// Checks that the caller has the READ and WRITE permissions needed to update an instance's record. Use this
+    /// before a change that is not written at once, or not at all.
+    pub(crate) fn check_changeable(
+        &self,
+        service: &ServiceName,
+        entry: &Entry,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        let path = entry.path(service);
+        let is_permitted = self.coordinator.with_state(|state| {
+            // If the instance no longer exists, the caller learns that later.
+            let may = |permissions| state.permits_path(&path, permissions, identities).unwrap_or(true);
+            may(Permissions::READ) && may(Permissions::WRITE)
+        });
+        if is_permitted { Ok(()) } else { Err(Error::new(ErrorKind::NoAuth, path)) }
+    }
+}

@@ -1,0 +1,156 @@
+//! Heartbeats of TTL checks.
+//!
+//! Any member accepts a heartbeat and forwards it to the leader, which keeps the deadlines in memory. The member
+//! then writes the check's state only if its health has changed. A new leader grants every check a full TTL.
+
+use std::time::Duration;
+
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
+use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, ServiceName, registration};
+use quorate_core::request::Consistency;
+use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::is_change;
+use super::operations::find_check;
+use super::peers::{PEER_TIMEOUT, PeerRequest};
+use crate::Discovery;
+use crate::registrar::no_instance;
+
+/// How long a heartbeat waits for a leader.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(5);
+/// The delay before a heartbeat is forwarded again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Maximum number of batches of heartbeats in flight. Further heartbeats join the next batch.
+const BATCHES_MAX: usize = 2;
+
+/// A heartbeat on its way to the leader.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Heartbeat {
+    service: String,
+    instance: String,
+    check: String,
+    state: CheckState,
+}
+
+impl Discovery {
+    /// Records a heartbeat of a TTL check, with the health and output that the instance reports. Returns the zxid
+    /// of the change of health, or 0 if nothing was written. `check` ignores case, and may be empty if the
+    /// instance has only one TTL check. Long output is truncated.
+    ///
+    /// # Errors
+    /// `NoNode` if the instance or check does not exist; `BadArguments` if it is not a TTL check; `NoAuth` without
+    /// READ and WRITE on the instance; `Unavailable` without a leader.
+    pub async fn report_check(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        check: &str,
+        health: Health,
+        output: &str,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        self.check_readable(service, identities)?;
+        let find = || {
+            let entry = self.service(service).entry(id).cloned().ok_or_else(|| no_instance(service, id))?;
+            self.check_changeable(service, &entry, identities)?;
+            let checks = entry.instance.checks();
+            Ok::<_, Error>(checks[find_ttl_check(&checks, id, check)?].id.clone())
+        };
+        let check = match find() {
+            Ok(check) => check,
+            // The instance may have just registered through another member.
+            Err(_) => self.wait_directory(Consistency::Linearizable).await.and_then(|_| find())?,
+        };
+        let state = CheckState::new(health, output);
+        let heartbeat = Heartbeat {
+            service: service.to_string(),
+            instance: id.into(),
+            check: check.clone(),
+            state: state.clone(),
+        };
+        timeout(HEARTBEAT_TIMEOUT, self.deliver(heartbeat))
+            .await
+            .map_err(|_| Error::new(ErrorKind::Unavailable, "no leader has recorded the heartbeat; retry"))?;
+        let change = |entry: &Entry| {
+            let (mut instance, mut checks) = (entry.instance.clone(), entry.instance.checks());
+            let index = find_ttl_check(&checks, id, &check)?;
+            if !is_change(&checks[index], &state) {
+                return Ok(None);
+            }
+            checks[index].state = state.clone();
+            instance.set_checks(&checks);
+            registration::change(service, entry, &instance).map(Some)
+        };
+        self.change_current_entry(service, id, identities, change).await
+    }
+
+    /// Waits until a leader has recorded the heartbeat, and a quorum has confirmed afterwards that it still leads.
+    async fn deliver(&self, heartbeat: Heartbeat) {
+        let leadership = self.coordinator.replica().leadership();
+        loop {
+            let before = *leadership.borrow();
+            let is_recorded = self.shared.checks.heartbeats.call(heartbeat.clone()).await == Some(true);
+            let is_confirmed = is_recorded && self.wait_directory(Consistency::Linearizable).await.is_ok();
+            if is_confirmed && before == *leadership.borrow() {
+                return;
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Passes this member's heartbeats to the leader.
+    pub(super) async fn forward_heartbeats(&self) {
+        self.shared.checks.heartbeats.serve(BATCHES_MAX, |heartbeats| self.forward(heartbeats)).await;
+    }
+
+    async fn forward(&self, heartbeats: Vec<Heartbeat>) -> Vec<bool> {
+        let count = heartbeats.len();
+        let mut leadership = self.coordinator.replica().leadership();
+        leadership.mark_unchanged();
+        let Some(leader) = self.remote_leader() else {
+            return vec![self.record_heartbeats(heartbeats).is_some(); count];
+        };
+        let request = PeerRequest::Heartbeats(heartbeats);
+        let is_recorded = tokio::select! {
+            // A deposed leader may never respond.
+            _ = leadership.changed() => false,
+            response = self.call_peer::<()>(leader, &request, PEER_TIMEOUT) => matches!(response, Ok(Some(()))),
+        };
+        vec![is_recorded; count]
+    }
+
+    /// Restarts the deadlines of TTL checks. Returns `None` if this member does not run the checks.
+    pub(super) fn record_heartbeats(&self, heartbeats: Vec<Heartbeat>) -> Option<()> {
+        heartbeats.into_iter().try_for_each(|Heartbeat { service, instance, check, state }| {
+            let service = self.service(&service.parse().ok()?);
+            self.shared.checks.with_scheduler(|scheduler| {
+                let (key, now) = ((service.name().clone(), instance), Instant::now());
+                scheduler.sync_service(&service, now);
+                scheduler.record_heartbeat(&key, &check, state, now);
+            })
+        })
+    }
+}
+
+/// Returns the index of the TTL check `id`, or of the only TTL check if `id` is empty.
+fn find_ttl_check(checks: &[HealthCheck], instance: &str, id: &str) -> Result<usize, Error> {
+    let rejected = |detail: String| Err(Error::new(ErrorKind::BadArguments, detail));
+    if id.is_empty() {
+        let found: Vec<usize> = (0..checks.len()).filter(|index| checks[*index].ttl_ms().is_some()).collect();
+        return match found[..] {
+            [only] => Ok(only),
+            [] => rejected(format!("instance {instance} has no TTL check")),
+            _ => {
+                rejected(format!("check_id is required, because instance {instance} has several TTL checks"))
+            }
+        };
+    }
+    let index = find_check(checks, instance, id)?;
+    match checks[index].ttl_ms() {
+        Some(_) => Ok(index),
+        None => rejected(format!("check {id:?} of instance {instance} is not a TTL check")),
+    }
+}

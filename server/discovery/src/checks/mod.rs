@@ -1,0 +1,241 @@
+//! Runs the health checks of service instances, and removes instances whose drain window has ended.
+//!
+//! Only the leader schedules checks. It writes an instance's record only when a check's health changes. A new
+//! leader starts from the stored records and restarts all timers, so a leader change alone changes nothing.
+//! Checks continue while results are being written, so a slow log does not make an instance look unhealthy.
+//!
+//! - `scheduler`: the leader's state, which decides what to probe and to write; `tracked`: its state per instance;
+//! - `removal`: when instances are removed, and the protection against removing many at once;
+//! - `probing`: runs a probe, and has other members confirm a failure;
+//! - `heartbeats`: TTL checks; `operations`: adds and removes checks, and reads their results;
+//! - `peers`: the requests between members; `mailbox`: batches them.
+//!
+//! The runtime provides the time, and a [`Prober`] the network, so that tests and the simulator can drive
+//! both. Jitter is a hash of the instance and the check's number, not random.
+
+mod heartbeats;
+mod mailbox;
+mod operations;
+mod peers;
+mod probing;
+mod removal;
+mod scheduler;
+#[cfg(test)]
+mod tests;
+mod tracked;
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use quorate_core::acl::Identity;
+use quorate_core::id::Zxid;
+use quorate_core::registry::{CheckState, Entry, HealthCheck, ServiceName, registration};
+use tokio::sync::Semaphore;
+use tokio::time::{Instant, sleep_until};
+
+pub use self::operations::{CheckResult, LastResult};
+pub use self::probing::{ProbeResult, Prober};
+
+use self::heartbeats::Heartbeat;
+use self::mailbox::Mailbox;
+use self::probing::Target;
+use self::scheduler::{Scheduler, Update};
+use crate::Discovery;
+
+/// How often the leader scans the registry for changes and overdue instances.
+const SCAN_INTERVAL: Duration = Duration::from_millis(100);
+/// A scan that is this late means that the leader was paused, and could not receive heartbeats.
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+/// Maximum number of concurrent probes. Further due checks wait.
+const PROBES_MAX: usize = 512;
+/// Maximum number of concurrent result writes. Further results are queued, at most one per instance.
+const WRITES_MAX: usize = 64;
+/// Maximum number of concurrent requests for the leader's last results. Further requests wait.
+const RESULT_REQUESTS_MAX: usize = 8;
+
+/// Identifies an instance by service and instance id.
+type InstanceKey = (ServiceName, String);
+
+/// This member's state for health checks.
+#[derive(Debug)]
+pub(crate) struct Checks {
+    /// Present while this member runs the checks as the leader.
+    scheduler: Mutex<Option<Scheduler>>,
+    /// Heartbeats on their way to the leader. The response is whether the leader has recorded the heartbeat.
+    heartbeats: Mailbox<Heartbeat, bool>,
+    /// Failed probes that other members are to repeat.
+    confirmations: Mailbox<Target, Option<ProbeResult>>,
+    result_requests: Semaphore,
+}
+
+impl Default for Checks {
+    fn default() -> Checks {
+        Checks {
+            scheduler: Mutex::default(),
+            heartbeats: Mailbox::default(),
+            confirmations: Mailbox::default(),
+            result_requests: Semaphore::new(RESULT_REQUESTS_MAX),
+        }
+    }
+}
+
+impl Checks {
+    fn set_scheduler(&self, scheduler: Option<Scheduler>) {
+        *self.scheduler.lock().unwrap_or_else(PoisonError::into_inner) = scheduler;
+    }
+
+    /// Runs `action` on the scheduler. Returns `None` if this member does not run the checks.
+    fn with_scheduler<T>(&self, action: impl FnOnce(&mut Scheduler) -> T) -> Option<T> {
+        self.scheduler.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(action)
+    }
+}
+
+/// Discards the scheduler when the leader's term ends.
+struct TermGuard<'a>(&'a Checks);
+
+impl Drop for TermGuard<'_> {
+    fn drop(&mut self) {
+        self.0.set_scheduler(None);
+    }
+}
+
+impl Discovery {
+    /// Runs health checks and ends drain windows whenever this member is the leader. On every member, also
+    /// forwards heartbeats, and repeats probes for the leader.
+    pub async fn run_checks(self, prober: Arc<dyn Prober>) {
+        let _handler = self.serve_peers(prober.clone());
+        tokio::join!(
+            self.coordinator.while_leader(|leader| self.fenced(leader).check_instances(prober.clone())),
+            self.forward_heartbeats(),
+            self.request_confirmations(),
+        );
+    }
+
+    /// Runs health checks for as long as this member's current term as leader lasts.
+    async fn check_instances(self, prober: Arc<dyn Prober>) {
+        let checks = &self.shared.checks;
+        checks.set_scheduler(Some(Scheduler::default()));
+        let _term = TermGuard(checks);
+        let (mut probes, mut writes) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let (mut next_scan, mut changes_seen) = (Instant::now(), None);
+        loop {
+            let now = Instant::now();
+            if now >= next_scan {
+                self.scan(&mut changes_seen, now, now - next_scan);
+                next_scan = now + SCAN_INTERVAL;
+            }
+            let wake = checks.with_scheduler(|scheduler| {
+                while probes.len() < PROBES_MAX
+                    && let Some(probe) = scheduler.next_probe(now)
+                {
+                    probes.push(self.run_probe(prober.as_ref(), probe));
+                }
+                while writes.len() < WRITES_MAX
+                    && let Some((key, update)) = scheduler.next_update()
+                {
+                    writes.push(self.write_update(key, update));
+                }
+                scheduler.wake(next_scan, probes.len())
+            });
+            tokio::select! {
+                Some((probe, result)) = probes.next(), if !probes.is_empty() => {
+                    checks.with_scheduler(|scheduler| scheduler.record_result(&probe, &result, Instant::now()));
+                }
+                Some(key) = writes.next(), if !writes.is_empty() => {
+                    let service = self.service(&key.0);
+                    checks.with_scheduler(|scheduler| {
+                        scheduler.sync_service(&service, Instant::now());
+                        scheduler.finish_update(&key);
+                    });
+                }
+                () = sleep_until(wake.unwrap_or(next_scan)) => {}
+            }
+        }
+    }
+
+    /// Passes the registry's changes to the scheduler, and queues the updates that are overdue.
+    fn scan(&self, changes_seen: &mut Option<u64>, now: Instant, delay: Duration) {
+        let changes = self.directory_changes();
+        let services = (changes.is_some() && changes != *changes_seen).then(|| self.services());
+        *changes_seen = changes;
+        let is_extended = self.is_extended();
+        self.shared.checks.with_scheduler(|scheduler| {
+            if delay >= PAUSE_MIN {
+                scheduler.extend_deadlines(now + delay.min(PAUSE_MIN));
+            }
+            if let Some(services) = services {
+                scheduler.sync(&services, now);
+            }
+            scheduler.queue_overdue(is_extended, now);
+        });
+    }
+
+    async fn write_update(&self, key: InstanceKey, update: Update) -> InstanceKey {
+        match update {
+            Update::States(target, states) => self.write_states(&key, &target, &states).await,
+            Update::Removal(decided_at) => self.remove_if_unchanged(&key, decided_at).await,
+        }
+        key
+    }
+
+    /// Writes new states of checks, and withholds the instance if it has never passed.
+    async fn write_states(&self, (service, id): &InstanceKey, target: &Entry, states: &[HealthCheck]) {
+        let mut written = None;
+        let change = |entry: &Entry| {
+            // Skip the write if the target has changed, or if an earlier result has already set these states.
+            if !tracked::is_same_target(entry, target) {
+                return Ok(None);
+            }
+            let (mut instance, mut checks) = (entry.instance.clone(), entry.instance.checks());
+            for check in &mut checks {
+                let new = states.iter().find(|new| new.is_same_check(check) && is_change(check, &new.state));
+                if let Some(new) = new {
+                    check.state = new.state.clone();
+                }
+            }
+            instance.set_checks(&checks);
+            if self.is_extended() {
+                instance.withhold_until_passing();
+            }
+            if instance == entry.instance {
+                return Ok(None);
+            }
+            written = (instance.health != entry.instance.health)
+                .then(|| (instance.health, instance.reason.clone()));
+            registration::change(service, entry, &instance).map(Some)
+        };
+        match (self.change_entry(service, id, &[Identity::superuser()], change).await, written) {
+            (Ok(_), Some((health, reason))) => {
+                tracing::info!(%service, instance = id, ?health, reason, "instance health changed");
+            }
+            (Ok(_), None) => {}
+            // No retry is needed here, because the next result triggers another write.
+            (Err(error), _) => {
+                tracing::debug!(%service, instance = id, %error, "failed to write instance health")
+            }
+        }
+    }
+
+    /// Removes an instance unless its record has changed since the removal was decided.
+    async fn remove_if_unchanged(&self, (service, id): &InstanceKey, decided_at: Zxid) {
+        let current = self.service(service);
+        let Some(entry) = current.entry(id).filter(|entry| entry.changed == decided_at) else { return };
+        let removal = registration::deregister(service, entry);
+        let reply = self.coordinator.write(vec![Identity::superuser()], removal, None).await;
+        match reply.and_then(|reply| reply.result) {
+            Ok(_) => {
+                tracing::info!(%service, instance = id, "removed an instance whose drain window ended or that was critical for too long")
+            }
+            Err(error) => tracing::debug!(%service, instance = id, %error, "failed to remove an instance"),
+        }
+    }
+}
+
+/// Returns whether `state` must be written over the check's stored state. A different reason alone is not
+/// written. The first failure of a TTL check is, because its removal timer starts only then.
+fn is_change(check: &HealthCheck, state: &CheckState) -> bool {
+    let is_critical = state.health == quorate_core::registry::Health::Critical;
+    check.state.health != state.health || is_critical && check.state.is_initial && check.ttl_ms().is_some()
+}

@@ -1,0 +1,171 @@
+//! Adds and removes the checks of a registered instance, and reads their results. Works on any member.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::Zxid;
+use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Instance, ServiceName, registration};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::peers::{PEER_TIMEOUT, PeerRequest};
+use crate::Discovery;
+
+/// A check with its stored state, and its last result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckResult {
+    /// The check and its stored state.
+    pub check: HealthCheck,
+    /// The last result. `None` if the current leader has none yet, or is unreachable.
+    pub last: Option<LastResult>,
+}
+
+/// The last probe result, heartbeat or expiry of a check. Only the leader keeps it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LastResult {
+    /// The health that this result alone stands for.
+    pub health: Health,
+    /// The instance's response or output, or the reason for the failure.
+    pub output: String,
+    /// The time since the result, in milliseconds.
+    pub age_ms: u64,
+    /// Whether the check would remove the instance, but a mass failure suspends removals.
+    pub is_removal_suspended: bool,
+}
+
+/// Last results by instance id and check id.
+type LastResults = BTreeMap<String, BTreeMap<String, LastResult>>;
+
+impl Discovery {
+    /// Adds a check to a registered instance. A check with the same id, ignoring case, is replaced but keeps its
+    /// state.
+    ///
+    /// # Errors
+    /// `NoNode` if the instance is not registered; `BadArguments` and `TooLarge`, which name the field.
+    pub async fn put_check(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        mut check: HealthCheck,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        check.state = CheckState::initial(check.initial_health);
+        self.change_checks(service, id, identities, |checks| {
+            let mut check = check.clone();
+            match find_check(checks, id, &check.id) {
+                Ok(index) => {
+                    check.state = checks[index].state.clone();
+                    checks[index] = check;
+                }
+                Err(_) => checks.push(check),
+            }
+            Ok(())
+        })
+        .await
+    }
+
+    /// Removes a check from an instance. `check` ignores case.
+    ///
+    /// # Errors
+    /// `NoNode` if the instance or the check does not exist.
+    pub async fn remove_check(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        check: &str,
+        identities: &[Identity],
+    ) -> Result<Zxid, Error> {
+        self.change_checks(service, id, identities, |checks| {
+            checks.remove(find_check(checks, id, check)?);
+            Ok(())
+        })
+        .await
+    }
+
+    async fn change_checks(
+        &self,
+        service: &ServiceName,
+        id: &str,
+        identities: &[Identity],
+        edit: impl Fn(&mut Vec<HealthCheck>) -> Result<(), Error>,
+    ) -> Result<Zxid, Error> {
+        self.check_readable(service, identities)?;
+        let change = |entry: &Entry| {
+            self.check_changeable(service, entry, identities)?;
+            let (mut instance, mut checks): (Instance, _) = (entry.instance.clone(), entry.instance.checks());
+            edit(&mut checks)?;
+            instance.set_checks(&checks);
+            self.check_acceptable(&instance)?;
+            registration::change(service, entry, &instance).map(Some)
+        };
+        self.change_entry(service, id, identities, change).await
+    }
+
+    /// Returns the checks of each of a service's `entries`, with the leader's last results. The caller has
+    /// [checked](Discovery::visible) that its client may read the entries. The stored states alone need no request
+    /// to the leader: see [`Instance::checks`].
+    pub async fn check_results(
+        &self,
+        service: &ServiceName,
+        entries: &[&Arc<Entry>],
+    ) -> Vec<Vec<CheckResult>> {
+        let checked: Vec<_> = entries.iter().filter(|entry| entry.instance.has_checks()).collect();
+        let mut last = match checked[..] {
+            [] => LastResults::new(),
+            [only] => self.fetch_last_results(service, Some(&only.instance.id)).await,
+            _ => self.fetch_last_results(service, None).await,
+        };
+        let results = |entry: &&Arc<Entry>| {
+            let mut last = last.remove(&entry.instance.id).unwrap_or_default();
+            let checks = entry.instance.checks().into_iter();
+            checks.map(|check| CheckResult { last: last.remove(&check.id), check }).collect()
+        };
+        entries.iter().map(results).collect()
+    }
+
+    async fn fetch_last_results(&self, service: &ServiceName, instance: Option<&str>) -> LastResults {
+        let Some(leader) = self.remote_leader() else {
+            return self.last_results(service, instance).unwrap_or_default();
+        };
+        let request =
+            PeerRequest::Results { service: service.to_string(), instance: instance.map(Into::into) };
+        let Ok(_permit) = timeout(PEER_TIMEOUT, self.shared.checks.result_requests.acquire()).await else {
+            return LastResults::new();
+        };
+        self.call_peer(leader, &request, PEER_TIMEOUT).await.ok().flatten().unwrap_or_default()
+    }
+
+    /// Returns the last results of a service or one of its instances, or `None` if this member does not run the
+    /// checks.
+    pub(super) fn last_results(&self, service: &ServiceName, only: Option<&str>) -> Option<LastResults> {
+        self.shared.checks.with_scheduler(|scheduler| {
+            let mut results = LastResults::new();
+            let Some((instances, is_suspended)) = scheduler.instances(service) else { return results };
+            for (id, instance) in instances.iter().filter(|(id, _)| only.is_none_or(|only| only == *id)) {
+                for check in &instance.checks {
+                    let Some((state, at)) = &check.last else { continue };
+                    let last = LastResult {
+                        health: state.health,
+                        output: state.reason.clone(),
+                        age_ms: u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX),
+                        is_removal_suspended: is_suspended
+                            && check.is_failing()
+                            && check.stored.remove_after_ms > 0,
+                    };
+                    results.entry(id.clone()).or_default().insert(check.stored.id.clone(), last);
+                }
+            }
+            results
+        })
+    }
+}
+
+/// Returns the index of the check `id`, ignoring case.
+pub(super) fn find_check(checks: &[HealthCheck], instance: &str, id: &str) -> Result<usize, Error> {
+    checks.iter().position(|check| check.id.eq_ignore_ascii_case(id)).ok_or_else(|| {
+        let id = &id[..id.floor_char_boundary(quorate_core::registry::instance::TEXT_BYTES_MAX)];
+        Error::new(ErrorKind::NoNode, format!("instance {instance} has no check {id:?}"))
+    })
+}

@@ -1,0 +1,172 @@
+//! Runs probes. The leader counts a failure only after other members have repeated the probe and failed too, so
+//! that a leader that cannot reach the instances does not take them out of service.
+
+use std::fmt::Debug;
+use std::time::Duration;
+
+use futures_util::future::{BoxFuture, join_all};
+use quorate_core::id::MemberId;
+use quorate_core::registry::{CheckState, Health, HealthCheck};
+use serde::{Deserialize, Serialize};
+use tokio::time::timeout;
+
+use super::peers::{PEER_TIMEOUT, PeerRequest};
+use super::scheduler::{DueProbe, milliseconds};
+use crate::Discovery;
+
+/// The longest timeout of a repeated probe. A batch of them takes as long as its slowest one.
+const CONFIRMATION_TIMEOUT_MS: u32 = 5_000;
+/// Maximum number of batches of repeated probes in flight. Further probes join the next batch.
+const BATCHES_MAX: usize = 16;
+/// How many other members repeat a failed probe. With two, one of them may be down or share the leader's fault.
+const CONFIRMING_MEMBERS: usize = 2;
+
+/// The result of one probe.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ProbeResult {
+    /// The instance is healthy. The text describes its response.
+    Healthy(String),
+    /// The instance responded but is degraded, for the given reason.
+    Degraded(String),
+    /// The instance responded that it is not healthy, with the given response.
+    Unhealthy(String),
+    /// The probe got no valid response, for the given reason.
+    Failed(String),
+    /// This member lacked a local resource to run the probe. The result does not affect the instance's
+    /// health.
+    Skipped,
+}
+
+/// Probes the health of an instance. An implementation opens a new connection for each probe and needs no
+/// timeout of its own: the caller cancels the probe after the check's timeout. Any wait for a local resource must
+/// end before that, with [`ProbeResult::Skipped`].
+pub trait Prober: Send + Sync + Debug + 'static {
+    /// Probes `address` (host:port) as `check` describes.
+    fn probe<'a>(&'a self, address: &'a str, check: &'a HealthCheck) -> BoxFuture<'a, ProbeResult>;
+}
+
+/// A check, and the address to probe.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Target {
+    address: String,
+    check: HealthCheck,
+}
+
+impl ProbeResult {
+    /// Returns the health that this result stands for, and its reason.
+    pub(super) fn state(&self) -> Option<CheckState> {
+        match self {
+            ProbeResult::Healthy(response) => Some(CheckState::new(Health::Passing, response)),
+            ProbeResult::Degraded(why) => Some(CheckState::new(Health::Warning, why)),
+            ProbeResult::Unhealthy(why) | ProbeResult::Failed(why) => {
+                Some(CheckState::new(Health::Critical, why))
+            }
+            ProbeResult::Skipped => None,
+        }
+    }
+}
+
+impl Target {
+    /// Runs the probe on this member.
+    pub(super) async fn probe(&self, prober: &dyn Prober) -> ProbeResult {
+        let timeout_ms = self.check.timeout_ms;
+        let result = timeout(milliseconds(timeout_ms), prober.probe(&self.address, &self.check)).await;
+        result.unwrap_or_else(|_| ProbeResult::Failed(format!("timed out after {timeout_ms} ms")))
+    }
+}
+
+impl Discovery {
+    /// Runs a probe on the leader, and has a failure confirmed.
+    pub(super) async fn run_probe(&self, prober: &dyn Prober, probe: DueProbe) -> (DueProbe, ProbeResult) {
+        let mut target =
+            Target { address: probe.check.endpoint(&probe.entry.instance), check: probe.check.clone() };
+        let result = target.probe(prober).await;
+        let needs_confirmation = match result {
+            ProbeResult::Failed(_) => true,
+            // The leader has reached the instance, and the result changes nothing.
+            ProbeResult::Unhealthy(_) => probe.check.state.health != Health::Critical,
+            _ => false,
+        };
+        if !needs_confirmation {
+            return (probe, result);
+        }
+        target.check.timeout_ms = target.check.timeout_ms.min(CONFIRMATION_TIMEOUT_MS);
+        let overruling =
+            self.shared.checks.confirmations.call(target).await.unwrap_or(Some(ProbeResult::Skipped));
+        (probe, overruling.unwrap_or(result))
+    }
+
+    /// Has other members repeat the leader's failed probes. Responds with `None` if a failure stands, or else with
+    /// the result that replaces it.
+    pub(super) async fn request_confirmations(&self) {
+        self.shared.checks.confirmations.serve(BATCHES_MAX, |targets| self.confirm(targets)).await;
+    }
+
+    async fn confirm(&self, targets: Vec<Target>) -> Vec<Option<ProbeResult>> {
+        let mut others = self.coordinator.replica().members();
+        others.retain(|member| member.id != self.coordinator.member());
+        let healthy = self.coordinator.replica().healthy_followers();
+        others.sort_by_key(|member| (!healthy.contains(&member.id), !member.is_voter));
+        // Waiting for a member that is down would delay every result.
+        let count = others.iter().filter(|member| healthy.contains(&member.id)).count();
+        others.truncate(if count == 0 { CONFIRMING_MEMBERS } else { count.min(CONFIRMING_MEMBERS) });
+        let is_required = others.iter().any(|member| member.is_voter);
+        let slowest = targets.iter().map(|target| target.check.timeout_ms).max().unwrap_or(0);
+        let limit: Duration = milliseconds(slowest) + PEER_TIMEOUT;
+        let (count, request) = (targets.len(), PeerRequest::Probe(targets));
+        let calls =
+            others.iter().map(|member| self.call_peer::<Vec<ProbeResult>>(member.id, &request, limit));
+        let responses = join_all(calls).await;
+        // A member that runs an older release cannot repeat probes, so the leader must decide alone.
+        let is_required = is_required && !responses.iter().any(|response| matches!(response, Ok(None)));
+        let results = others.iter().zip(&responses).filter_map(|(member, response)| match response {
+            Ok(Some(results)) => Some((member.id, results)),
+            _ => None,
+        });
+        let results: Vec<_> = results.collect();
+        let of_target = |index: usize| {
+            let results = results.iter().filter_map(|(member, results)| Some((*member, results.get(index)?)));
+            overrule(results, is_required)
+        };
+        (0..count).map(of_target).collect()
+    }
+}
+
+/// Returns the result that replaces the leader's failure, given the other members' results. Any success does.
+/// Without a confirmation the probe is skipped, if one `is_required`.
+fn overrule<'a>(
+    results: impl Iterator<Item = (MemberId, &'a ProbeResult)>,
+    is_required: bool,
+) -> Option<ProbeResult> {
+    let mut is_confirmed = !is_required;
+    for (member, result) in results {
+        let noted = |response: &str| format!("{response} (from member {member}; the leader's probe failed)");
+        match result {
+            ProbeResult::Healthy(response) => return Some(ProbeResult::Healthy(noted(response))),
+            ProbeResult::Degraded(response) => return Some(ProbeResult::Degraded(noted(response))),
+            ProbeResult::Unhealthy(_) | ProbeResult::Failed(_) => is_confirmed = true,
+            ProbeResult::Skipped => {}
+        }
+    }
+    (!is_confirmed).then_some(ProbeResult::Skipped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_stands_only_if_it_is_confirmed_and_no_member_succeeds() {
+        let outcome = |results: &[ProbeResult], is_required| {
+            overrule(results.iter().map(|result| (MemberId(2), result)), is_required)
+        };
+        let failed = || ProbeResult::Failed("refused".into());
+        assert_eq!(outcome(&[failed(), ProbeResult::Skipped], true), None);
+        assert!(matches!(
+            outcome(&[failed(), ProbeResult::Healthy("ok".into())], true),
+            Some(ProbeResult::Healthy(_))
+        ));
+        assert_eq!(outcome(&[], true), Some(ProbeResult::Skipped));
+        assert_eq!(outcome(&[], false), None, "a single member decides alone");
+    }
+}

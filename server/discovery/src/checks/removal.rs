@@ -1,0 +1,121 @@
+//! Decides when the leader removes an instance: after its drain window, or after a check has been critical for
+//! its `remove_after_ms`.
+//!
+//! When most instances fail at once, the network or a shared dependency is the likelier cause, and nothing would
+//! register persistent instances again. During such a *mass failure*, removal is suspended for a long time and
+//! then proceeds slowly. When the mass failure ends, the removal timers restart.
+
+use std::time::Duration;
+
+use quorate_core::registry::{Health, Mode, ServiceName};
+use tokio::time::Instant;
+
+use super::scheduler::milliseconds;
+use super::tracked::{TrackedCheck, TrackedInstance};
+
+/// The fewest failing instances that make a mass failure of one service.
+const SERVICE_FAILURES_MIN: usize = 2;
+/// The fewest failing instances that make a mass failure of the whole registry.
+const REGISTRY_FAILURES_MIN: usize = 3;
+/// How much longer an instance stays during a mass failure, if another instance of its service still passes.
+const PARTIAL_FAILURE_DELAY: Duration = Duration::from_secs(10 * 60);
+/// How much longer an instance stays during a mass failure, if no instance of its service passes.
+const TOTAL_FAILURE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// The minimum time between two removals from a service during a mass failure.
+const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Counts of the instances that have passed their checks at some time.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Failures {
+    established: usize,
+    /// Those that are critical, or whose last result was a failure.
+    failing: usize,
+    /// Those that will be removed if they keep failing.
+    removable: usize,
+}
+
+impl Failures {
+    /// Counts the failures among `established` instances. `watched` includes all that are failing.
+    pub(super) fn count<'a>(
+        established: usize,
+        watched: impl Iterator<Item = &'a TrackedInstance>,
+    ) -> Failures {
+        let mut failures = Failures { established, ..Failures::default() };
+        let is_failing =
+            |check: &&TrackedCheck| check.is_failing() || check.stored.state.health == Health::Critical;
+        for instance in watched.filter(|instance| instance.is_established()) {
+            let mut failing = instance.checks.iter().filter(is_failing).peekable();
+            failures.failing += usize::from(failing.peek().is_some());
+            let is_removable = failing.any(|check| check.stored.remove_after_ms > 0);
+            failures.removable +=
+                usize::from(is_removable && instance.entry.instance.mode != Mode::Maintenance);
+        }
+        failures
+    }
+
+    pub(super) fn add(&mut self, other: Failures) {
+        self.established += other.established;
+        self.failing += other.failing;
+        self.removable += other.removable;
+    }
+
+    fn is_mass_failure(self, failures_min: usize) -> bool {
+        self.removable >= failures_min && 2 * self.removable > self.established
+    }
+}
+
+/// Limits the removal of one service's instances.
+#[derive(Debug, Default)]
+pub(super) struct RemovalGuard {
+    /// During a mass failure, the time by which it delays removals.
+    delay: Option<Duration>,
+    last_mass_failure: Option<Instant>,
+    last_removal: Option<Instant>,
+}
+
+impl RemovalGuard {
+    /// Returns whether a mass failure suspends the removal of failing instances.
+    pub(super) fn is_suspended(&self) -> bool {
+        self.delay.is_some()
+    }
+
+    /// Records the current failures of the service, and of the whole registry.
+    pub(super) fn update(&mut self, service: &ServiceName, own: Failures, total: Failures, now: Instant) {
+        if !own.is_mass_failure(SERVICE_FAILURES_MIN) && !total.is_mass_failure(REGISTRY_FAILURES_MIN) {
+            self.delay = None;
+            return;
+        }
+        if self.delay.is_none() && own.removable > 0 {
+            let (failing, instances) = (own.failing, own.established);
+            tracing::warn!(%service, failing, instances, "most instances fail their health checks; suspending their removal");
+        }
+        self.delay =
+            Some(if own.failing < own.established { PARTIAL_FAILURE_DELAY } else { TOTAL_FAILURE_DELAY });
+        self.last_mass_failure = Some(now);
+    }
+
+    /// Returns whether to remove the instance now.
+    pub(super) fn admit(&mut self, instance: &TrackedInstance, now: Instant) -> bool {
+        if let Some((Mode::Draining { window_ms }, since)) = instance.draining_since
+            && now >= since + milliseconds(window_ms)
+        {
+            return true;
+        }
+        let is_overdue = |check: &TrackedCheck| {
+            let limit = milliseconds(check.stored.remove_after_ms);
+            let deadline = check.critical_since.map(|since| match self.delay {
+                Some(delay) => {
+                    (since + limit + delay).max(self.last_removal.map_or(since, |at| at + REMOVAL_INTERVAL))
+                }
+                None => since.max(self.last_mass_failure.unwrap_or(since)) + limit,
+            });
+            // The stored state alone is not enough: the instance may be recovering, or not probed yet.
+            !limit.is_zero() && check.is_failing() && deadline.is_some_and(|deadline| now >= deadline)
+        };
+        let is_admitted = instance.checks.iter().any(is_overdue);
+        if is_admitted {
+            self.last_removal = Some(now);
+        }
+        is_admitted
+    }
+}

@@ -1,0 +1,314 @@
+//! The leader's schedule of health checks. It decides what to probe and what to write, and performs no I/O.
+//!
+//! Invariants:
+//! - `due` has exactly one element for each tracked check that has a due time;
+//! - an instance has at most one update queued or in flight. Results that arrive meanwhile are written next.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::id::Zxid;
+use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode, Service, ServiceName};
+use quorate_core::ring::hash_key;
+use tokio::time::Instant;
+
+use super::removal::{Failures, RemovalGuard};
+use super::tracked::{TrackedCheck, TrackedInstance, is_same_target};
+use super::{InstanceKey, PROBES_MAX, ProbeResult, is_change};
+
+/// How long after a TTL expiry the leader verifies that it was written.
+const EXPIRY_RETRY: Duration = Duration::from_secs(1);
+
+/// Schedules the leader's health checks and collects the resulting updates.
+#[derive(Debug, Default)]
+pub(super) struct Scheduler {
+    services: BTreeMap<ServiceName, TrackedService>,
+    due: DueChecks,
+    /// The instances that have an update to write. For a removal, also the zxid of the record that caused it.
+    updates: VecDeque<(InstanceKey, Option<Zxid>)>,
+}
+
+/// Checks in the order of their due times, each with its index among the instance's checks.
+type DueChecks = BTreeSet<(Instant, InstanceKey, usize)>;
+
+#[derive(Debug)]
+struct TrackedService {
+    /// The version of the service that `instances` reflects.
+    synced: Arc<Service>,
+    instances: BTreeMap<String, TrackedInstance>,
+    /// The instances that each scan examines. Includes all that [need it](TrackedInstance::needs_attention).
+    watched: BTreeSet<String>,
+    /// The number of [established](TrackedInstance::is_established) instances.
+    established: usize,
+    guard: RemovalGuard,
+}
+
+/// A probe to run, with the instance's record and the check as of its start.
+#[derive(Clone, Debug)]
+pub(super) struct DueProbe {
+    pub(super) key: InstanceKey,
+    pub(super) entry: Arc<Entry>,
+    pub(super) check: HealthCheck,
+}
+
+/// A change to an instance's record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Update {
+    /// Sets the states of these checks, unless the instance's registration or address has changed.
+    States(Arc<Entry>, Vec<HealthCheck>),
+    /// Removes the instance, unless its record has changed since the given zxid.
+    Removal(Zxid),
+}
+
+impl Scheduler {
+    /// Returns when the loop must wake up if no probe or write completes first. Due checks are ignored while
+    /// [`PROBES_MAX`] probes are in flight, because the loop would otherwise spin.
+    pub(super) fn wake(&self, next_scan: Instant, in_flight: usize) -> Instant {
+        match self.due.first() {
+            Some((due, ..)) if in_flight < PROBES_MAX => next_scan.min(*due),
+            _ => next_scan,
+        }
+    }
+
+    /// Synchronizes the tracked instances with all services, which are sorted by name.
+    pub(super) fn sync(&mut self, services: &[Arc<Service>], now: Instant) {
+        let is_gone =
+            |name: &&ServiceName| services.binary_search_by(|service| service.name().cmp(name)).is_err();
+        for name in self.services.keys().filter(is_gone).cloned().collect::<Vec<_>>() {
+            self.sync_service(&Arc::new(Service::empty(name, Zxid(0))), now);
+        }
+        services.iter().for_each(|service| self.sync_service(service, now));
+    }
+
+    /// Synchronizes the tracked instances of one service, and schedules their new checks.
+    pub(super) fn sync_service(&mut self, service: &Arc<Service>, now: Instant) {
+        let name = service.name();
+        let tracked = self.services.entry(name.clone()).or_insert_with(|| TrackedService {
+            synced: Arc::new(Service::empty(name.clone(), Zxid(0))),
+            instances: BTreeMap::new(),
+            watched: BTreeSet::new(),
+            established: 0,
+            guard: RemovalGuard::default(),
+        });
+        if Arc::ptr_eq(&tracked.synced, service) {
+            return;
+        }
+        let delta = service.since(&tracked.synced);
+        tracked.synced = service.clone();
+        for id in delta.removed {
+            tracked.untrack(&(name.clone(), id), &mut self.due);
+        }
+        for entry in delta.put {
+            let key = (name.clone(), entry.instance.id.clone());
+            let earlier = tracked.untrack(&key, &mut self.due);
+            let Some(mut instance) = TrackedInstance::new(&entry, earlier, now) else { continue };
+            for (index, check) in instance.checks.iter_mut().enumerate() {
+                // Run the first probe within a second, with jitter to spread the load.
+                let first = || match check.stored.ttl_ms() {
+                    Some(ttl_ms) => now + milliseconds(ttl_ms),
+                    None => now + milliseconds(check.stored.interval_ms.min(1000)).mul_f64(jitter(&key, 0)),
+                };
+                let due = check.due.unwrap_or_else(first);
+                schedule(&mut self.due, &key, index, check, Some(due));
+            }
+            tracked.established += usize::from(instance.is_established());
+            if instance.needs_attention() {
+                tracked.watched.insert(key.1.clone());
+            }
+            tracked.instances.insert(key.1, instance);
+        }
+        if service.entries().is_empty() {
+            self.services.remove(name);
+        }
+    }
+
+    /// Returns the next probe that is due, and schedules the one after it. Also expires overdue TTL checks.
+    pub(super) fn next_probe(&mut self, now: Instant) -> Option<DueProbe> {
+        while self.due.first().is_some_and(|(due, ..)| *due <= now) {
+            let (due, key, index) = self.due.pop_first()?;
+            let Some(service) = self.services.get_mut(&key.0) else { continue };
+            let Some(instance) = service.instances.get_mut(&key.1) else { continue };
+            let Some(check) = instance.checks.get_mut(index) else { continue };
+            if let Some(ttl_ms) = check.stored.ttl_ms() {
+                let state =
+                    CheckState::new(Health::Critical, &format!("TTL expired: no heartbeat for {ttl_ms} ms"));
+                let is_change = is_change(&check.stored, &state);
+                check.unwritten = is_change.then(|| state.clone());
+                if check.last.as_ref().is_none_or(|(last, _)| *last != state) {
+                    check.last = Some((state, now));
+                }
+                schedule(&mut self.due, &key, index, check, is_change.then(|| now + EXPIRY_RETRY));
+                service.watched.insert(key.1.clone());
+                self.queue_unwritten(&key);
+                continue;
+            }
+            check.probes += 1;
+            // Vary the interval by up to 10 %, so that checks do not synchronize.
+            let pause =
+                milliseconds(check.stored.interval_ms).mul_f64(0.9 + 0.2 * jitter(&key, check.probes));
+            let next = if due + pause > now { due + pause } else { now + pause };
+            schedule(&mut self.due, &key, index, check, Some(next));
+            if instance.entry.instance.mode != Mode::Maintenance {
+                return Some(DueProbe { key, entry: instance.entry.clone(), check: check.stored.clone() });
+            }
+        }
+        None
+    }
+
+    /// Records a probe result, and queues an update if the check's health changes.
+    pub(super) fn record_result(&mut self, probe: &DueProbe, result: &ProbeResult, now: Instant) {
+        let Some(state) = result.state() else { return };
+        let Some(service) = self.services.get_mut(&probe.key.0) else { return };
+        let instance = service.instances.get_mut(&probe.key.1);
+        let Some(instance) = instance.filter(|instance| is_same_target(&instance.entry, &probe.entry)) else {
+            return;
+        };
+        let Some(check) = instance.checks.iter_mut().find(|check| check.stored.is_same_check(&probe.check))
+        else {
+            return;
+        };
+        check.unwritten = check.results.count(&check.stored, result).then(|| state.clone());
+        check.last = Some((state, now));
+        if check.is_failing() {
+            service.watched.insert(probe.key.1.clone());
+        }
+        self.queue_unwritten(&probe.key);
+    }
+
+    /// Restarts the deadline of a TTL check. The member that received the heartbeat writes any change of health.
+    pub(super) fn record_heartbeat(&mut self, key: &InstanceKey, id: &str, state: CheckState, now: Instant) {
+        let service = self.services.get_mut(&key.0);
+        let Some(instance) = service.and_then(|service| service.instances.get_mut(&key.1)) else { return };
+        let Some(index) = instance.checks.iter().position(|check| check.stored.id == id) else { return };
+        let check = &mut instance.checks[index];
+        let Some(ttl_ms) = check.stored.ttl_ms() else { return };
+        // The update in flight may be this check's expiry, which that member does not see yet.
+        check.unwritten = instance.has_pending_update.then(|| state.clone());
+        check.last = Some((state, now));
+        schedule(&mut self.due, key, index, check, Some(now + milliseconds(ttl_ms)));
+    }
+
+    /// Postpones the deadlines of all TTL checks to at least `earliest`.
+    pub(super) fn extend_deadlines(&mut self, earliest: Instant) {
+        let overdue: Vec<_> = self.due.iter().take_while(|(due, ..)| *due < earliest).cloned().collect();
+        for (_, key, index) in overdue {
+            let instance =
+                self.services.get_mut(&key.0).and_then(|service| service.instances.get_mut(&key.1));
+            let check = instance.and_then(|instance| instance.checks.get_mut(index));
+            if let Some(check) = check.filter(|check| check.stored.ttl_ms().is_some()) {
+                schedule(&mut self.due, &key, index, check, Some(earliest));
+            }
+        }
+    }
+
+    /// Queues the removal of overdue instances. If `may_withhold`, also queues an update for each instance that
+    /// has never passed and is not withheld yet.
+    pub(super) fn queue_overdue(&mut self, may_withhold: bool, now: Instant) {
+        let mut total = Failures::default();
+        let mut by_service = Vec::with_capacity(self.services.len());
+        for TrackedService { instances, watched, established, .. } in self.services.values_mut() {
+            watched.retain(|id| instances.get(id).is_some_and(TrackedInstance::needs_attention));
+            let failures = Failures::count(*established, watched.iter().filter_map(|id| instances.get(id)));
+            total.add(failures);
+            by_service.push(failures);
+        }
+        for ((name, service), failures) in self.services.iter_mut().zip(by_service) {
+            service.guard.update(name, failures, total, now);
+            for id in &service.watched {
+                let Some(instance) = service.instances.get_mut(id) else { continue };
+                if instance.has_pending_update {
+                    continue;
+                }
+                let removal = service.guard.admit(instance, now).then_some(instance.entry.changed);
+                if removal.is_some() || may_withhold && instance.entry.instance.awaits_withholding() {
+                    instance.has_pending_update = true;
+                    self.updates.push_back(((name.clone(), id.clone()), removal));
+                }
+            }
+        }
+    }
+
+    /// Takes the next update to write. The caller reports its end with [`Scheduler::finish_update`].
+    pub(super) fn next_update(&mut self) -> Option<(InstanceKey, Update)> {
+        loop {
+            let (key, removal) = self.updates.pop_front()?;
+            let Some(instance) = self.instance_mut(&key) else { continue };
+            if let Some(decided_at) = removal {
+                return Some((key, Update::Removal(decided_at)));
+            }
+            let states = instance.checks.iter_mut().filter_map(|check| {
+                let state = check.unwritten.take()?;
+                let mut changed = check.stored.clone();
+                changed.state = state;
+                Some(changed)
+            });
+            let states = states.collect();
+            return Some((key, Update::States(instance.entry.clone(), states)));
+        }
+    }
+
+    /// Marks the instance's update as finished, whether or not the write succeeded.
+    pub(super) fn finish_update(&mut self, key: &InstanceKey) {
+        if let Some(instance) = self.instance_mut(key) {
+            instance.has_pending_update = false;
+        }
+        self.queue_unwritten(key);
+    }
+
+    /// Returns a service's tracked instances, and whether their removal is suspended.
+    pub(super) fn instances(&self, name: &ServiceName) -> Option<(&BTreeMap<String, TrackedInstance>, bool)> {
+        self.services.get(name).map(|service| (&service.instances, service.guard.is_suspended()))
+    }
+
+    fn instance_mut(&mut self, (service, id): &InstanceKey) -> Option<&mut TrackedInstance> {
+        self.services.get_mut(service)?.instances.get_mut(id)
+    }
+
+    fn queue_unwritten(&mut self, key: &InstanceKey) {
+        if let Some(instance) = self.instance_mut(key)
+            && !instance.has_pending_update
+            && instance.checks.iter().any(|check| check.unwritten.is_some())
+        {
+            instance.has_pending_update = true;
+            self.updates.push_back((key.clone(), None));
+        }
+    }
+}
+
+impl TrackedService {
+    /// Removes an instance and its scheduled checks. The returned checks keep their due times.
+    fn untrack(&mut self, key: &InstanceKey, due: &mut DueChecks) -> Option<TrackedInstance> {
+        let instance = self.instances.remove(&key.1)?;
+        self.established -= usize::from(instance.is_established());
+        for (index, check) in instance.checks.iter().enumerate() {
+            if let Some(at) = check.due {
+                due.remove(&(at, key.clone(), index));
+            }
+        }
+        Some(instance)
+    }
+}
+
+/// Replaces a check's due time.
+fn schedule(
+    due: &mut DueChecks,
+    key: &InstanceKey,
+    index: usize,
+    check: &mut TrackedCheck,
+    at: Option<Instant>,
+) {
+    if let Some(earlier) = std::mem::replace(&mut check.due, at) {
+        due.remove(&(earlier, key.clone(), index));
+    }
+    due.extend(at.map(|at| (at, key.clone(), index)));
+}
+
+pub(super) fn milliseconds(milliseconds: u32) -> Duration {
+    Duration::from_millis(milliseconds.into())
+}
+
+/// Returns a deterministic pseudo-random number in [0, 1) for an instance's `number`th check.
+pub(super) fn jitter((service, id): &InstanceKey, number: u64) -> f64 {
+    (hash_key(format!("{service}/{id}/{number}")) >> 11) as f64 / (1u64 << 53) as f64
+}

@@ -1,0 +1,147 @@
+//! What the leader knows about one instance and its checks, beyond the stored record.
+
+use std::sync::Arc;
+
+use quorate_core::registry::health_check::CHECKS_MAX;
+use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode};
+use tokio::time::Instant;
+
+use super::ProbeResult;
+
+/// An instance that has health checks or a drain window.
+#[derive(Debug)]
+pub(super) struct TrackedInstance {
+    pub(super) entry: Arc<Entry>,
+    pub(super) checks: Vec<TrackedCheck>,
+    /// Whether an update for this instance is queued or being written.
+    pub(super) has_pending_update: bool,
+    /// The instance's draining mode, which includes the drain window, and when draining began. Changes of
+    /// health or load do not restart the window.
+    pub(super) draining_since: Option<(Mode, Instant)>,
+}
+
+/// One check of an instance.
+#[derive(Debug)]
+pub(super) struct TrackedCheck {
+    /// The check with its stored state.
+    pub(super) stored: HealthCheck,
+    pub(super) results: ConsecutiveResults,
+    /// The number of probes started.
+    pub(super) probes: u64,
+    /// When the next probe is due, or when the TTL expires.
+    pub(super) due: Option<Instant>,
+    /// The last probe result, heartbeat or expiry, and its time.
+    pub(super) last: Option<(CheckState, Instant)>,
+    /// A new state that has not been written yet.
+    pub(super) unwritten: Option<CheckState>,
+    /// When the check's removal timer started.
+    pub(super) critical_since: Option<Instant>,
+}
+
+/// Counts a check's consecutive successes and failures.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct ConsecutiveResults {
+    good: u32,
+    bad: u32,
+}
+
+impl TrackedInstance {
+    /// Creates the state for a new version of an instance's record, keeping what still applies of `earlier`.
+    /// Returns `None` if the leader has nothing to do for this instance.
+    pub(super) fn new(entry: &Arc<Entry>, earlier: Option<TrackedInstance>, now: Instant) -> Option<Self> {
+        let instance = &entry.instance;
+        let is_draining = matches!(instance.mode, Mode::Draining { window_ms: 1.. });
+        if entry.is_imported() || !instance.has_checks() && !is_draining {
+            return None;
+        }
+        let has_pending_update = earlier.as_ref().is_some_and(|earlier| earlier.has_pending_update);
+        let earlier = earlier.filter(|earlier| earlier.entry.registered == entry.registered);
+        let drained = earlier.as_ref().and_then(|earlier| earlier.draining_since);
+        let drained = drained.filter(|(mode, _)| *mode == instance.mode).unwrap_or((instance.mode, now));
+        let earlier = earlier.filter(|earlier| is_same_target(&earlier.entry, entry));
+        let mut known = earlier.map(|earlier| earlier.checks).unwrap_or_default();
+        let mut checks: Vec<TrackedCheck> = Vec::new();
+        // Any client that may write the node can store invalid checks in it. These are never run.
+        for stored in instance.checks().into_iter().take(CHECKS_MAX) {
+            if stored.validate(instance).is_err() || checks.iter().any(|check| check.stored.id == stored.id) {
+                continue;
+            }
+            let mut check = match known.iter().position(|known| known.stored.is_same_check(&stored)) {
+                Some(index) => TrackedCheck { stored, ..known.swap_remove(index) },
+                None => TrackedCheck::new(stored),
+            };
+            // Time in maintenance does not count towards removal, because an operator is handling the instance.
+            // Neither does the time before a TTL check's first heartbeat is due.
+            let state = &check.stored.state;
+            let is_waiting =
+                instance.mode == Mode::Maintenance || state.is_initial && check.stored.ttl_ms().is_some();
+            let is_critical = state.health == Health::Critical && !is_waiting;
+            check.critical_since = is_critical.then(|| check.critical_since.unwrap_or(now));
+            checks.push(check);
+        }
+        let draining_since = is_draining.then_some(drained);
+        Some(TrackedInstance { entry: entry.clone(), checks, has_pending_update, draining_since })
+    }
+
+    /// Returns whether the instance has checks, and has passed them since it registered.
+    pub(super) fn is_established(&self) -> bool {
+        !self.checks.is_empty() && !self.entry.instance.has_never_passed()
+    }
+
+    /// Returns whether the instance may have to be removed or withheld soon.
+    pub(super) fn needs_attention(&self) -> bool {
+        self.draining_since.is_some()
+            || self.entry.instance.health == Health::Critical
+            || self.checks.iter().any(TrackedCheck::is_failing)
+    }
+}
+
+impl TrackedCheck {
+    fn new(stored: HealthCheck) -> TrackedCheck {
+        let results = ConsecutiveResults::default();
+        TrackedCheck {
+            stored,
+            results,
+            probes: 0,
+            due: None,
+            last: None,
+            unwritten: None,
+            critical_since: None,
+        }
+    }
+
+    /// Returns whether the check's last result was a failure.
+    pub(super) fn is_failing(&self) -> bool {
+        self.last.as_ref().is_some_and(|(state, _)| state.health == Health::Critical)
+    }
+}
+
+impl ConsecutiveResults {
+    /// Records a probe result, and returns whether the check's health must change to the result's.
+    pub(super) fn count(&mut self, check: &HealthCheck, result: &ProbeResult) -> bool {
+        let current = check.state.health;
+        match result.state().map(|state| state.health) {
+            Some(Health::Critical) => {
+                (self.good, self.bad) = (0, self.bad.saturating_add(1));
+                current != Health::Critical && self.bad >= check.fall
+            }
+            Some(health) => {
+                (self.good, self.bad) = (self.good.saturating_add(1), 0);
+                // A critical check needs `rise` consecutive successes to recover. A single result is enough to
+                // switch between passing and warning.
+                current != health && (current != Health::Critical || self.good >= check.rise)
+            }
+            None => false,
+        }
+    }
+}
+
+/// Returns whether a check result for `one` is also valid for `other`. Comparing registration zxids is not
+/// enough: an instance that re-registers in place keeps its zxid, but may change its address.
+pub(super) fn is_same_target(one: &Entry, other: &Entry) -> bool {
+    let (here, there) = (&one.instance, &other.instance);
+    one.registered == other.registered
+        && here.generation == there.generation
+        && here.address == there.address
+        && here.ports == there.ports
+}

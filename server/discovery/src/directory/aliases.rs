@@ -1,0 +1,141 @@
+//! Finds instances by their [alias](quorate_core::registry::Alias). Consul's agent API names an instance or a check
+//! only by an id that is unique on the caller's node.
+//!
+//! The index is derived from the instances' records, so all members agree on it. Lookups ignore ASCII case, and
+//! do not check permissions: pass their results to [`Discovery::visible`].
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+
+use quorate_core::id::Zxid;
+use quorate_core::registry::{Entry, Service, ServiceName};
+
+use crate::Discovery;
+
+/// An instance and its service.
+pub type Found = (ServiceName, Arc<Entry>);
+
+/// For each lowercase node and id, the services and ids of the instances that claim it.
+type Index = BTreeMap<(String, String), BTreeSet<(ServiceName, String)>>;
+
+/// The local instances that have an alias.
+#[derive(Debug, Default)]
+pub(super) struct Aliases {
+    /// The version of each service that the indexes reflect.
+    services: HashMap<ServiceName, Arc<Service>>,
+    instances: Index,
+    checks: Index,
+}
+
+impl Discovery {
+    /// Returns the instances that `node` registered as `id`, newest first. There are several only if the id was
+    /// registered under different services.
+    pub fn find_by_alias(&self, node: &str, id: &str) -> Vec<Found> {
+        let directory = self.directory();
+        directory.aliases.find(&directory.aliases.instances, node, id)
+    }
+
+    /// Returns the instances of `node` that have the check `id`, newest first.
+    pub fn find_by_check(&self, node: &str, id: &str) -> Vec<Found> {
+        let directory = self.directory();
+        directory.aliases.find(&directory.aliases.checks, node, id)
+    }
+
+    /// Returns all instances that `node` registered, in the order of their ids.
+    pub fn instances_of_node(&self, node: &str) -> Vec<Found> {
+        let (directory, node) = (self.directory(), node.to_ascii_lowercase());
+        let from_node = directory.aliases.instances.range((node.clone(), String::new())..);
+        let claims = from_node.take_while(|((own, _), _)| *own == node).flat_map(|(_, claims)| claims);
+        claims.filter_map(|claim| directory.aliases.resolve(claim)).collect()
+    }
+}
+
+impl Aliases {
+    /// Indexes a new version of a service.
+    pub(super) fn update(&mut self, service: &Arc<Service>) {
+        let name = service.name();
+        let old = match service.entries().is_empty() {
+            true => self.services.remove(name),
+            false => self.services.insert(name.clone(), service.clone()),
+        };
+        let old = old.unwrap_or_else(|| Arc::new(Service::empty(name.clone(), Zxid(0))));
+        let delta = service.since(&old);
+        let replaced = delta.removed.iter().chain(delta.put.iter().map(|entry| &entry.instance.id));
+        for entry in replaced.filter_map(|id| old.entry(id)) {
+            self.set_claims(name, entry, false);
+        }
+        for entry in &delta.put {
+            self.set_claims(name, entry, true);
+        }
+    }
+
+    fn set_claims(&mut self, service: &ServiceName, entry: &Entry, is_claimed: bool) {
+        let Some(alias) = entry.instance.alias().filter(|_| !entry.is_imported()) else { return };
+        let set = |index: &mut Index, id: &str| {
+            let key = (alias.node.to_ascii_lowercase(), id.to_ascii_lowercase());
+            let claim = (service.clone(), entry.instance.id.clone());
+            if is_claimed {
+                index.entry(key).or_default().insert(claim);
+            } else if index.get_mut(&key).is_some_and(|claims| claims.remove(&claim) && claims.is_empty()) {
+                index.remove(&key);
+            }
+        };
+        set(&mut self.instances, &alias.id);
+        entry.instance.checks().iter().for_each(|check| set(&mut self.checks, &check.id));
+    }
+
+    fn find(&self, index: &Index, node: &str, id: &str) -> Vec<Found> {
+        let claims = index.get(&(node.to_ascii_lowercase(), id.to_ascii_lowercase()));
+        let mut found: Vec<Found> =
+            claims.into_iter().flatten().filter_map(|claim| self.resolve(claim)).collect();
+        found.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.registered));
+        found
+    }
+
+    fn resolve(&self, (service, id): &(ServiceName, String)) -> Option<Found> {
+        Some((service.clone(), self.services.get(service)?.entry(id)?.clone()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::registry::{Alias, Catalog, HealthCheck, Instance, Probe};
+    use quorate_core::znode::Stat;
+
+    use super::*;
+
+    #[test]
+    fn the_index_follows_changes_and_keeps_nodes_apart() {
+        let (mut catalog, mut aliases) = (Catalog::default(), Aliases::default());
+        let name: ServiceName = "web".parse().expect("a valid name");
+        for (zxid, id, node, check) in
+            [(1, "a", "Host-1", "old"), (2, "b", "host-2", "TTL"), (3, "a", "Host-1", "TTL")]
+        {
+            let mut instance = Instance::new(id, "10.0.0.1", 80);
+            instance.set_alias(Some(&Alias::new("Web", "Web_1", node)));
+            instance.set_checks(&[HealthCheck::new(check, Probe::Tcp)]);
+            catalog.put(
+                &name.instance_path(id),
+                Some(&instance.encode()),
+                &Stat { mzxid: Zxid(zxid), ..Stat::default() },
+            );
+            catalog.settle().iter().for_each(|service| aliases.update(service));
+        }
+        let ids = |index, node, id| -> String {
+            aliases.find(index, node, id).iter().map(|(_, entry)| entry.instance.id.as_str()).collect()
+        };
+        assert_eq!(
+            [ids(&aliases.instances, "host-1", "WEB_1"), ids(&aliases.checks, "host-2", "ttl")],
+            ["a", "b"]
+        );
+        assert_eq!(
+            [ids(&aliases.instances, "host-3", "web_1"), ids(&aliases.checks, "host-1", "old")],
+            ["", ""]
+        );
+        for id in ["a", "b"] {
+            catalog.remove(&name.instance_path(id), Zxid(4));
+        }
+        catalog.settle().iter().for_each(|service| aliases.update(service));
+        assert!(aliases.services.is_empty() && aliases.instances.is_empty() && aliases.checks.is_empty());
+    }
+}

@@ -1,0 +1,110 @@
+//! Tests of the directory against a member's local state.
+
+use quorate_core::acl::AclEntry;
+use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::error::ErrorKind;
+use quorate_core::id::MemberId;
+use quorate_core::registry::{Instance, registration};
+use quorate_core::znode::CreateMode;
+
+use super::*;
+
+/// A member's state with a directory that is refreshed only on request.
+struct Fixture {
+    local: LocalState,
+    applied: u64,
+    directory: Inner,
+    orders: ServiceName,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let local = LocalState::new(MemberId(1), State::new(), 0);
+        let orders: ServiceName = "orders".parse().expect("a valid name");
+        let mut fixture = Fixture { local, applied: 0, directory: Inner::default(), orders };
+        for (path, _) in fixture.orders.parents() {
+            let (acl, mode) = (AclEntry::open(), CreateMode::Persistent);
+            fixture.apply(Operation::Create(Create { path, data: None, acl, mode }));
+        }
+        fixture
+    }
+
+    /// Applies a write and returns its zxid.
+    fn apply(&mut self, operation: Operation) -> Zxid {
+        let before = self.local.progress_now().zxid;
+        self.applied += 1;
+        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        self.local.apply(self.applied, &EntryHeader::default(), &[command]);
+        let zxid = self.local.progress_now().zxid;
+        assert!(zxid > before, "the write was rejected");
+        zxid
+    }
+
+    fn register(&mut self, instance: &Instance) -> Zxid {
+        let create = registration::register(&self.orders, instance, None, None);
+        self.apply(create.expect("a valid registration"))
+    }
+
+    fn rewrite(&mut self, instance: &Instance) -> Zxid {
+        let (path, data) = (self.orders.instance_path(&instance.id), Some(instance.encode()));
+        self.apply(Operation::SetData { path, data, version: -1 })
+    }
+
+    fn remove(&mut self, id: &str) -> Zxid {
+        self.apply(Operation::Delete { path: self.orders.instance_path(id), version: -1 })
+    }
+
+    /// Refreshes the directory and returns the service's version.
+    fn refresh(&mut self) -> Zxid {
+        self.directory.refresh(&self.local);
+        self.directory.service(&self.orders).version()
+    }
+
+    /// Returns the ids and weights of the instances at `version`.
+    fn at(&self, version: Zxid) -> Result<Vec<(String, u32)>, ErrorKind> {
+        let found = self.directory.catalog.service_at(&self.orders, version);
+        let service = found.map_err(|error| error.kind)?.expect("the service exists");
+        let entries = service.entries().iter();
+        Ok(entries.map(|entry| (entry.instance.id.clone(), entry.instance.weight)).collect())
+    }
+}
+
+/// Builds an instance whose record is too large to be included in a watch event.
+fn large(id: &str) -> Instance {
+    let mut instance = Instance::new(id, "10.0.0.1", 8000);
+    instance.metadata.insert("notes".into(), "x".repeat(2000));
+    instance
+}
+
+fn shown(instances: &[(&str, u32)]) -> Result<Vec<(String, u32)>, ErrorKind> {
+    Ok(instances.iter().map(|(id, weight)| ((*id).to_string(), *weight)).collect())
+}
+
+#[test]
+fn a_skipped_version_of_a_large_record_is_reported_as_a_gap() {
+    let mut fixture = Fixture::new();
+    fixture.refresh();
+    fixture.register(&large("a"));
+    let first = fixture.refresh();
+
+    // An instance is added and removed between two refreshes.
+    let with_b = fixture.register(&large("b"));
+    let without_b = fixture.remove("b");
+    assert_eq!(fixture.refresh(), without_b);
+    assert_eq!(fixture.at(with_b), Err(ErrorKind::WatchGap));
+    assert_eq!(fixture.at(first), shown(&[("a", 1)]));
+
+    // An instance changes twice between two refreshes.
+    let heavier = fixture.rewrite(&Instance { weight: 5, ..large("a") });
+    let loaded = fixture.rewrite(&Instance { weight: 5, load: Some(9), ..large("a") });
+    assert_eq!(fixture.refresh(), loaded);
+    assert_eq!(fixture.at(heavier), Err(ErrorKind::WatchGap));
+    assert_eq!(fixture.at(without_b), shown(&[("a", 1)]));
+    assert_eq!(fixture.at(loaded), shown(&[("a", 5)]));
+
+    // Writing data to the service's own node does not create a version.
+    let (path, data) = (fixture.orders.path(), Some(vec![0; 2000].into()));
+    let noted = fixture.apply(Operation::SetData { path, data, version: -1 });
+    assert_eq!(fixture.refresh(), loaded);
+    assert_eq!(fixture.at(noted), shown(&[("a", 5)]));
+}

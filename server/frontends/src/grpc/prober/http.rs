@@ -1,0 +1,184 @@
+//! HTTP/1.1 health checks. Only the head of a response is read.
+
+use quorate_core::registry::{HttpProbe, ProbeTls};
+use quorate_discovery::checks::ProbeResult;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+use tonic::transport::Uri;
+
+use super::Host;
+
+/// Maximum size of a response's head.
+const HEAD_BYTES_MAX: usize = 32 * 1024;
+/// Maximum number of redirects that one check follows.
+const REDIRECTS_MAX: usize = 5;
+
+/// Where to send a request. The host is always the instance.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Location {
+    is_tls: bool,
+    port: u16,
+    /// The value of the `Host` header.
+    authority: String,
+    path: String,
+}
+
+/// Sends the probe's request, and follows redirects if the probe allows that.
+pub(super) async fn probe(
+    host: &Host<'_>,
+    http: &HttpProbe,
+    tls: Option<&ProbeTls>,
+) -> Result<ProbeResult, String> {
+    let authority = http.header("host").unwrap_or(host.address).to_owned();
+    let mut at = Location { is_tls: tls.is_some(), port: host.port, authority, path: http.path.clone() };
+    let (mut http, settings) = (http.clone(), tls.cloned().unwrap_or_default());
+    for _ in 0..=REDIRECTS_MAX {
+        let mut stream =
+            host.connect(at.port, at.is_tls.then_some(&settings), &at.authority, b"http/1.1").await?;
+        stream.write_all(request(&http, &at).as_bytes()).await.map_err(|error| error.to_string())?;
+        stream.flush().await.map_err(|error| error.to_string())?;
+        let (status, location) = read_head(&mut stream).await?;
+        let response = format!("HTTP {status}");
+        match (status, location) {
+            _ if http.accepts(status) => return Ok(ProbeResult::Healthy(response)),
+            (301..=303 | 307 | 308, Some(location)) if http.follows_redirects => {
+                let Some(next) = follow(&at, host.address, &location) else {
+                    return Ok(ProbeResult::Unhealthy(format!(
+                        "{response} redirects to another host: {location}"
+                    )));
+                };
+                if status <= 303 && http.method == "POST" {
+                    (http.method, http.body) = (String::new(), String::new());
+                }
+                at = next;
+            }
+            (429, _) => return Ok(ProbeResult::Degraded(response)),
+            _ => return Ok(ProbeResult::Unhealthy(response)),
+        }
+    }
+    Ok(ProbeResult::Unhealthy(format!("more than {REDIRECTS_MAX} redirects")))
+}
+
+fn request(http: &HttpProbe, at: &Location) -> String {
+    let method = if http.method.is_empty() { "GET" } else { &http.method };
+    let mut head =
+        format!("{method} {} HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n", at.path, at.authority);
+    if http.header("user-agent").is_none() {
+        head += "User-Agent: quorate\r\n";
+    }
+    for (name, value) in http.headers.iter().filter(|(name, _)| !name.eq_ignore_ascii_case("host")) {
+        head += &format!("{name}: {value}\r\n");
+    }
+    if method == "POST" || !http.body.is_empty() {
+        head += &format!("Content-Length: {}\r\n", http.body.len());
+    }
+    format!("{head}\r\n{}", http.body)
+}
+
+/// Returns the status of the first final response, and the `Location` header of a redirect.
+async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> Result<(u16, Option<String>), String> {
+    let mut stream = stream.take(HEAD_BYTES_MAX as u64);
+    let mut received = Vec::with_capacity(1024);
+    loop {
+        let is_over = stream.read_buf(&mut received).await.map_err(|error| error.to_string())? == 0;
+        let mut rest = &received[..];
+        loop {
+            let mut headers = [httparse::EMPTY_HEADER; 128];
+            let mut response = httparse::Response::new(&mut headers);
+            let parsed = response.parse(rest);
+            match (response.code, parsed) {
+                (Some(100..=199), Ok(httparse::Status::Complete(length))) => rest = &rest[length..],
+                (Some(status @ 300..=399), Ok(httparse::Status::Complete(_))) => {
+                    let location =
+                        response.headers.iter().find(|header| header.name.eq_ignore_ascii_case("location"));
+                    return Ok((
+                        status,
+                        location.map(|header| String::from_utf8_lossy(header.value).into_owned()),
+                    ));
+                }
+                (Some(300..=399), Ok(httparse::Status::Partial)) if !is_over => break,
+                // Once the status line is complete, missing or malformed headers do not matter.
+                (Some(status @ 200..), _) if response.reason.is_some() => return Ok((status, None)),
+                (_, Ok(httparse::Status::Partial)) if !is_over => break,
+                _ => return Err("not an HTTP response".into()),
+            }
+        }
+    }
+}
+
+/// Resolves a redirect. Returns `None` unless it stays on the instance, whose `host:port` is `address`. A check
+/// must not probe other hosts, nor send its headers to them.
+fn follow(from: &Location, address: &str, location: &str) -> Option<Location> {
+    let own = if from.is_tls { "https" } else { "http" };
+    let location = location.split('#').next().unwrap_or_default();
+    let path = from.path.split('?').next().unwrap_or_default();
+    let is_absolute = location.split_once("://").is_some_and(|(scheme, _)| !scheme.contains(['/', '?']));
+    let on_same_host = |path: String| {
+        let is_valid = path.parse::<Uri>().is_ok();
+        is_valid.then(|| Location { path, ..from.clone() })
+    };
+    let uri: Uri = match location.as_bytes() {
+        [b'/', b'/', ..] => format!("{own}:{location}").parse().ok()?,
+        [b'/', ..] => return on_same_host(location.into()),
+        [b'?', ..] | [] => return on_same_host(format!("{path}{location}")),
+        _ if is_absolute => location.parse().ok()?,
+        _ => {
+            return on_same_host(format!(
+                "{}/{location}",
+                path.rsplit_once('/').map_or("", |(parent, _)| parent)
+            ));
+        }
+    };
+    let is_tls = match uri.scheme_str()? {
+        "https" => true,
+        "http" => false,
+        _ => return None,
+    };
+    let (host, authority) = (uri.host()?, uri.authority()?.as_str());
+    let is_host = |known: &str| super::host_of(known).eq_ignore_ascii_case(host.trim_matches(['[', ']']));
+    // With a `Host` header of its own, a check's authority need not have the port that the instance listens on.
+    let port = match is_tls == from.is_tls && authority == from.authority {
+        true => from.port,
+        false => uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 }),
+    };
+    let path = format!("{}{}", uri.path(), uri.query().map(|query| format!("?{query}")).unwrap_or_default());
+    (is_host(&from.authority) || is_host(address)).then(|| Location {
+        is_tls,
+        port,
+        authority: authority.into(),
+        path,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn the_first_final_status_is_read() {
+        let read = async |response: &str| read_head(&mut response.as_bytes()).await;
+        assert_eq!(read("HTTP/1.0 204\r\n").await, Ok((204, None)));
+        assert_eq!(read("HTTP/1.1 200 OK\r\nbad header\r\n\r\n").await, Ok((200, None)));
+        let redirect = "HTTP/1.1 103 Early Hints\r\n\r\nHTTP/1.1 302 Found\r\nlocation: /a\r\n\r\n";
+        assert_eq!(read(redirect).await, Ok((302, Some("/a".into()))));
+        for bad in
+            ["", "SSH-2.0-x 200", "HTTP/1.1 2000 x\r\n", "HTTP/1.1", &"HTTP/1.1 100 x\r\n\r\n".repeat(2000)]
+        {
+            assert_eq!(read(bad).await, Err("not an HTTP response".into()), "{bad}");
+        }
+    }
+
+    #[test]
+    fn redirects_stay_on_the_instance() {
+        let from =
+            Location { is_tls: false, port: 8080, authority: "shop.example".into(), path: "/a/b?c".into() };
+        let to = |location| follow(&from, "10.0.0.1:8080", location).map(|to| (to.is_tls, to.port, to.path));
+        assert_eq!(to("/x?u=http://y"), Some((false, 8080, "/x?u=http://y".into())));
+        assert_eq!(to("x#y"), Some((false, 8080, "/a/x".into())));
+        assert_eq!(to("http://shop.example/x"), Some((false, 8080, "/x".into())));
+        assert_eq!(to("https://SHOP.example"), Some((true, 443, "/".into())));
+        assert_eq!(to("//10.0.0.1:81/x"), Some((false, 81, "/x".into())));
+        for other in ["http://10.0.0.2/", "//other.example/", "ftp://shop.example/", "/a b"] {
+            assert_eq!(to(other), None, "{other}");
+        }
+    }
+}

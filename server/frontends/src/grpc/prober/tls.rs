@@ -1,0 +1,112 @@
+//! TLS for health checks. A check never presents the member's own certificate, because any client that may
+//! register an instance could then make requests with the member's identity.
+
+use std::sync::Arc;
+
+use quorate_core::registry::ProbeTls;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::{ClientConfig, DigitallySignedStruct, RootCertStore, SignatureScheme};
+use tokio::net::TcpStream;
+use tokio::sync::OnceCell;
+use tokio::task::spawn_blocking;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+/// Performs the TLS handshakes of health checks.
+#[derive(Debug, Default)]
+pub(super) struct TlsDialer {
+    /// The operating system's CA certificates, loaded on first use.
+    system_roots: OnceCell<Arc<RootCertStore>>,
+}
+
+impl TlsDialer {
+    /// Secures `stream`. `host` is the name to verify, unless the settings have one.
+    pub(super) async fn connect(
+        &self,
+        stream: TcpStream,
+        settings: &ProbeTls,
+        host: &str,
+        alpn: &[u8],
+    ) -> Result<TlsStream<TcpStream>, String> {
+        let name = if settings.server_name.is_empty() { host } else { &settings.server_name };
+        let name =
+            ServerName::try_from(name.to_owned()).map_err(|error| format!("TLS server name: {error}"))?;
+        let provider = Arc::new(ring::default_provider());
+        let algorithms = provider.signature_verification_algorithms;
+        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
+        let builder = builder.map_err(|error| error.to_string())?;
+        let builder = match settings.skips_verification {
+            true => {
+                builder.dangerous().with_custom_certificate_verifier(Arc::new(AnyCertificate(algorithms)))
+            }
+            false => builder.with_root_certificates(self.roots(&settings.ca_pem).await?),
+        };
+        let mut configuration = builder.with_no_client_auth();
+        configuration.alpn_protocols.extend((!alpn.is_empty()).then(|| alpn.to_vec()));
+        let handshake = TlsConnector::from(Arc::new(configuration)).connect(name, stream).await;
+        handshake.map_err(|error| format!("TLS handshake failed: {error}"))
+    }
+
+    async fn roots(&self, ca_pem: &str) -> Result<Arc<RootCertStore>, String> {
+        let store = |certificates: Vec<CertificateDer<'static>>| {
+            let mut roots = RootCertStore::empty();
+            roots.add_parsable_certificates(certificates);
+            Arc::new(roots)
+        };
+        let roots = if ca_pem.is_empty() {
+            let load = async || {
+                let loaded = spawn_blocking(|| rustls_native_certs::load_native_certs().certs).await;
+                store(loaded.unwrap_or_default())
+            };
+            self.system_roots.get_or_init(load).await.clone()
+        } else {
+            store(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten().collect())
+        };
+        match roots.is_empty() {
+            true => Err("no valid CA certificate is available; register the check with one".into()),
+            false => Ok(roots),
+        }
+    }
+}
+
+/// Accepts any certificate whose key the server holds.
+#[derive(Debug)]
+struct AnyCertificate(WebPkiSupportedAlgorithms);
+
+impl ServerCertVerifier for AnyCertificate {
+    fn verify_server_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: &ServerName<'_>,
+        _: &[u8],
+        _: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls12_signature(message, certificate, signature, &self.0)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        verify_tls13_signature(message, certificate, signature, &self.0)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.supported_schemes()
+    }
+}
