@@ -16,6 +16,7 @@ use quorate_core::request::Consistency;
 use quorate_proto::keda::external_scaler_client::ExternalScalerClient;
 use quorate_proto::rpc::client::Client;
 use quorate_proto::v1;
+use quorate_proto::v1::access_client::AccessClient;
 use quorate_proto::v1::bulk_client::BulkClient;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::links_client::LinksClient;
@@ -60,6 +61,9 @@ pub struct Api {
 
 /// A client for the `Cluster` administration service.
 pub type AdminClient = ClusterClient<InterceptedService<Channel, Authorization>>;
+
+/// A connection to a member that adds credentials to each call.
+type Authorized = InterceptedService<Channel, Authorization>;
 
 /// An interceptor that adds credentials to each call as `authorization` headers.
 #[derive(Clone)]
@@ -184,9 +188,10 @@ impl Api {
         &mut self,
         request: &v1::WatchRequest,
     ) -> Outcome<(Connection, Streaming<v1::WatchResponse>)> {
-        let wire = self.wire;
+        let (wire, accounts) = (self.wire, self.accounts());
         self.call_member(Call::Read, &request.path, async |member| {
-            let stream = wire.client(ZnodesClient::new(member.channel())).watch(request.clone()).await?;
+            let client = ZnodesClient::with_interceptor(member.channel(), accounts.clone());
+            let stream = wire.client(client).watch(request.clone()).await?;
             Ok((member, stream.into_inner()))
         })
         .await
@@ -197,9 +202,10 @@ impl Api {
         &mut self,
         request: &v1::WatchServiceRequest,
     ) -> Outcome<(Connection, Streaming<v1::WatchServiceResponse>)> {
-        let wire = self.wire;
+        let (wire, accounts) = (self.wire, self.accounts());
         self.call_member(Call::Read, "", async |member| {
-            let mut client = wire.client(RegistryClient::new(member.channel()));
+            let mut client =
+                wire.client(RegistryClient::with_interceptor(member.channel(), accounts.clone()));
             Ok((member, client.watch_service(request.clone()).await?.into_inner()))
         })
         .await
@@ -263,23 +269,50 @@ impl Api {
         &mut self,
         call: Call,
         subject: &str,
-        send: impl AsyncFnMut(&mut ZnodesClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut ZnodesClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
         let (mut send, wire) = (send, self.wire);
-        self.call(call, subject, async |channel| send(&mut wire.client(ZnodesClient::new(channel))).await)
-            .await
+        let accounts = self.accounts();
+        let client = |channel| wire.client(ZnodesClient::with_interceptor(channel, accounts.clone()));
+        self.call(call, subject, async |channel| send(&mut client(channel)).await).await
     }
 
     /// Returns an interceptor that authenticates calls to the `Cluster` service, whose requests have no
     /// credentials field.
     pub fn authorization(&self) -> Authorization {
-        let basic = |credential: &v1::Credential| {
-            let text = format!("Basic {}", BASE64_STANDARD.encode(&credential.credential));
+        self.headers(|_| true)
+    }
+
+    /// Returns an interceptor for calls whose requests have a credentials field. Passwords of accounts are
+    /// accepted only in a header, and a token in a header also works on a member that has not applied it yet.
+    fn accounts(&self) -> Authorization {
+        self.headers(|scheme| matches!(scheme, "user" | "token"))
+    }
+
+    fn headers(&self, is_sent: impl Fn(&str) -> bool) -> Authorization {
+        let header = |v1::Credential { scheme, credential }: &v1::Credential| {
+            let text = match scheme.as_str() {
+                scheme if !is_sent(scheme) => return None,
+                "token" => format!("Bearer {}", String::from_utf8_lossy(credential)),
+                "user" => format!("Password {}", BASE64_STANDARD.encode(credential)),
+                _ => format!("Basic {}", BASE64_STANDARD.encode(credential)),
+            };
             let mut value: MetadataValue<Ascii> = text.parse().ok()?;
             value.set_sensitive(true);
             Some(value)
         };
-        Authorization(self.credentials.iter().filter_map(basic).collect())
+        Authorization(self.credentials.iter().filter_map(header).collect())
+    }
+
+    /// Calls the `Access` service.
+    pub async fn access<T>(
+        &mut self,
+        call: Call,
+        send: impl AsyncFnMut(&mut AccessClient<Authorized>) -> Result<T, Status>,
+    ) -> Outcome<T> {
+        let (mut send, wire, authorization) = (send, self.wire, self.authorization());
+        let client = |channel| wire.client(AccessClient::with_interceptor(channel, authorization.clone()));
+        self.call(call, "", async |channel| send(&mut client(channel)).await).await
     }
 
     /// Calls the `Cluster` administration service.
@@ -315,42 +348,47 @@ impl Api {
     pub async fn registry<T>(
         &mut self,
         call: Call,
-        send: impl AsyncFnMut(&mut RegistryClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut RegistryClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
         let (mut send, wire) = (send, self.wire);
-        self.call(call, "", async |channel| send(&mut wire.client(RegistryClient::new(channel))).await).await
+        let accounts = self.accounts();
+        let client = |channel| wire.client(RegistryClient::with_interceptor(channel, accounts.clone()));
+        self.call(call, "", async |channel| send(&mut client(channel)).await).await
     }
 
     /// Calls the `Links` service.
     pub async fn links<T>(
         &mut self,
         call: Call,
-        send: impl AsyncFnMut(&mut LinksClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut LinksClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
         let (mut send, wire) = (send, self.wire);
-        self.call(call, "", async |channel| send(&mut wire.client(LinksClient::new(channel))).await).await
+        let accounts = self.accounts();
+        let client = |channel| wire.client(LinksClient::with_interceptor(channel, accounts.clone()));
+        self.call(call, "", async |channel| send(&mut client(channel)).await).await
     }
 
     /// Calls the KEDA `ExternalScaler` service.
     pub async fn scaler<T>(
         &mut self,
-        send: impl AsyncFnMut(&mut ExternalScalerClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut ExternalScalerClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
         let (mut send, wire) = (send, self.wire);
-        self.call(Call::Read, "", async |channel| {
-            send(&mut wire.client(ExternalScalerClient::new(channel))).await
-        })
-        .await
+        let authorization = self.authorization();
+        let client =
+            |channel| wire.client(ExternalScalerClient::with_interceptor(channel, authorization.clone()));
+        self.call(Call::Read, "", async |channel| send(&mut client(channel)).await).await
     }
 
     /// Calls the `Ring` service.
     pub async fn ring<T>(
         &mut self,
-        send: impl AsyncFnMut(&mut RingClient<Channel>) -> Result<T, Status>,
+        send: impl AsyncFnMut(&mut RingClient<Authorized>) -> Result<T, Status>,
     ) -> Outcome<T> {
         let (mut send, wire) = (send, self.wire);
-        self.call(Call::Read, "", async |channel| send(&mut wire.client(RingClient::new(channel))).await)
-            .await
+        let accounts = self.accounts();
+        let client = |channel| wire.client(RingClient::with_interceptor(channel, accounts.clone()));
+        self.call(Call::Read, "", async |channel| send(&mut client(channel)).await).await
     }
 
     async fn call<T>(

@@ -76,7 +76,7 @@ pub struct GlobalArguments {
     )]
     pub timeout: Duration,
 
-    /// Authenticate with a credential, for example digest:alice:secret. Can be repeated.
+    /// Authenticate with a credential, such as token:TOKEN, user:alice:secret or digest:alice:secret. Can be repeated.
     #[arg(
         long,
         global = true,
@@ -212,7 +212,11 @@ pub enum Command {
     Export(commands::mirror::ExportArguments),
     Migrate(commands::migrate::MigrateArguments),
     Shell(commands::shell::ShellArguments),
+    Policy(commands::policy::PolicyArguments),
+    Team(commands::team::TeamArguments),
     Role(commands::role::RoleArguments),
+    User(commands::user::UserArguments),
+    Token(commands::token::TokenArguments),
     Quota(commands::quota::QuotaArguments),
     Tls(commands::tls::TlsCommandArguments),
     Completions(commands::completions::CompletionsArguments),

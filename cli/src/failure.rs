@@ -9,6 +9,7 @@ use quorate_core::error::ErrorKind;
 use serde_json::json;
 
 use crate::arguments::Format;
+use crate::output::human::block;
 use crate::output::style::Style;
 
 /// Exit code: the node or other object does not exist.
@@ -146,16 +147,18 @@ impl Failure {
             let text = match format {
                 Format::Table => {
                     let style = Style::of_stderr();
-                    let hint =
-                        hint.as_ref().map(|hint| format!("\n  {}", style.dim(hint))).unwrap_or_default();
-                    format!("{} {message}{hint}", style.bad("quorate:"))
+                    let hint = hint
+                        .as_ref()
+                        .map(|hint| format!("\n  {}", style.dim(&block(hint.as_bytes()))))
+                        .unwrap_or_default();
+                    format!("{} {}{hint}", style.bad("quorate:"), block(message.as_bytes()))
                 }
                 Format::Json => {
                     let mut error = json!({ "kind": kind, "message": message, "exit_code": code });
                     if let Some(hint) = hint {
                         error["hint"] = json!(hint);
                     }
-                    json!({ "error": error }).to_string()
+                    quorate_core::text::escape_json(json!({ "error": error }).to_string())
                 }
             };
             // Ignore a failed write: if standard error is closed, the error cannot be reported anywhere else.

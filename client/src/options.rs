@@ -122,7 +122,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Adds a credential to authenticate with on every connection, for example `("digest", "user:password")`.
+    /// Adds a credential to authenticate with on every connection: `("token", TOKEN)`, `("user", "name:password")`
+    /// for an account, or `("digest", "name:password")`.
     pub fn auth(mut self, scheme: impl Into<String>, credential: impl Into<Bytes>) -> ClientBuilder {
         self.options.credentials.push((scheme.into(), credential.into()));
         self

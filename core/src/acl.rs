@@ -12,6 +12,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
+use crate::access::accounts;
 use crate::cluster_version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 
@@ -144,6 +145,7 @@ impl Identity {
         match self.scheme.as_str() {
             "digest" | "x509" => true,
             "spiffe" => cluster_version.supports_spiffe(),
+            accounts::USER | accounts::TOKEN => cluster_version.supports_access_policy(),
             "sasl" => cluster_version.supports_sasl(),
             _ => false,
         }
@@ -247,6 +249,18 @@ pub fn digest_id(credential: &[u8]) -> Option<String> {
     Some(format!("{user}:{}", BASE64_STANDARD.encode(Sha1::digest(credential))))
 }
 
+/// Returns whether `text` has the form of the hash in a `digest` id: 20 bytes in base64.
+pub fn is_digest_hash(text: &str) -> bool {
+    BASE64_STANDARD.decode(text).is_ok_and(|hash| hash.len() == Sha1::output_size())
+}
+
+/// Returns the user name in the id of a `digest` identity, or `None` if the credential had no colon. Such an
+/// id contains the whole credential, which is probably a password, so it must not be shown to others.
+pub fn digest_user(id: &str) -> Option<&str> {
+    let (user, _) = id.split_once(':')?;
+    (digest_id(user.as_bytes())? != id).then_some(user)
+}
+
 /// Returns the ACL as shown to a caller without ADMIN. Password hashes are replaced with "x", because they
 /// can be cracked offline.
 pub fn masked(list: &[AclEntry]) -> Vec<AclEntry> {
@@ -265,6 +279,9 @@ fn is_valid(entry: &AclEntry, cluster_version: ClusterVersion) -> bool {
     }
     match entry.scheme.as_str() {
         "world" => entry.id == "anyone",
+        accounts::USER | accounts::TOKEN => {
+            cluster_version.supports_access_policy() && accounts::check_name(&entry.id).is_ok()
+        }
         "auth" => true,
         "digest" => entry.id.split(':').count() == 2 && !entry.id.ends_with(':'),
         "ip" => parse_network(&entry.id).is_some(),

@@ -4,7 +4,7 @@
 //! arguments, and effects are return values. Members that apply the same commands in the same order have
 //! byte-identical states.
 
-mod access;
+pub mod access;
 pub mod acl;
 mod acl_table;
 pub mod batch;

@@ -35,7 +35,7 @@ pub enum Line {
     Allows {
         /// The permissions granted.
         permissions: Permissions,
-        /// The root of the subtree. A `*` segment matches any name.
+        /// The root of the subtree. The segment `*` matches any name, and `PREFIX*` any name with that prefix.
         path: String,
     },
 }
@@ -75,14 +75,18 @@ pub fn lines(data: &[u8]) -> impl Iterator<Item = Result<Line, Error>> + '_ {
     })
 }
 
+/// Returns the name of the role that is stored at `path`, if that is a role's node.
+pub fn name_of(path: &str) -> Option<&str> {
+    path.strip_prefix(ROOT)?.strip_prefix('/').filter(|name| !name.contains('/'))
+}
+
 /// Validates `data` as a role definition if `path` is a role's node.
 ///
 /// # Errors
 /// [`ErrorKind::BadArguments`] for the first invalid line. Ignoring such a line could leave a path open that
 /// the operator meant to restrict.
 pub fn check(path: &str, data: &[u8], cluster_version: ClusterVersion) -> Result<(), Error> {
-    let name = path.strip_prefix(ROOT).and_then(|rest| rest.strip_prefix('/'));
-    if name.is_none_or(|name| name.contains('/')) {
+    if name_of(path).is_none() {
         return Ok(());
     }
     for (count, line) in lines(data).enumerate() {
@@ -161,7 +165,7 @@ pub fn touches_quotas(operation: &Operation) -> bool {
     operation.paths().any(|path| is_within(path, crate::tenants::QUOTA_ROOT))
 }
 
-fn is_within(path: &str, root: &str) -> bool {
+pub(crate) fn is_within(path: &str, root: &str) -> bool {
     path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 

@@ -37,6 +37,22 @@ pub fn escape_bytes(data: &[u8], kept: &[char]) -> String {
     text
 }
 
+/// Rewrites the [control characters](is_control) that JSON allows in strings as JSON escapes. The value of
+/// the compact document `json` does not change.
+pub fn escape_json(json: String) -> String {
+    if !json.contains(is_control) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for character in json.chars() {
+        match is_control(character) {
+            true => escaped.push_str(&format!("\\u{:04x}", u32::from(character))),
+            false => escaped.push(character),
+        }
+    }
+    escaped
+}
+
 /// Why a file cannot be decoded as text.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum TextError {
@@ -119,6 +135,7 @@ mod tests {
         let escaped = escape("a\r\n\x1b[2J\u{9b}\u{202e}\u{2066}\u{2028}");
         assert_eq!(escaped, r"a\r\n\u{1b}[2J\u{9b}\u{202e}\u{2066}\u{2028}");
         assert_eq!(escape(&escaped), escaped);
+        assert_eq!(escape_json("[\"ü\u{9b}\u{202e}\"]".into()), r#"["ü\u009b\u202e"]"#);
         assert_eq!(escape("grün 名前 \"שלום\""), "grün 名前 \"שלום\"");
         assert_eq!(escape_bytes(b"a\n\t\xff", &['\n']), "a\n\\t\\xff");
     }

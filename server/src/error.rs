@@ -51,6 +51,11 @@ pub enum ServerError {
         /// The underlying I/O error.
         source: std::io::Error,
     },
+    /// The configuration denies by default, which the cluster version cannot enforce.
+    #[error(
+        "default_access = \"deny\" requires cluster version 3: remove the key, run `quorate cluster upgrade`, and set it again"
+    )]
+    DenyUnsupported,
     /// The trace exporter cannot be started.
     #[error("cannot export traces to otlp_endpoint: {0}")]
     Traces(String),

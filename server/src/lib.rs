@@ -5,6 +5,7 @@
 //! - [`process`], [`dev`], [`restore`], [`recovery`]: the subcommands;
 //! - [`server`] runs a member: it binds the [`listeners`], builds the [`member`] and starts its [`frontends`].
 
+mod access;
 pub mod config;
 pub mod dev;
 pub mod error;

@@ -42,7 +42,7 @@ pub fn run(
         tracing::warn!("zoo.cfg: {warning}");
     }
     let config = settings.into_config()?;
-    if config.admin_access == AdminAccess::Anyone {
+    if config.admin_access == AdminAccess::Anyone && !config.denies_by_default {
         tracing::warn!(
             "any client can change the membership and read all data; set admin_access = \"roles\" to restrict this"
         );

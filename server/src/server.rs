@@ -66,7 +66,15 @@ pub async fn serve(
     platform.observer = audit.clone().map(|audit| Arc::new(audit) as Arc<dyn ApplyObserver>);
     let xds = Clients::new(&metrics, environment.clone());
     let mut member = Member::start(&config, &platform, bootstrapped, metrics).await?;
-    let administration = Administration { access: config.admin_access, audit, xds };
+    let access = tokio::select! {
+        access = crate::access::start(&config, &mut member, audit.as_ref(), &environment) => access.map(Some),
+        () = &mut shutdown => Ok(None),
+    };
+    let Ok(Some(access)) = access else {
+        stop(member).await;
+        return access.map(drop);
+    };
+    let administration = Administration { access, audit, xds };
     member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
     member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, ready));
     log_start(&config, &member);

@@ -16,6 +16,7 @@ pub mod lock;
 pub mod ls;
 pub mod migrate;
 pub mod mirror;
+pub mod policy;
 pub mod quota;
 pub mod ring;
 pub mod role;
@@ -26,9 +27,12 @@ pub mod shell;
 pub mod snapshot;
 pub mod stat;
 pub mod sync;
+pub mod team;
 pub mod tls;
+pub mod token;
 pub mod tree;
 pub mod txn;
+pub mod user;
 pub mod watch;
 pub mod xds;
 
@@ -75,7 +79,11 @@ async fn run_one(command: Command, context: &mut Context) -> Outcome {
         Command::Import(arguments) => mirror::import(arguments, context).await,
         Command::Export(arguments) => mirror::export(arguments, context).await,
         Command::Migrate(arguments) => migrate::run(arguments, context).await,
+        Command::Policy(arguments) => policy::run(arguments, context).await,
+        Command::Team(arguments) => team::run(arguments, context).await,
         Command::Role(arguments) => role::run(arguments, context).await,
+        Command::User(arguments) => user::run(arguments, context).await,
+        Command::Token(arguments) => token::run(arguments, context).await,
         Command::Quota(arguments) => quota::run(arguments, context).await,
         Command::Tls(arguments) => tls::run(arguments, context),
         Command::Completions(arguments) => completions::run(arguments, context),

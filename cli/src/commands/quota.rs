@@ -46,31 +46,31 @@ enum QuotaCommand {
 }
 
 #[derive(Args, Debug)]
-struct SetArguments {
+pub(super) struct SetArguments {
     /// Path of the subtree that the quota limits.
-    path: String,
+    pub path: String,
     /// Maximum number of nodes.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
-    nodes: Option<Amount>,
+    pub nodes: Option<Amount>,
     /// Maximum total size of node data, such as 64MiB.
     #[arg(long, value_name = "SIZE", value_parser = amount)]
-    bytes: Option<Amount>,
+    pub bytes: Option<Amount>,
     /// Maximum number of sessions with ephemeral nodes in the subtree.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
-    sessions: Option<Amount>,
+    pub sessions: Option<Amount>,
     /// Maximum number of watches per member.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
-    watches: Option<Amount>,
+    pub watches: Option<Amount>,
     /// Maximum number of writes per second.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
-    writes: Option<Amount>,
+    pub writes: Option<Amount>,
 }
 
 /// A limit given on the command line. `None` removes the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Amount(Option<u64>);
+pub(super) struct Amount(Option<u64>);
 
-fn amount(text: &str) -> Result<Amount, String> {
+pub(super) fn amount(text: &str) -> Result<Amount, String> {
     if text == "none" {
         return Ok(Amount(None));
     }
@@ -135,7 +135,7 @@ fn quota_path(path: &str) -> Outcome<String> {
     Ok(format!("{QUOTA_ROOT}{}", path.trim_end_matches('/')))
 }
 
-async fn limit(context: &mut Context, requested: &SetArguments) -> Outcome {
+pub(super) async fn limit(context: &mut Context, requested: &SetArguments) -> Outcome {
     let quota_path = quota_path(&requested.path)?;
     if requested.nodes.is_some() || requested.bytes.is_some() {
         let node_path = format!("{quota_path}/{ZOOKEEPER_LIMITS}");

@@ -2,19 +2,23 @@
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate_core::acl::{AclEntry, Identity, Permissions};
+use quorate_core::access::validation::{check_holder, check_rule_path};
+use quorate_core::acl::{self, AclEntry, Identity, Permissions};
 use quorate_core::path;
 use quorate_core::registry::layout;
 use quorate_core::roles::{self, Line, Role};
 use quorate_core::znode::CreateMode;
+use quorate_proto::v1;
 use serde::Serialize;
 
 use super::config::read;
 use super::create::{create, create_parents};
 use super::ls::children;
 use super::set::set;
+use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
+use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
 const PERMISSION_HINT: &str = "listing roles requires the operator role, and changing them the admin role; a member's admin socket requires \
@@ -54,7 +58,17 @@ enum RoleCommand {
         #[command(flatten)]
         scope: Scope,
     },
-    /// Remove a role's permissions on a subtree. A path without any role rule is protected by ACLs only.
+    /// Show which permissions an identity has on a path, and which rule decides.
+    Check {
+        /// Identity in ACL syntax, as for `role grant`.
+        #[arg(value_name = "IDENTITY", value_parser = identity)]
+        identity: Identity,
+        #[command(flatten)]
+        scope: Scope,
+    },
+    /// Remove a role's permissions on a subtree.
+    ///
+    /// Removing the last rule for a path opens it to every client, unless the policy denies by default.
     Disallow {
         /// Name of the role.
         #[arg(value_parser = role_name)]
@@ -69,29 +83,44 @@ struct Holder {
     /// Name of the role: reader, operator, admin or a custom name.
     #[arg(value_parser = role_name)]
     role: String,
-    /// Identity in ACL syntax: x509:CN=ann, spiffe:spiffe://example.org/ops/*, digest:USER:HASH or
-    /// ip:10.0.0.0/8. For digest:USER:PASSWORD, only the hash is stored.
-    #[arg(value_name = "SCHEME:ID", value_parser = identity)]
-    identity: Identity,
+    /// Identity in ACL syntax: x509:CN=ann, spiffe:spiffe://example.org/ops/*, user:NAME, token:NAME,
+    /// digest:USER:HASH or ip:10.0.0.0/8. For digest:USER:PASSWORD, only the hash is stored.
+    #[arg(value_name = "SCHEME:ID")]
+    identity: String,
+    /// Treat the end of digest:USER:TEXT as a password, even if it looks like a hash.
+    #[arg(long)]
+    password: bool,
 }
 
 #[derive(Args, Debug)]
 struct Scope {
-    /// A path, such as /apps/*/settings, or service:NAMESPACE/SERVICE. * matches any name.
+    /// A path, such as /apps/*/settings, or service:NAMESPACE/SERVICE. * matches any name, and shop.*
+    /// any name that starts with shop.
     #[arg(value_name = "PATH", value_parser = scope)]
     path: String,
 }
 
-/// Parses an identity. Also accepts a bare SPIFFE id, and hashes a plaintext digest password so that it is
-/// never stored.
-fn identity(text: &str) -> Result<Identity, String> {
-    // Distinguish a hash from a plaintext password by its shape: a base64-encoded SHA-1 digest has 28
-    // characters and ends with `=`.
-    let is_hash = |secret: &str| secret.len() == 28 && secret.ends_with('=');
+impl Holder {
+    fn identity(&self) -> Outcome<Identity> {
+        parse_identity(&self.identity, self.password).map_err(Failure::usage)
+    }
+}
+
+/// Parses an identity that a client can authenticate as.
+pub(super) fn identity(text: &str) -> Result<Identity, String> {
+    let identity = parse_identity(text, false)?;
+    check_holder(&identity).map_err(|error| error.detail)?;
+    Ok(identity)
+}
+
+/// Parses an identity. Also accepts a bare SPIFFE id, and hashes a digest's password so that it is never stored.
+/// Unless `is_password` is set, a secret that is a valid hash is taken as one.
+fn parse_identity(text: &str, is_password: bool) -> Result<Identity, String> {
+    let needs_hash = |(_, secret): (&str, &str)| is_password || !acl::is_digest_hash(secret);
     let text = match text.split_once(':') {
         Some(("spiffe", id)) if id.starts_with("//") => format!("spiffe:{text}"),
-        Some(("digest", id)) if id.split_once(':').is_some_and(|(_, secret)| !is_hash(secret)) => {
-            format!("digest:{}", quorate_core::acl::digest_id(id.as_bytes()).unwrap_or_default())
+        Some(("digest", id)) if id.split_once(':').is_some_and(needs_hash) => {
+            format!("digest:{}", acl::digest_id(id.as_bytes()).unwrap_or_default())
         }
         _ => text.into(),
     };
@@ -99,10 +128,15 @@ fn identity(text: &str) -> Result<Identity, String> {
 }
 
 fn role_name(text: &str) -> Result<String, String> {
-    match text.is_empty() || text.contains('/') {
-        true => Err("a role name must be non-empty and must not contain /".into()),
+    match text.is_empty() || text.contains('/') || is_reserved(text) {
+        true => Err("a role name must be non-empty, must not contain /, and must not be .access".into()),
         false => Ok(text.into()),
     }
+}
+
+/// Returns whether this child of the roles' root holds the policy and the accounts, instead of a role.
+fn is_reserved(name: &str) -> bool {
+    roles::name_of(quorate_core::access::ROOT) == Some(name)
 }
 
 fn scope(text: &str) -> Result<String, String> {
@@ -136,31 +170,32 @@ struct AllowsJson {
 pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
     match arguments.command {
         RoleCommand::List => return list(context).await.map_err(with_permission_hint),
-        RoleCommand::Grant(Holder { role, identity }) => {
-            let line = Line::Holder(identity);
-            change(context, &role, |known| {
-                if !known.iter().any(|other| other.parse().as_ref() == Ok(&line)) {
-                    known.push(line.to_string());
-                }
-            })
-            .await?;
+        RoleCommand::Check { identity, scope } => return check(context, identity, &scope.path).await,
+        RoleCommand::Grant(holder) => {
+            let identity = holder.identity()?;
+            check_holder(&identity).map_err(|error| Failure::usage(error.detail))?;
+            let is_verbatim = identity.scheme == "digest" && holder.identity.ends_with(&identity.id);
+            add_lines(context, &holder.role, &[Line::Holder(identity)]).await?;
+            if is_verbatim {
+                context.output.note(
+                    "The secret was stored as given, because it is a valid hash. If it is a password, revoke the role \
+                     and grant it again with --password.",
+                );
+            }
         }
-        RoleCommand::Revoke(Holder { role, identity }) => {
-            let holder = Line::Holder(identity);
-            let missing = format!("{holder} does not have the role {role}");
-            remove(context, &role, missing, |line| *line == holder).await?;
+        RoleCommand::Revoke(holder) => {
+            let (role, line) = (&holder.role, Line::Holder(holder.identity()?));
+            let missing = format!("{line} does not have the role {role}");
+            remove(context, role, missing, |known| *known == line).await?;
         }
         RoleCommand::Allow { role, permissions, scope } => {
-            let line = Line::Allows { permissions, path: scope.path.clone() };
-            change(context, &role, |known| {
-                known.retain(|other| !other.parse().is_ok_and(|other| is_rule_for(&other, &scope.path)));
-                known.push(line.to_string());
-            })
-            .await?;
+            check_rule_path(&scope.path).map_err(|error| Failure::usage(error.detail))?;
+            add_lines(context, &role, &[Line::Allows { permissions, path: scope.path }]).await?;
         }
         RoleCommand::Disallow { role, scope } => {
             let missing = format!("the role {role} has no rule for {}", scope.path);
             remove(context, &role, missing, |line| is_rule_for(line, &scope.path)).await?;
+            warn_if_open(context, &scope.path).await;
         }
     }
     match list(context).await {
@@ -168,6 +203,95 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
         Err(Failure::Message { kind: "no_auth", .. }) => Ok(()),
         listed => listed,
     }
+}
+
+/// Adds holders and rules to a role in one write. A rule replaces the role's rule for the same path.
+pub(super) async fn add_lines(context: &mut Context, role: &str, lines: &[Line]) -> Outcome {
+    change(context, role, |known| {
+        for line in lines {
+            if let Line::Allows { path, .. } = line {
+                known.retain(|other| {
+                    !other.parse().is_ok_and(|other| other != *line && is_rule_for(&other, path))
+                });
+            }
+            if !known.iter().any(|other| other.parse().as_ref() == Ok(line)) {
+                known.push(line.to_string());
+            }
+        }
+    })
+    .await
+}
+
+/// Warns if no rule restricts `path` any longer. Failures are ignored, because the change has succeeded.
+async fn warn_if_open(context: &mut Context, path: &str) {
+    let Ok((known, _)) = children(context, roles::ROOT, true).await else { return };
+    let covers = |rule: &str| {
+        let mut names = path.split('/').filter(|name| !name.is_empty());
+        rule.split('/').filter(|pattern| !pattern.is_empty()).all(|pattern| {
+            names.next().is_some_and(|name| {
+                pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
+            })
+        })
+    };
+    let mut lines =
+        known.iter().flat_map(|role| roles::lines(role.data.as_deref().unwrap_or_default()).flatten());
+    let is_restricted = lines.any(|line| matches!(line, Line::Allows { path, .. } if covers(&path)));
+    if !is_restricted && !super::policy::denies_by_default(context).await {
+        context.output.warn(&format!(
+            "that was the last rule for {path}: it is now open to every client that its ACL allows"
+        ));
+    }
+}
+
+/// Warns about the roles that still name `identity`, whose account is gone. Failures are ignored.
+pub(super) async fn warn_if_granted(context: &mut Context, identity: &Identity) {
+    let Ok((known, _)) = children(context, roles::ROOT, true).await else { return };
+    let (holder, name) = (Line::Holder(identity.clone()), &identity.id);
+    for role in known {
+        if roles::lines(role.data.as_deref().unwrap_or_default()).flatten().any(|line| line == holder) {
+            context.output.note(&format!(
+                "A new account named {name} would have the role {0}. To prevent that: quorate role revoke {0} {holder}",
+                role.name
+            ));
+        }
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct CheckJson {
+    path: String,
+    decisions: Vec<DecisionJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct DecisionJson {
+    permission: String,
+    allowed: bool,
+    reason: String,
+}
+
+async fn check(context: &mut Context, identity: Identity, path: &str) -> Outcome {
+    let request = v1::CheckAccessRequest { identity: Some(identity.into()), path: path.into() };
+    let response =
+        context.api.access(Call::Read, async |client| client.check_access(request.clone()).await).await?;
+    let decisions = response.into_inner().decisions.into_iter();
+    let decisions = decisions.map(|v1::AccessDecision { permission, allowed, reason }| DecisionJson {
+        permission,
+        allowed,
+        reason,
+    });
+    let document = CheckJson { path: path.into(), decisions: decisions.collect() };
+    context.output.show(&document, |style| {
+        let mut table = Table::new(&["PERMISSION", "ACCESS", "REASON"]);
+        for DecisionJson { permission, allowed, reason } in &document.decisions {
+            let access = match allowed {
+                true => Cell::text("allowed").painted(Style::good),
+                false => Cell::text("denied").painted(Style::bad),
+            };
+            table.row(vec![Cell::text(permission), access, Cell::text(reason)]);
+        }
+        table.render(style)
+    })
 }
 
 fn with_permission_hint(failure: Failure) -> Failure {
@@ -188,7 +312,10 @@ async fn list(context: &mut Context) -> Outcome {
         Err(failure) => return Err(failure),
     };
     let built_in = Role::ALL.map(Role::name);
-    let own = known.iter().map(|node| node.name.as_str()).filter(|name| !built_in.contains(name));
+    let own = known
+        .iter()
+        .map(|node| node.name.as_str())
+        .filter(|name| !built_in.contains(name) && !is_reserved(name));
     let mut document = RolesJson { roles: Vec::new() };
     for name in built_in.into_iter().chain(own) {
         let data = known.iter().find(|node| node.name == name).and_then(|node| node.data.as_deref());
@@ -279,5 +406,10 @@ mod tests {
         {
             assert_eq!(Line::Holder(identity(typed).expect(typed)).to_string(), stored);
         }
+        let hashed =
+            |typed: &str, is_password| !typed.ends_with(&parse_identity(typed, is_password).expect(typed).id);
+        assert!(hashed("digest:alice:correct-horse-battery-stapl=", false), "28 characters, but not base64");
+        assert!(hashed(alice, true));
+        assert!(identity("x509:CN=dora\nworld:anyone").is_err());
     }
 }

@@ -5,15 +5,15 @@ use serde::Serialize;
 
 use super::ls::{ListedNode, below, children, join, painted};
 use crate::context::Context;
-use crate::failure::Outcome;
-use crate::output::human::excerpt;
+use crate::failure::{Failure, Outcome};
+use crate::output::human::{excerpt, line};
 use crate::output::json::{DataJson, StatJson};
 use crate::output::outline::Outline;
 use crate::output::style::Style;
 
 /// Print a subtree as a diagram.
 ///
-/// The tree is read level by level, so the result is not atomic.
+/// The tree is read level by level, so the result is not atomic. Subtrees that you may not read are skipped.
 #[derive(Args, Debug)]
 pub struct TreeArguments {
     /// Path of the subtree's root.
@@ -34,6 +34,8 @@ struct Branch {
     children: Vec<Branch>,
     /// Whether the node's children were omitted because of `--depth`.
     is_cut: bool,
+    /// Whether the caller may not read the node.
+    is_denied: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -64,7 +66,7 @@ pub async fn run(arguments: TreeArguments, context: &mut Context) -> Outcome {
         TreeJson { path: path.clone(), zxid, nodes, children: branches.iter().map(json).collect() };
     context.output.show(&document, |style| {
         let children = branches.iter().map(|branch| outline(style, branch)).collect();
-        let picture = Outline { label: style.bold(&path), children }.render();
+        let picture = Outline { label: style.bold(&line(&path)), children }.render();
         let noun = if nodes == 1 { "node" } else { "nodes" };
         format!("{picture}{}", style.dim(&format!("{nodes} {noun}")))
     })
@@ -80,10 +82,17 @@ async fn read_branches(
     let mut branches = Vec::with_capacity(listed.len());
     for node in listed {
         let has_children = node.children() > 0;
-        let mut branch = Branch { node, children: Vec::new(), is_cut: has_children && depth == 0 };
+        let (is_cut, is_denied) = (has_children && depth == 0, node.stat.is_none());
+        let mut branch = Branch { node, children: Vec::new(), is_cut, is_denied };
         if has_children && depth > 0 {
             let path = join(path, &branch.node.name);
-            let listed = below(context, &path, with_data).await?;
+            let listed = match below(context, &path, with_data).await {
+                Err(Failure::Message { kind: "no_auth", .. }) => {
+                    branch.is_denied = true;
+                    Vec::new()
+                }
+                listed => listed?,
+            };
             branch.children = Box::pin(read_branches(context, &path, listed, depth - 1, with_data)).await?;
         }
         branches.push(branch);
@@ -99,6 +108,9 @@ fn outline(style: &Style, branch: &Branch) -> Outline {
     let mut label = painted(style, &branch.node);
     if branch.is_cut {
         label.push_str(&style.dim(&format!(" … {} children", branch.node.children())));
+    }
+    if branch.is_denied {
+        label.push_str(&style.dim(" (not readable)"));
     }
     if let Some(data) = branch.node.data.as_deref().filter(|data| !data.is_empty()) {
         label.push_str(&style.dim(&format!("  {}", excerpt(data, 50))));

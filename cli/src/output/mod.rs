@@ -15,6 +15,7 @@ pub mod table;
 use std::io::{IsTerminal, Write};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use quorate_core::text::escape_json;
 use serde::Serialize;
 
 use crate::arguments::Format;
@@ -43,9 +44,9 @@ impl Output {
 
     /// Prints a JSON document on one line.
     pub fn json_line<D: Serialize>(&self, document: &D) -> Outcome {
-        let mut line = serde_json::to_vec(document).expect("all JSON map keys are strings");
-        line.push(b'\n');
-        self.raw(&line)
+        let mut line = escape_json(serde_json::to_string(document).expect("all JSON map keys are strings"));
+        line.push('\n');
+        self.raw(line.as_bytes())
     }
 
     /// Prints text, adding a final newline unless the text is empty or already has one.
@@ -67,14 +68,19 @@ impl Output {
     pub fn note(&self, text: &str) {
         if self.format == Format::Table {
             // Ignore a failed write: if standard error is closed, the note cannot be shown.
-            let _ = writeln!(std::io::stderr(), "{}", Style::of_stderr().dim(text));
+            let _ = writeln!(std::io::stderr(), "{}", Style::of_stderr().dim(&human::block(text.as_bytes())));
         }
     }
 
     /// Prints a warning to standard error, regardless of the output format.
     pub fn warn(&self, text: &str) {
         // Ignore a failed write: if standard error is closed, the warning cannot be shown.
-        let _ = writeln!(std::io::stderr(), "{} {text}", Style::of_stderr().bad("quorate:"));
+        let _ = writeln!(
+            std::io::stderr(),
+            "{} {}",
+            Style::of_stderr().bad("quorate:"),
+            human::block(text.as_bytes())
+        );
     }
 
     /// Creates a progress bar from an indicatif template. It is hidden for JSON output and if standard error

@@ -1,16 +1,34 @@
 //! Enforces roles: access to cluster administration and to paths.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
-use super::State;
 use super::node_ops::at;
-use crate::access::Access;
-use crate::acl::{Identity, Permissions};
+use super::{Caller, State};
+use crate::access::policy::{self, Policy};
+use crate::access::{Access, Decision};
+use crate::acl::{self, Identity, Permissions};
 use crate::error::{Error, ErrorKind};
+use crate::id::Zxid;
 use crate::roles::{self, Role};
 use crate::tree::node::Slot;
 
+/// The published membership, which ZooKeeper clients read to find the members.
+const MEMBERSHIP: &str = "/zookeeper/config";
+
 impl State {
+    /// Returns the index of the roles and the access policy. The `Arc` is replaced only when they change.
+    pub fn access(&self) -> &Arc<Access> {
+        &self.access
+    }
+
+    /// Returns a node's data and the zxid of its last change, without checking permissions.
+    pub(crate) fn system_node(&self, path: &str) -> Option<(&[u8], Zxid)> {
+        let slot = self.tree.lookup(path)?;
+        Some((self.tree.data_ref(slot).unwrap_or_default(), self.tree.node(slot).mzxid))
+    }
+
     /// Returns whether one of these identities has `role` or a more privileged built-in role.
     pub fn has_role(&self, identities: &[Identity], role: Role) -> bool {
         let has = |role: &Role| {
@@ -24,10 +42,141 @@ impl State {
     /// Returns whether roles grant these identities one of the `requested` permissions on a path. Does not check
     /// the node's ACL.
     fn roles_permit_path(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
-        !self.cluster.cluster_version.supports_roles() || self.access.permits(path, requested, identities)
-            // Admins always have access to the role nodes. Otherwise an admin who restricted `/` could not
-            // undo that.
-            || roles::is_admin_only(path) && self.has_role(identities, Role::Admin)
+        if !self.cluster.cluster_version.supports_roles() || self.access.is_open() {
+            return true;
+        }
+        let is_permitted = match self.access.decide(path, requested, identities) {
+            Decision::Superuser | Decision::Granted(_) => true,
+            Decision::Restricted(_) => false,
+            Decision::NoRule => self.default_permits(path, requested, identities),
+        };
+        // Admins always have access to the role nodes. Otherwise an admin who restricted `/` could not undo that.
+        is_permitted || roles::is_admin_only(path) && self.has_role(identities, Role::Admin)
+    }
+
+    /// Returns whether the policy permits a request on a path that no rule covers.
+    fn default_permits(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
+        let is_read = requested.intersects(Permissions::READ);
+        if !self.access.policy().denies_by_default || is_read && path == MEMBERSHIP {
+            return true;
+        }
+        match self.access.built_in_role(identities) {
+            Some(Role::Admin) => true,
+            Some(Role::Operator) => is_read && roles::is_in_roles_subtree(path),
+            Some(Role::Reader) | None => false,
+        }
+    }
+
+    /// Returns whether the caller may read and set every ACL, so that no client can lock the admins out.
+    pub(super) fn may_repair_acls(&self, identities: &[Identity]) -> bool {
+        self.cluster.cluster_version.supports_access_policy()
+            && self.access.built_in_role(identities) == Some(Role::Admin)
+    }
+
+    /// Returns whether a write to `path` may proceed although the node in `slot` does not permit it. To create
+    /// or delete a node, `slot` is its parent.
+    ///
+    /// Teams share parents such as `/quorate/config`, on which they have no rule. With a prefix rule, or if
+    /// the policy denies by default, a rule for the child is therefore enough. The parent's ACL still applies.
+    pub(super) fn is_exempt(
+        &self,
+        slot: Slot,
+        requested: Permissions,
+        identities: &[Identity],
+        path: &str,
+    ) -> bool {
+        if requested == Permissions::ADMIN {
+            return self.may_repair_acls(identities);
+        }
+        if !self.cluster.cluster_version.supports_access_policy()
+            || !matches!(requested, Permissions::CREATE | Permissions::DELETE)
+            || !self.acl_grants(slot, requested, identities)
+        {
+            return false;
+        }
+        match self.access.decide(path, requested, identities) {
+            Decision::Granted(rule) => self.access.policy().denies_by_default || rule.has_prefix(),
+            // Clients create their ancestors and expect `NodeExists`. A missing ancestor is still rejected,
+            // by the check of its own path.
+            _ => requested == Permissions::CREATE && self.access.is_traversable(path, identities),
+        }
+    }
+
+    /// Returns whether the caller may get the `Stat` of the node in `slot` and list its own children of it,
+    /// because the node leads to one of the caller's subtrees. This gives no access to the node's data.
+    pub(super) fn may_traverse(&self, slot: Slot, identities: &[Identity]) -> bool {
+        self.access.policy().denies_by_default && self.acl_grants(slot, Permissions::READ, identities) && {
+            let path = self.tree.path(slot);
+            self.access.is_traversable(&path, identities) && !self.hides_role(&path, identities)
+        }
+    }
+
+    /// Like `readable` for READ, but also accepts a node that the caller [may traverse](State::may_traverse).
+    pub(super) fn readable_or_traversable(&self, path: &str, caller: &Caller<'_>) -> Result<Slot, Error> {
+        self.readable(path, Permissions::READ, caller).or_else(|error| {
+            let slot = self.tree.lookup(path).filter(|_| error.kind == ErrorKind::NoAuth);
+            slot.filter(|slot| self.may_traverse(*slot, caller.identities)).ok_or(error)
+        })
+    }
+
+    fn acl_grants(&self, slot: Slot, requested: Permissions, identities: &[Identity]) -> bool {
+        acl::permits(self.acls.list(self.tree.node(slot).acl), requested, identities)
+    }
+
+    /// Returns whether these identities have the single permission `requested` on `path`, and the reason. For
+    /// CREATE and DELETE, the result is about creating or deleting `path` itself.
+    pub fn explain_access(
+        &self,
+        path: &str,
+        requested: Permissions,
+        identities: &[Identity],
+    ) -> (bool, String) {
+        let decision = self.access.decide(path, requested, identities);
+        if decision == Decision::Superuser {
+            return (true, "the superuser has all permissions".into());
+        }
+        let supports_roles = self.cluster.cluster_version.supports_roles();
+        if requested != Permissions::READ && supports_roles && roles::is_admin_only(path) {
+            return (self.has_role(identities, Role::Admin), "only the role admin may write here".into());
+        }
+        if requested == Permissions::READ && self.hides_role(path, identities) {
+            return (false, "only the roles operator and admin may read here".into());
+        }
+        if requested == Permissions::ADMIN && self.may_repair_acls(identities) {
+            return (true, "the role admin may set every ACL".into());
+        }
+        let is_permitted = self.roles_permit_path(path, requested, identities);
+        let reason = match decision {
+            _ if !supports_roles => "cluster version 1 does not enforce roles".into(),
+            Decision::Granted(rule) => format!("role {}: {} {}", rule.role, rule.permissions, rule.path),
+            Decision::Restricted(_) if is_permitted => "the role admin may always read here".into(),
+            Decision::Restricted(rule) => {
+                format!(
+                    "not granted, and restricted by role {}: {} {}",
+                    rule.role, rule.permissions, rule.path
+                )
+            }
+            _ if !self.access.policy().denies_by_default => "no rule, and the default is allow".into(),
+            _ if is_permitted => "no rule, and exempt from the default deny".into(),
+            _ => "no rule, and the default is deny".into(),
+        };
+        let is_on_parent = matches!(requested, Permissions::CREATE | Permissions::DELETE);
+        let checked = match path.rfind('/') {
+            Some(end) if is_on_parent => &path[..end.max(1)],
+            _ => path,
+        };
+        match self.tree.lookup(checked).filter(|_| is_permitted) {
+            Some(slot) if !self.acl_grants(slot, requested, identities) => {
+                (false, format!("not granted by the ACL of {checked}"))
+            }
+            Some(slot)
+                if !self.roles_permit(slot, requested, identities)
+                    && !self.is_exempt(slot, requested, identities, path) =>
+            {
+                (false, format!("no role grants {requested} on the parent {checked}"))
+            }
+            _ => (is_permitted, reason),
+        }
     }
 
     /// Returns whether roles let these identities read `path`. Only operators may read the role definitions,
@@ -51,7 +200,7 @@ impl State {
 
     /// Returns whether roles grant these identities one of the `requested` permissions on the node in `slot`.
     pub(super) fn roles_permit(&self, slot: Slot, requested: Permissions, identities: &[Identity]) -> bool {
-        self.access.is_empty() || self.roles_permit_path(&self.tree.path(slot), requested, identities)
+        self.access.is_open() || self.roles_permit_path(&self.tree.path(slot), requested, identities)
     }
 
     /// Checks that roles grant these identities one of the `requested` permissions on a path.
@@ -87,14 +236,19 @@ impl State {
         }
     }
 
-    /// Rebuilds the index of path permissions from the role nodes.
+    /// Rebuilds the index of the roles and the access policy from their nodes.
     pub(super) fn reload_roles(&mut self) {
-        let mut access = Access::default();
+        let cluster_version = self.cluster.cluster_version;
+        let stored = self.system_node(policy::PATH).filter(|_| cluster_version.supports_access_policy());
+        let policy = stored.map_or_else(Policy::default, |(data, _)| Policy::decode_stored(data));
+        let mut access = Access::new(policy, cluster_version);
         if let Some(root) = self.tree.lookup(roles::ROOT) {
             for role in self.tree.children(root, None) {
-                access.add(self.tree.data_ref(role).unwrap_or_default());
+                access.add(self.tree.node(role).name(), self.tree.data_ref(role).unwrap_or_default());
             }
         }
-        self.access = access;
+        if !access.is_same(&self.access) {
+            self.access = Arc::new(access);
+        }
     }
 }

@@ -76,6 +76,7 @@ impl State {
                         self.cluster.unique_id.get_or_insert_with(|| unique_id_from(&header.entropy));
                     }
                     self.rehash_cluster();
+                    self.reload_roles();
                 }
                 true
             }

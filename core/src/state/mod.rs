@@ -89,7 +89,7 @@ pub struct State {
     tree: Tree,
     acls: AclTable,
     /// The path permissions derived from the role nodes stored under the path [`crate::roles::ROOT`].
-    access: Access,
+    access: std::sync::Arc<Access>,
     /// The limits and session counts derived from the quota nodes.
     tenants: TenantTable,
     sessions: Sessions,
@@ -170,7 +170,7 @@ impl State {
             cluster: ClusterRecord::default(),
             tree: Tree::new(index_seed),
             acls: AclTable::default(),
-            access: Access::default(),
+            access: Default::default(),
             tenants: TenantTable::default(),
             sessions: Sessions::new(),
             ephemerals: 0,

@@ -333,7 +333,9 @@ impl State {
         {
             return self.require_role(Role::Admin, transaction.identities, path);
         }
-        if self.permits_cached(slot, requested, transaction.identities, &transaction.acl_cache) {
+        if self.permits_cached(slot, requested, transaction.identities, &transaction.acl_cache)
+            || self.is_exempt(slot, requested, transaction.identities, path)
+        {
             Ok(())
         } else {
             Err(at(ErrorKind::NoAuth, path))

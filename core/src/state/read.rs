@@ -56,12 +56,12 @@ impl State {
                 if path.contains('\0') {
                     return Err(Error::new(ErrorKind::BadArguments, "path contains a NUL character"));
                 }
-                let slot = self.readable(path, Permissions::READ, caller)?;
+                let slot = self.readable_or_traversable(path, caller)?;
                 Ok(ReadResult::Exists(self.tree.stat(slot)))
             }
             ReadRequest::GetAcl { path } => self.read_acl(path, caller),
             ReadRequest::List { path, after, limit, with_stat, with_data, .. } => {
-                let slot = self.readable(path, Permissions::READ, caller)?;
+                let slot = self.readable_or_traversable(path, caller)?;
                 let page = (after.as_deref(), *limit);
                 self.list(slot, page, (*with_stat, *with_data), caller, budget)
             }
@@ -120,7 +120,12 @@ impl State {
     ///
     /// # Errors
     /// `NoAuth` if the caller has none of the `requested` permissions.
-    fn readable(&self, path: &str, requested: Permissions, caller: &Caller<'_>) -> Result<Slot, Error> {
+    pub(super) fn readable(
+        &self,
+        path: &str,
+        requested: Permissions,
+        caller: &Caller<'_>,
+    ) -> Result<Slot, Error> {
         self.check_imported_path(path, caller.identities)?;
         let slot = self.find(path, path)?;
         if self.permits(slot, requested, caller.identities) && !self.hides_role(path, caller.identities) {
@@ -131,9 +136,13 @@ impl State {
     }
 
     fn read_acl(&self, path: &str, caller: &Caller<'_>) -> Result<ReadResult, Error> {
-        let slot = self.readable(path, Permissions::READ.union(Permissions::ADMIN), caller)?;
+        let slot = match self.may_repair_acls(caller.identities) {
+            true => self.find(path, path)?,
+            false => self.readable(path, Permissions::READ.union(Permissions::ADMIN), caller)?,
+        };
         let list = self.acls.list(self.tree.node(slot).acl);
-        let is_admin = self.permits(slot, Permissions::ADMIN, caller.identities);
+        let is_admin = self.permits(slot, Permissions::ADMIN, caller.identities)
+            || self.may_repair_acls(caller.identities);
         let acl = if is_admin { list.to_vec() } else { acl::masked(list) };
         Ok(ReadResult::Acl { acl, stat: self.tree.stat(slot) })
     }
@@ -152,7 +161,16 @@ impl State {
         let acl_cache = RefCell::default();
         let [with, without] = CHILD_BYTES;
         let child_bytes = if with_stat { with } else { without };
+        // A caller that may only traverse the parent sees just the children that lead to its own nodes.
+        let is_filtered = !self.roles_permit(parent, Permissions::READ, caller.identities);
         for slot in self.tree.children(parent, after) {
+            let is_traversable = is_filtered && self.may_traverse(slot, caller.identities);
+            if is_filtered
+                && !is_traversable
+                && !self.roles_permit(slot, Permissions::READ, caller.identities)
+            {
+                continue;
+            }
             let is_shown = (with_stat || with_data)
                 && self.permits_cached(slot, Permissions::READ, caller.identities, &acl_cache);
             let length = if with_data && is_shown { self.tree.data_length(slot) } else { 0 };
@@ -162,7 +180,7 @@ impl State {
                 break;
             }
             let data: Option<Bytes> = if with_data && is_shown { self.tree.data(slot) } else { None };
-            let stat = (with_stat && is_shown).then(|| self.tree.stat(slot));
+            let stat = (with_stat && (is_shown || is_traversable)).then(|| self.tree.stat(slot));
             let name = self.tree.node(slot).name();
             budget.take(child_bytes + name.len() + length)?;
             children.push(Child { name: name.into(), stat, data });

@@ -1,9 +1,11 @@
 //! Cluster administration: operator commands, periodic maintenance, backups, auditing and health monitoring.
 //!
 //! - [`membership`], [`operators`], [`upgrade`]: change members and leader, close sessions, raise the cluster version;
+//! - [`access`]: the access policy, users and tokens;
 //! - [`digests`], [`publication`], [`resource_guard`]: periodic maintenance;
 //! - [`backup`]: the log and snapshots for backups; [`health`]: the cluster monitor; [`audit`]: the audit log.
 
+pub mod access;
 pub mod audit;
 pub mod backup;
 pub mod digests;

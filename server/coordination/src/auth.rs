@@ -1,14 +1,23 @@
 //! Turns a caller's credentials into identities.
 //!
-//! The `digest` scheme takes `user:password`. A caller whose digest equals the configured super digest is the
-//! superuser. The `ip` scheme takes no credential: each frontend supplies its client's address.
+//! | scheme | credential | identity |
+//! |---|---|---|
+//! | `digest` | `name:password` | its SHA-1 digest, unverified as in ZooKeeper; the super digest is the superuser |
+//! | `user` | `name:password` | `user:NAME`, if the account has that password |
+//! | `token` | a bearer token | `token:NAME`, if the token is valid |
+//! | [`BASIC`] | `name:password` | as for `user` if that succeeds, and otherwise as for `digest` |
+//!
+//! The `ip` scheme takes no credential: each frontend supplies its client's address.
 
 use std::net::IpAddr;
 
+use quorate_core::access::accounts::{TOKEN, Token, USER, User};
 use quorate_core::acl::{self, ID_BYTES_MAX, Identity};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::roles;
+use quorate_core::request::Consistency;
+use quorate_core::{roles, text};
 
+use crate::Coordinator;
 use quorate_transport::security::socket::Caller;
 
 /// The digest of a credential. Its `Debug` output is redacted.
@@ -20,6 +29,9 @@ impl std::fmt::Debug for SecretDigest {
         f.write_str("SecretDigest(…)")
     }
 }
+
+/// The scheme of HTTP's Basic authentication, which cannot say whether it means an account or a digest.
+pub const BASIC: &str = "basic";
 
 /// Maximum number of identities per caller. It is limited because each write stores all of the caller's
 /// identities in the log.
@@ -53,7 +65,104 @@ impl Authenticator {
         identities
     }
 
-    /// Authenticates a credential and returns the resulting identities.
+    /// Returns `identity`, followed by the superuser if this member's configuration makes it one.
+    pub fn with_superuser(&self, identity: Identity) -> Vec<Identity> {
+        let has_digest =
+            identity.scheme == "digest" && self.super_digest.as_ref().is_some_and(|own| own.0 == identity.id);
+        // Only the identities of a connection are compared with `supers`.
+        let is_of_connection = matches!(identity.scheme.as_str(), "ip" | "x509" | "spiffe");
+        let mut identities = vec![identity];
+        if has_digest || is_of_connection && self.supers.iter().any(|named| roles::is(named, &identities)) {
+            identities.push(Identity::superuser());
+        }
+        identities
+    }
+
+    /// Authenticates a credential of any scheme, and returns the resulting identities. `known` are the caller's
+    /// identities so far. Failures are audited.
+    ///
+    /// # Errors
+    /// `AuthFailed` for an invalid credential; `Throttled` or `Overloaded` after too many passwords;
+    /// `Unavailable` if this member cannot rule out that the credential is newer than its state.
+    pub async fn log_in(
+        &self,
+        coordinator: &Coordinator,
+        known: &[Identity],
+        scheme: &str,
+        credential: &[u8],
+    ) -> Result<Vec<Identity>, Error> {
+        let attempt = async || match scheme {
+            USER => verify_password(coordinator, known, credential).await,
+            BASIC => self.basic(coordinator, known, credential).await,
+            _ => self.verify_now(coordinator, scheme, credential),
+        };
+        let mut result = attempt().await;
+        if matches!(scheme, USER | TOKEN)
+            && result.as_ref().is_err_and(|error| error.kind == ErrorKind::AuthFailed)
+        {
+            // The credential may just have been created through another member.
+            result = match coordinator.wait_fresh(Consistency::Linearizable).await {
+                Ok(()) => attempt().await,
+                Err(error) => Err(error),
+            };
+        }
+        result.inspect_err(|error| audit_failure(coordinator, known, scheme, credential, error))
+    }
+
+    /// Like [`Authenticator::log_in`] for the schemes `digest` and `token`, using this member's current state.
+    ///
+    /// # Errors
+    /// `AuthFailed` for an invalid credential or another scheme.
+    pub fn log_in_now(
+        &self,
+        coordinator: &Coordinator,
+        known: &[Identity],
+        scheme: &str,
+        credential: &[u8],
+    ) -> Result<Vec<Identity>, Error> {
+        self.verify_now(coordinator, scheme, credential)
+            .inspect_err(|error| audit_failure(coordinator, known, scheme, credential, error))
+    }
+
+    fn verify_now(
+        &self,
+        coordinator: &Coordinator,
+        scheme: &str,
+        credential: &[u8],
+    ) -> Result<Vec<Identity>, Error> {
+        if scheme != TOKEN {
+            return self.authenticate(scheme, credential);
+        }
+        coordinator.note_revocable_caller();
+        let now = coordinator.cluster_time();
+        coordinator.with_state(|state| Token::authenticate(state, credential, now))
+    }
+
+    /// Authenticates a Basic credential. A digest that holds a role keeps its meaning even if an account of
+    /// the same name is added, so that adding the account cannot lock an admin out.
+    async fn basic(
+        &self,
+        coordinator: &Coordinator,
+        known: &[Identity],
+        credential: &[u8],
+    ) -> Result<Vec<Identity>, Error> {
+        let digest = self.authenticate("digest", credential)?;
+        let access = coordinator.access();
+        let has_rights =
+            |own: &Identity| own.scheme == Identity::SUPER || access.verify_digest(&own.id) == Some(true);
+        if digest.iter().any(has_rights) || find_user(coordinator, credential).is_none() {
+            return Ok(digest);
+        }
+        match verify_password(coordinator, known, credential).await {
+            Err(error) if error.kind == ErrorKind::AuthFailed => {
+                audit_failure(coordinator, known, BASIC, credential, &error);
+                Ok(digest)
+            }
+            verified => verified,
+        }
+    }
+
+    /// Authenticates a `digest` credential and returns the resulting identities.
     ///
     /// # Errors
     /// `AuthFailed` for an unknown scheme, or a credential that is malformed or too long.
@@ -61,7 +170,7 @@ impl Authenticator {
         let failed = |detail: String| Err(Error::new(ErrorKind::AuthFailed, detail));
         if scheme != "digest" {
             let scheme: String = scheme.chars().take(SCHEME_CHARS_SHOWN).collect();
-            return failed(format!("unsupported scheme {scheme:?}: use \"digest\""));
+            return failed(format!("unsupported scheme {scheme:?}: use \"digest\", \"user\" or \"token\""));
         }
         if credential.len() > CREDENTIAL_BYTES_MAX {
             return failed(format!(
@@ -78,6 +187,9 @@ impl Authenticator {
                 id.len()
             ));
         }
+        if id.contains(text::is_control) {
+            return failed("credential: the user name contains a control character".into());
+        }
         let mut identities = Vec::new();
         if self.super_digest.as_ref().is_some_and(|digest| digest.0 == id) {
             identities.push(Identity::superuser());
@@ -85,6 +197,59 @@ impl Authenticator {
         identities.push(Identity { scheme: "digest".into(), id });
         Ok(identities)
     }
+}
+
+/// Splits a `name:password` credential.
+pub fn split_password(credential: &[u8]) -> Option<(&str, &[u8])> {
+    let colon = credential.iter().position(|byte| *byte == b':')?;
+    Some((str::from_utf8(&credential[..colon]).ok()?, &credential[colon + 1..]))
+}
+
+fn find_user(coordinator: &Coordinator, credential: &[u8]) -> Option<User> {
+    let (name, _) = split_password(credential)?;
+    coordinator.with_state(|state| User::find(state, name))
+}
+
+async fn verify_password(
+    coordinator: &Coordinator,
+    known: &[Identity],
+    credential: &[u8],
+) -> Result<Vec<Identity>, Error> {
+    let Some((name, password)) =
+        split_password(credential).filter(|_| credential.len() <= CREDENTIAL_BYTES_MAX)
+    else {
+        return Err(Error::new(ErrorKind::AuthFailed, "credential: must be name:password"));
+    };
+    coordinator.note_revocable_caller();
+    let address = known.iter().find(|identity| identity.scheme == "ip").and_then(|ip| ip.id.parse().ok());
+    let user = find_user(coordinator, credential);
+    let hash = user.as_ref().map(|user| user.hash.as_str());
+    let is_right = coordinator.passwords().verify(address, name, hash, password).await?;
+    // The password may have changed during the verification.
+    let identities = user.filter(|_| is_right).map(|user| user.identities());
+    identities
+        .filter(|identities| coordinator.check_credentials(identities).is_ok())
+        .ok_or_else(|| Error::new(ErrorKind::AuthFailed, "wrong user name or password"))
+}
+
+/// Audits a failed login. A name is recorded only if it is an account's, because clients sometimes send a
+/// password in its place.
+fn audit_failure(
+    coordinator: &Coordinator,
+    known: &[Identity],
+    scheme: &str,
+    credential: &[u8],
+    error: &Error,
+) {
+    let Some(auditor) = coordinator.auditor() else { return };
+    let mut caller = known.to_vec();
+    if let Some((name, _)) = split_password(credential)
+        && matches!(scheme, USER | BASIC)
+        && find_user(coordinator, credential).is_some()
+    {
+        caller.push(Identity { scheme: "unverified".into(), id: name.into() });
+    }
+    auditor.request("login", None, &caller, Some(error.kind));
 }
 
 /// Adds newly authenticated identities to the caller's `known` identities, skipping duplicates.
@@ -137,6 +302,7 @@ mod tests {
             assert!(error.detail.contains("at most"), "{error}");
         }
         assert!(auth_error(&user(1 << 20), "u:p").detail.len() < 100, "the error must truncate the scheme");
+        assert!(auth_error("digest", "ann\nworld:anyone").detail.contains("control character"));
     }
 
     #[test]

@@ -1,9 +1,11 @@
-//! Holds back writes of roles and links until a new cluster has set its cluster version.
+//! Validates writes of roles and links, and holds them back until a new cluster has set its cluster version.
 
 use std::time::Duration;
 
+use quorate_core::access::validation;
 use quorate_core::acl::Identity;
 use quorate_core::cluster_version::ClusterVersion;
+use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
 use tokio::time::timeout;
 
@@ -13,7 +15,7 @@ use crate::Coordinator;
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Coordinator {
-    /// Authorizes a write to roles or links. This check is needed at cluster version 1, whose state machine
+    /// Authorizes and validates a write to roles or links. The authorization is needed at cluster version 1, whose state machine
     /// lets every client write those nodes.
     ///
     /// In a new cluster the write waits for the first upgrade, so that a role is enforced by the time its
@@ -21,8 +23,24 @@ impl Coordinator {
     ///
     /// # Errors
     /// `Unavailable` if the first upgrade does not complete in time; `NoAuth` if the caller is not an admin
-    /// and the operator has not upgraded the cluster yet.
-    pub(super) async fn authorize_role_write(&self, identities: &[Identity]) -> Result<(), Error> {
+    /// and the operator has not upgraded the cluster yet; the errors of [`validation::check_write`].
+    pub(super) async fn authorize_role_write(
+        &self,
+        operation: &Operation,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        self.wait_first_upgrade().await?;
+        if !self.shared.local.with_state(|state| state.cluster_version().supports_roles()) {
+            self.check_admin(identities, "roles and links")?;
+        }
+        self.shared.local.with_state(|state| validation::check_write(state, operation))
+    }
+
+    /// Waits until a new cluster has set its cluster version.
+    ///
+    /// # Errors
+    /// `Unavailable` if that does not happen in time.
+    pub async fn wait_first_upgrade(&self) -> Result<(), Error> {
         let mut applied = self.shared.local.progress();
         let upgraded = async { while self.awaits_first_upgrade() && applied.changed().await.is_ok() {} };
         timeout(UPGRADE_TIMEOUT, upgraded).await.map_err(|_| {
@@ -30,11 +48,7 @@ impl Coordinator {
                 ErrorKind::Unavailable,
                 "cannot change roles or links until the new cluster has elected its first leader; try again",
             )
-        })?;
-        match self.shared.local.with_state(|state| state.cluster_version().supports_roles()) {
-            true => Ok(()),
-            false => self.check_admin(identities, "roles and links"),
-        }
+        })
     }
 
     /// Returns whether this is a new cluster that has not set its cluster version yet.

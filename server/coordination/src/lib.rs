@@ -7,8 +7,10 @@
 //! - [`serving`]: moves clients away from a stale member;
 //! - [`heartbeat`]: batches session heartbeats for the leader; [`deadlines`], [`expiry`]: expire sessions and nodes;
 //! - `leader`: fences leader-only work by term; `system_nodes`: nodes that the server maintains;
+//! - [`access`]: enforces the access policy, and ends revoked access;
 //! - [`auth`]: turns credentials into identities; [`limits`], [`check_targets`]: validate requests.
 
+pub mod access;
 pub mod auth;
 pub mod check_targets;
 pub mod connection;
@@ -57,6 +59,7 @@ struct Shared {
     local: Arc<LocalState>,
     replica: Replica,
     limits: Limits,
+    access: access::AccessControl,
     heartbeats: Heartbeats,
     deadlines: Arc<Deadlines>,
     metrics: Metrics,
@@ -86,6 +89,7 @@ impl Coordinator {
             local,
             replica,
             limits,
+            access: access::AccessControl::default(),
             heartbeats: Heartbeats::default(),
             deadlines,
             metrics,

@@ -95,6 +95,7 @@ impl Coordinator {
 
     /// Waits until this member's state is fresh enough for a read at `consistency`.
     pub async fn wait_fresh(&self, consistency: Consistency) -> Result<(), Error> {
+        self.wait_policy_known().await?;
         match consistency {
             // A member that has applied nothing must not serve its empty tree, which was never the cluster's
             // state.

@@ -53,7 +53,8 @@ impl Coordinator {
         operation: Operation,
         request: Option<RequestId>,
     ) -> CallResult {
-        self.admit(&operation, &identities).await?;
+        let admitted = self.admit(&operation, &identities).await;
+        admitted.inspect_err(|rejection| self.audit_rejected_write(&operation, &identities, rejection))?;
         self.call(self.next_ticket(), identities, operation, request, None).await
     }
 
@@ -68,7 +69,7 @@ impl Coordinator {
         self.authorize_export_changes(operation, identities)?;
         if roles::touches_admin_only(operation) {
             // Box this rarely used future, because it would otherwise enlarge the future of every write.
-            Box::pin(self.authorize_role_write(identities)).await?;
+            Box::pin(self.authorize_role_write(operation, identities)).await?;
         }
         if roles::touches_quotas(operation) {
             self.check_admin(identities, "quotas")?;
@@ -95,7 +96,7 @@ impl Coordinator {
     /// Rejects a caller without the `admin` role, if this member requires roles for administration.
     pub(super) fn check_admin(&self, identities: &[Identity], resource: &str) -> Result<(), Error> {
         let is_admin = || self.shared.local.with_state(|state| state.has_role(identities, Role::Admin));
-        if self.shared.limits.requires_roles && !is_admin() {
+        if self.requires_roles() && !is_admin() {
             return Err(Error::new(ErrorKind::NoAuth, format!("only the role admin may change {resource}")));
         }
         Ok(())
@@ -190,7 +191,10 @@ impl Coordinator {
     ) -> bool {
         let operation = match self.admit(&operation, identities).await {
             Ok(()) => operation,
-            Err(rejection) => Operation::Rejected(rejection),
+            Err(rejection) => {
+                self.audit_rejected_write(&operation, identities, &rejection);
+                Operation::Rejected(rejection)
+            }
         };
         let origin = Origin::Session { session, epoch, number, acknowledged };
         let mut command = Command { origin, identities: identities.to_vec(), operation };

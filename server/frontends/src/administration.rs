@@ -7,15 +7,15 @@ use quorate_core::request::Consistency;
 use quorate_core::roles::Role;
 
 use crate::xds::clients::Clients;
+use quorate_admin::access::AccessAdmin;
 use quorate_admin::audit::Audit;
 use quorate_coordination::Coordinator;
-use quorate_transport::security::AdminAccess;
 
 /// The authorisation settings and shared state that administrative requests need.
 #[derive(Clone, Debug)]
 pub struct Administration {
-    /// Whether administrative requests are open to all callers or require a role.
-    pub access: AdminAccess,
+    /// Manages the access policy, users and tokens.
+    pub access: AccessAdmin,
     /// The audit log, if one is configured.
     pub audit: Option<Audit>,
     /// The xDS clients connected to this member.
@@ -71,7 +71,10 @@ impl Administration {
         identities: &[Identity],
         role: Role,
     ) -> Result<(), Error> {
-        if self.access == AdminAccess::Anyone {
+        if !identities.contains(&Identity::superuser()) {
+            coordinator.wait_policy_known().await?;
+        }
+        if !coordinator.requires_roles() {
             return Ok(());
         }
         if role == Role::Admin {

@@ -4,6 +4,7 @@
 //! - [`zookeeper`], [`dns`], [`http`] (metrics, probes and Prometheus [`targets`]) and [`console`] have their
 //!   own ports;
 //! - [`peer_port`] accepts connections from other members;
+//! - [`credentials`] turns a request's connection and headers into identities;
 //! - [`administration`] authorises operators, [`hosts`] checks HTTP host names, and [`requests`] counts
 //!   requests.
 //!
@@ -11,6 +12,7 @@
 
 pub mod administration;
 pub mod console;
+pub mod credentials;
 pub mod dns;
 pub mod grpc;
 pub mod hosts;

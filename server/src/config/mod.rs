@@ -8,6 +8,7 @@
 mod addresses;
 mod dns;
 mod error;
+mod join;
 mod paths;
 mod settings;
 #[cfg(test)]
@@ -27,6 +28,7 @@ use quorate_frontends::zookeeper::settings::ZooKeeperSettings;
 use quorate_transport::security::AdminAccess;
 
 pub use self::error::ConfigError;
+pub use self::join::DefaultAccess;
 pub use self::paths::check_literal;
 pub use self::settings::Settings;
 pub use self::tls::Tls;
@@ -82,6 +84,10 @@ pub struct Config {
     pub authenticator: Authenticator,
     /// Which clients may administer the cluster.
     pub admin_access: AdminAccess,
+    /// Whether this member serves clients only while the access policy denies by default.
+    pub denies_by_default: bool,
+    /// The settings that a new member must share with this one, as lines of quorate.toml.
+    pub security_settings: Vec<String>,
     /// The path of the audit log and its maximum total size in bytes, if auditing is enabled.
     pub audit_log: Option<(PathBuf, u64)>,
     /// Whether the audit log also records reads.

@@ -198,6 +198,9 @@ pub struct Settings {
     /// Who may administer the cluster: any client (anyone), or only clients with a role (roles).
     #[arg(long, env = "QUORATE_ADMIN_ACCESS", value_enum)]
     pub admin_access: Option<AdminAccess>,
+    /// With deny, only admins may access paths for which no role has a rule. Default: allow.
+    #[arg(long, env = "QUORATE_DEFAULT_ACCESS", value_enum)]
+    pub default_access: Option<super::DefaultAccess>,
     /// Write an audit log to this file, as JSON lines. Default: disabled.
     #[arg(long, env = "QUORATE_AUDIT_LOG")]
     pub audit_log: Option<PathBuf>,
@@ -286,6 +289,7 @@ impl Settings {
             super_digest: self.super_digest.or(base.super_digest),
             super_identities: self.super_identities.or(base.super_identities),
             admin_access: self.admin_access.or(base.admin_access),
+            default_access: self.default_access.or(base.default_access),
             audit_log: self.audit_log.or(base.audit_log),
             audit_log_mb: self.audit_log_mb.or(base.audit_log_mb),
             audit_reads: self.audit_reads.or(base.audit_reads),

@@ -29,6 +29,7 @@ impl Settings {
     /// # Errors
     /// Returns [`ConfigError::Invalid`] for the first key that is missing or invalid.
     pub fn into_config(self) -> Result<Config, ConfigError> {
+        let security_settings = self.security_settings();
         let member = match self.member_id {
             Some(0) => return Err(invalid("member_id", "0 is reserved; use 1 or greater")),
             Some(id) => MemberId(id),
@@ -172,6 +173,8 @@ impl Settings {
             disk_reserve_bytes: self.disk_reserve_mb.unwrap_or(256) << 20,
             authenticator: Authenticator::new(self.super_digest.map(SecretDigest), supers),
             admin_access: self.admin_access.unwrap_or_default(),
+            denies_by_default: self.default_access == Some(super::DefaultAccess::Deny),
+            security_settings,
             audit_reads: self.audit_reads.unwrap_or(false),
             audit_log: self.audit_log.map(|path| (path, self.audit_log_mb.unwrap_or(1024).max(1) << 20)),
         })

@@ -5,6 +5,7 @@ use quorate_proto::v1;
 
 use super::{Addresses, MemberJson, MembershipJson, settings_of, start_steps};
 use crate::api::Call;
+use crate::commands::policy::security_settings;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::values::parse_member_id;
@@ -21,6 +22,7 @@ pub struct AddArguments {
 
 pub async fn run(arguments: AddArguments, context: &mut Context) -> Outcome {
     let AddArguments { id, addresses } = arguments;
+    let security = security_settings(context).await?;
     let request = v1::AddLearnerRequest {
         id,
         peer_address: addresses.peer.clone(),
@@ -36,6 +38,6 @@ pub async fn run(arguments: AddArguments, context: &mut Context) -> Outcome {
     next.push(format!(
         "When `cluster status` shows the new member as up, promote it to voter (skip this step to keep it as a non-voting observer): quorate cluster promote {id}"
     ));
-    let settings = Some(settings_of(id, &addresses, &members));
+    let settings = Some(settings_of(id, &addresses, &members) + &security);
     MembershipJson { members, settings, next }.show(context)
 }

@@ -31,7 +31,8 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
     let ReplaceArguments { old, new, allow_healthy, addresses } = arguments;
     let known = members(context).await?;
     let staying: Vec<MemberJson> = known.into_iter().filter(|member| member.id != old).collect();
-    let settings = settings_of(new, &addresses, &staying);
+    let security = crate::commands::policy::security_settings(context).await?;
+    let settings = settings_of(new, &addresses, &staying) + &security;
     // Print the instructions for starting the new member before sending the request, because the request
     // blocks until that member is running and has caught up.
     if context.output.format == Format::Table {

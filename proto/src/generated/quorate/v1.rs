@@ -497,6 +497,466 @@ impl ErrorKind {
         }
     }
 }
+/// The request for Access.GetAccessPolicy.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct GetAccessPolicyRequest {}
+/// The request for Access.SetAccessPolicy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct SetAccessPolicyRequest {
+    /// The keys to change: admin_access (anyone, roles), default_access (allow, deny) and connections (any, tls,
+    /// certificate).
+    #[prost(map = "string, string", tag = "1")]
+    pub changes: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+}
+/// The replicated access policy.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct AccessPolicyResponse {
+    /// The value of every key.
+    #[prost(map = "string, string", tag = "1")]
+    pub policy: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost::alloc::string::String,
+    >,
+    /// The responding member's security settings, as lines of quorate.toml. A new member needs the same.
+    #[prost(string, repeated, tag = "2")]
+    pub member_settings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
+}
+/// The request for Access.CheckAccess.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CheckAccessRequest {
+    /// The identity whose access is checked.
+    #[prost(message, optional, tag = "1")]
+    pub identity: ::core::option::Option<Identity>,
+    /// The path. The node does not have to exist.
+    #[prost(string, tag = "2")]
+    pub path: ::prost::alloc::string::String,
+}
+/// The response of Access.CheckAccess.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct CheckAccessResponse {
+    /// One decision for each permission.
+    #[prost(message, repeated, tag = "1")]
+    pub decisions: ::prost::alloc::vec::Vec<AccessDecision>,
+}
+/// Whether an identity has one permission on a path.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccessDecision {
+    /// `create`, `delete`, `read`, `write` or `admin`. The first two concern the node itself, not its children.
+    #[prost(string, tag = "1")]
+    pub permission: ::prost::alloc::string::String,
+    /// Whether the roles, the policy and the ACL allow it.
+    #[prost(bool, tag = "2")]
+    pub allowed: bool,
+    /// The rule, default or ACL that decides, for humans.
+    #[prost(string, tag = "3")]
+    pub reason: ::prost::alloc::string::String,
+}
+/// The request for Access.AddUser and Access.ChangePassword.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UserPasswordRequest {
+    /// The user's name: at most 64 letters, digits, `.`, `_`, `@` and `-`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The new password, of 8 to 1024 bytes.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub password: ::prost::bytes::Bytes,
+}
+/// The request for Access.RemoveUser.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RemoveUserRequest {
+    /// The user's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+}
+/// The response to a change of a user or token.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct AccountChangeResponse {
+    /// The zxid of the change.
+    #[prost(uint64, tag = "1")]
+    pub zxid: u64,
+}
+/// The request for Access.ListUsers.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListUsersRequest {}
+/// The response of Access.ListUsers.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListUsersResponse {
+    /// The users, sorted by name.
+    #[prost(message, repeated, tag = "1")]
+    pub users: ::prost::alloc::vec::Vec<UserInfo>,
+}
+/// A user, who authenticates as the identity user:NAME.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UserInfo {
+    /// The user's name.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// When the password was set, in Unix milliseconds.
+    #[prost(int64, tag = "2")]
+    pub changed_ms: i64,
+}
+/// The request for Access.CreateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateTokenRequest {
+    /// The token's name, with the same rules as a user's. Tokens may share a name, which allows rotation.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// How long the token is valid, in milliseconds: from one second to 3650 days.
+    #[prost(uint64, tag = "2")]
+    pub ttl_ms: u64,
+}
+/// The response of Access.CreateToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CreateTokenResponse {
+    /// The token's description.
+    #[prost(message, optional, tag = "1")]
+    pub info: ::core::option::Option<TokenInfo>,
+    /// The token. The cluster stores only its hash, and cannot show it again.
+    #[prost(string, tag = "2")]
+    pub token: ::prost::alloc::string::String,
+}
+/// The request for Access.RevokeToken.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RevokeTokenRequest {
+    /// The token's id.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+}
+/// The request for Access.ListTokens.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListTokensRequest {}
+/// The response of Access.ListTokens.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListTokensResponse {
+    /// The tokens, sorted by id.
+    #[prost(message, repeated, tag = "1")]
+    pub tokens: ::prost::alloc::vec::Vec<TokenInfo>,
+}
+/// A token, which authenticates as the identity token:NAME.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenInfo {
+    /// The token's id, which is not secret.
+    #[prost(string, tag = "1")]
+    pub id: ::prost::alloc::string::String,
+    /// The token's name.
+    #[prost(string, tag = "2")]
+    pub name: ::prost::alloc::string::String,
+    /// When the token expires, in Unix milliseconds.
+    #[prost(int64, tag = "3")]
+    pub expires_ms: i64,
+}
+/// The client of Access.
+pub mod access_client {
+    use crate::rpc::prelude::*;
+    /// Marker type that selects this service for [`Client`].
+    #[derive(Debug)]
+    pub enum AccessMethods {}
+    ///Manages who may access the cluster. Changes require the admin role, even if admin_access is `anyone`.
+    pub type AccessClient<T> = Client<AccessMethods, T>;
+    impl<T> Client<AccessMethods, T>
+    where
+        T: GrpcService<Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: HttpBody<Data = Bytes> + Send + 'static,
+        <T::ResponseBody as HttpBody>::Error: Into<StdError> + Send,
+    {
+        ///Returns the access policy. Requires the reader role.
+        pub async fn get_access_policy(
+            &mut self,
+            request: impl IntoRequest<super::GetAccessPolicyRequest>,
+        ) -> Result<Response<super::AccessPolicyResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "GetAccessPolicy",
+                path: "/quorate.v1.Access/GetAccessPolicy",
+            };
+            self.unary(AT, request).await
+        }
+        ///Changes some keys of the access policy. Rejects a policy that would lock the caller out.
+        pub async fn set_access_policy(
+            &mut self,
+            request: impl IntoRequest<super::SetAccessPolicyRequest>,
+        ) -> Result<Response<super::AccessPolicyResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "SetAccessPolicy",
+                path: "/quorate.v1.Access/SetAccessPolicy",
+            };
+            self.unary(AT, request).await
+        }
+        ///Explains which permissions an identity has on a path. Requires the operator role.
+        pub async fn check_access(
+            &mut self,
+            request: impl IntoRequest<super::CheckAccessRequest>,
+        ) -> Result<Response<super::CheckAccessResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "CheckAccess",
+                path: "/quorate.v1.Access/CheckAccess",
+            };
+            self.unary(AT, request).await
+        }
+        ///Adds a user.
+        pub async fn add_user(
+            &mut self,
+            request: impl IntoRequest<super::UserPasswordRequest>,
+        ) -> Result<Response<super::AccountChangeResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "AddUser",
+                path: "/quorate.v1.Access/AddUser",
+            };
+            self.unary(AT, request).await
+        }
+        ///Changes a user's password, and ends the streams that the old one opened. Users may change their own.
+        pub async fn change_password(
+            &mut self,
+            request: impl IntoRequest<super::UserPasswordRequest>,
+        ) -> Result<Response<super::AccountChangeResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "ChangePassword",
+                path: "/quorate.v1.Access/ChangePassword",
+            };
+            self.unary(AT, request).await
+        }
+        ///Removes a user, and ends the user's streams.
+        pub async fn remove_user(
+            &mut self,
+            request: impl IntoRequest<super::RemoveUserRequest>,
+        ) -> Result<Response<super::AccountChangeResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "RemoveUser",
+                path: "/quorate.v1.Access/RemoveUser",
+            };
+            self.unary(AT, request).await
+        }
+        ///Lists the users. Requires the operator role.
+        pub async fn list_users(
+            &mut self,
+            request: impl IntoRequest<super::ListUsersRequest>,
+        ) -> Result<Response<super::ListUsersResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "ListUsers",
+                path: "/quorate.v1.Access/ListUsers",
+            };
+            self.unary(AT, request).await
+        }
+        ///Creates a token.
+        pub async fn create_token(
+            &mut self,
+            request: impl IntoRequest<super::CreateTokenRequest>,
+        ) -> Result<Response<super::CreateTokenResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "CreateToken",
+                path: "/quorate.v1.Access/CreateToken",
+            };
+            self.unary(AT, request).await
+        }
+        ///Revokes a token, and ends its streams.
+        pub async fn revoke_token(
+            &mut self,
+            request: impl IntoRequest<super::RevokeTokenRequest>,
+        ) -> Result<Response<super::AccountChangeResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "RevokeToken",
+                path: "/quorate.v1.Access/RevokeToken",
+            };
+            self.unary(AT, request).await
+        }
+        ///Lists the tokens that have not expired. Requires the operator role.
+        pub async fn list_tokens(
+            &mut self,
+            request: impl IntoRequest<super::ListTokensRequest>,
+        ) -> Result<Response<super::ListTokensResponse>, Status> {
+            const AT: Path = Path {
+                service: "quorate.v1.Access",
+                method: "ListTokens",
+                path: "/quorate.v1.Access/ListTokens",
+            };
+            self.unary(AT, request).await
+        }
+    }
+}
+/// The server side of Access.
+pub mod access_server {
+    use crate::rpc::prelude::*;
+    /// The service's full name.
+    pub const SERVICE_NAME: &str = "quorate.v1.Access";
+    ///Manages who may access the cluster. Changes require the admin role, even if admin_access is `anyone`.
+    #[async_trait]
+    pub trait Access: Send + Sync + 'static {
+        ///Returns the access policy. Requires the reader role.
+        async fn get_access_policy(
+            &self,
+            request: Request<super::GetAccessPolicyRequest>,
+        ) -> Result<Response<super::AccessPolicyResponse>, Status>;
+        ///Changes some keys of the access policy. Rejects a policy that would lock the caller out.
+        async fn set_access_policy(
+            &self,
+            request: Request<super::SetAccessPolicyRequest>,
+        ) -> Result<Response<super::AccessPolicyResponse>, Status>;
+        ///Explains which permissions an identity has on a path. Requires the operator role.
+        async fn check_access(
+            &self,
+            request: Request<super::CheckAccessRequest>,
+        ) -> Result<Response<super::CheckAccessResponse>, Status>;
+        ///Adds a user.
+        async fn add_user(
+            &self,
+            request: Request<super::UserPasswordRequest>,
+        ) -> Result<Response<super::AccountChangeResponse>, Status>;
+        ///Changes a user's password, and ends the streams that the old one opened. Users may change their own.
+        async fn change_password(
+            &self,
+            request: Request<super::UserPasswordRequest>,
+        ) -> Result<Response<super::AccountChangeResponse>, Status>;
+        ///Removes a user, and ends the user's streams.
+        async fn remove_user(
+            &self,
+            request: Request<super::RemoveUserRequest>,
+        ) -> Result<Response<super::AccountChangeResponse>, Status>;
+        ///Lists the users. Requires the operator role.
+        async fn list_users(
+            &self,
+            request: Request<super::ListUsersRequest>,
+        ) -> Result<Response<super::ListUsersResponse>, Status>;
+        ///Creates a token.
+        async fn create_token(
+            &self,
+            request: Request<super::CreateTokenRequest>,
+        ) -> Result<Response<super::CreateTokenResponse>, Status>;
+        ///Revokes a token, and ends its streams.
+        async fn revoke_token(
+            &self,
+            request: Request<super::RevokeTokenRequest>,
+        ) -> Result<Response<super::AccountChangeResponse>, Status>;
+        ///Lists the tokens that have not expired. Requires the operator role.
+        async fn list_tokens(
+            &self,
+            request: Request<super::ListTokensRequest>,
+        ) -> Result<Response<super::ListTokensResponse>, Status>;
+    }
+    /// Serves an implementation of [`Access`].
+    pub type AccessServer<T> = Server<AccessMethods, T>;
+    /// The table of the service's methods.
+    #[derive(Debug)]
+    pub enum AccessMethods {}
+    impl<T: Access> Methods<T> for AccessMethods {
+        const NAME: &'static str = SERVICE_NAME;
+        fn find(path: &str) -> Option<Method<T>> {
+            Some(
+                match path {
+                    "/quorate.v1.Access/GetAccessPolicy" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .get_access_policy(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/SetAccessPolicy" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .set_access_policy(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/CheckAccess" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .check_access(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/AddUser" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service.add_user(decode(request)?).await?.map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/ChangePassword" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .change_password(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/RemoveUser" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .remove_user(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/ListUsers" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .list_users(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/CreateToken" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .create_token(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/RevokeToken" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .revoke_token(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    "/quorate.v1.Access/ListTokens" => {
+                        Method::Unary(|service, request| Box::pin(async move {
+                            Ok(
+                                service
+                                    .list_tokens(decode(request)?)
+                                    .await?
+                                    .map(Outgoing::new),
+                            )
+                        }))
+                    }
+                    _ => return None,
+                },
+            )
+        }
+    }
+}
 /// A node with all the metadata that is stored for it.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeImage {

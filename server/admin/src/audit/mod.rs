@@ -2,18 +2,20 @@
 //! command that it applies.
 //!
 //! Entries contain identities and paths, never values or secrets. Rejected requests are recorded too. `files`
-//! writes and rotates the files.
+//! writes and rotates the files, and `names` formats callers and changes of roles.
 //!
 //! Applying a command never waits for the audit log's disk. If the disk falls behind, audit entries are
 //! dropped, and a `lost` entry records how many.
 
 mod files;
+mod names;
 
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use prometheus::IntCounter;
+use quorate_core::access::Access;
 use quorate_core::acl::Identity;
 use quorate_core::bulk::BulkOperation;
 use quorate_core::command::{CloseReason, Command, Create, MultiOperation, Operation, Origin};
@@ -25,9 +27,16 @@ use quorate_core::state::{Applied, CommandOutcome, State};
 use serde::Serialize;
 
 use self::files::{LogPosition, Writer};
+use self::names::{AccessChanges, Who};
+use quorate_coordination::access::Auditor;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::ApplyObserver;
+
+/// A path that no limit has been applied to is truncated to this many bytes.
+const UNCHECKED_PATH_BYTES_MAX: usize = 4096;
+/// Only this many operations of a transaction that was not proposed are recorded.
+const REJECTED_PARTS_MAX: usize = 100;
 
 /// One line of the audit log.
 #[derive(Debug, Default, Serialize)]
@@ -42,8 +51,8 @@ struct Entry<'a> {
     index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     session: Option<String>,
-    /// The caller's authenticated identities, including its IP address.
-    who: Vec<String>,
+    #[serde(flatten)]
+    who: Who,
     what: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     path: Option<&'a str>,
@@ -53,6 +62,8 @@ struct Entry<'a> {
     /// The ids of the members that a membership change affects.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     members: Vec<u64>,
+    #[serde(flatten)]
+    access: AccessChanges,
     /// `done`, `allowed`, or the kind of the error.
     outcome: String,
 }
@@ -73,6 +84,8 @@ pub struct Audit {
     /// How many commands of the Raft log entry at `written.index` have been replayed since the restart.
     repeated: Arc<AtomicU64>,
     has_reads: bool,
+    /// The roles as of the last applied command.
+    access: Arc<Mutex<Arc<Access>>>,
 }
 
 impl Audit {
@@ -107,6 +120,7 @@ impl Audit {
             written,
             repeated: Arc::default(),
             has_reads: false,
+            access: Arc::default(),
         })
     }
 
@@ -116,6 +130,16 @@ impl Audit {
         index < self.written.index
             || index == self.written.index
                 && self.repeated.fetch_add(1, Ordering::Relaxed) < self.written.lines
+    }
+
+    /// Sets the roles against which callers are verified, and returns the previous ones.
+    pub fn set_access(&self, access: &Arc<Access>) -> Arc<Access> {
+        std::mem::replace(&mut self.access.lock().unwrap_or_else(PoisonError::into_inner), access.clone())
+    }
+
+    fn who(&self, identities: &[Identity]) -> Who {
+        let access = self.access.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        Who::of(identities, &access)
     }
 
     /// Enables the auditing of reads.
@@ -132,7 +156,7 @@ impl Audit {
     ) {
         self.writer.write(&Entry {
             time_ms: self.environment.wall_clock().0,
-            who: names(identities),
+            who: self.who(identities),
             what,
             outcome: rejection.map_or_else(|| "allowed".into(), |kind| format!("{kind:?}")),
             ..Entry::default()
@@ -149,7 +173,7 @@ impl Audit {
     ) {
         self.writer.write(&Entry {
             time_ms: self.environment.wall_clock().0,
-            who: names(identities),
+            who: self.who(identities),
             what,
             members,
             outcome: outcome(rejection),
@@ -160,6 +184,7 @@ impl Audit {
 
 impl ApplyObserver for Audit {
     fn command(&self, _member: MemberId, index: u64, state: &State, command: &Command, applied: &Applied) {
+        let before = self.set_access(state.access());
         let (zxid, rejection) = match (&applied.outcome, &command.operation) {
             (CommandOutcome::Reply(reply), _) => (Some(reply.zxid.0), reply.result.as_ref().err()),
             // A command that was rejected temporarily, for example by a quota, has no zxid.
@@ -167,14 +192,17 @@ impl ApplyObserver for Audit {
             // Any other command is a duplicate or has not taken effect yet, so it is not audited.
             _ => return,
         };
-        if let Some(entry) = entry(command, &rejection, state.time())
+        if let Some(entry) = entry(command, &rejection, state.time(), &before)
             && !self.is_already_written(index)
         {
-            self.writer.write(&Entry { zxid, index: Some(index), ..entry });
+            let access = AccessChanges::between(&before, state.access(), &applied.changes);
+            self.writer.write(&Entry { zxid, index: Some(index), access, ..entry });
         }
     }
 
-    fn entry(&self, _member: MemberId, _state: &State, _index: u64) {}
+    fn entry(&self, _member: MemberId, state: &State, _index: u64) {
+        self.set_access(state.access());
+    }
 
     fn read(
         &self,
@@ -198,7 +226,7 @@ impl ApplyObserver for Audit {
         self.writer.write(&Entry {
             time_ms: self.environment.wall_clock().0,
             session: session.map(|session| format!("{:x}", session.0)),
-            who: names(caller),
+            who: self.who(caller),
             what,
             path,
             operations,
@@ -206,6 +234,48 @@ impl ApplyObserver for Audit {
             ..Entry::default()
         });
     }
+}
+
+impl Auditor for Audit {
+    fn has_reads(&self) -> bool {
+        self.has_reads
+    }
+
+    fn request(
+        &self,
+        what: &'static str,
+        path: Option<&str>,
+        caller: &[Identity],
+        rejection: Option<ErrorKind>,
+    ) {
+        self.writer.write(&Entry {
+            time_ms: self.environment.wall_clock().0,
+            who: self.who(caller),
+            what,
+            path: path.map(shortened),
+            outcome: outcome(rejection.map(Error::from).as_ref()),
+            ..Entry::default()
+        });
+    }
+
+    fn rejected_write(&self, operation: &Operation, caller: &[Identity], rejection: &Error) {
+        // The write has passed no limit, so its size must not determine the entry's.
+        let (what, path) = describe_write(operation).unwrap_or(("refused", None));
+        let parts = parts(operation).into_iter().take(REJECTED_PARTS_MAX);
+        self.writer.write(&Entry {
+            time_ms: self.environment.wall_clock().0,
+            who: self.who(caller),
+            what,
+            path: path.map(shortened),
+            operations: parts.map(|part| Part { path: shortened(part.path), ..part }).collect(),
+            outcome: outcome(Some(rejection)),
+            ..Entry::default()
+        });
+    }
+}
+
+fn shortened(path: &str) -> &str {
+    &path[..path.floor_char_boundary(UNCHECKED_PATH_BYTES_MAX)]
 }
 
 fn outcome(rejection: Option<&Error>) -> String {
@@ -232,9 +302,9 @@ fn describe_read(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> 
     Some((what, Some(path)))
 }
 
-/// Builds the audit entry for a command, or returns `None` for routine internal commands.
-fn entry<'a>(command: &'a Command, rejection: &Option<&Error>, time: Timestamp) -> Option<Entry<'a>> {
-    let (what, path) = match &command.operation {
+/// Returns the audit action and path of a write, or `None` for routine internal commands.
+fn describe_write(operation: &Operation) -> Option<(&'static str, Option<&str>)> {
+    let (what, path) = match operation {
         Operation::Create(Create { path, .. }) => ("create", Some(path)),
         Operation::Delete { path, .. } => ("delete", Some(path)),
         Operation::DeleteRecursive { path, .. } => ("delete_recursive", Some(path)),
@@ -252,27 +322,33 @@ fn entry<'a>(command: &'a Command, rejection: &Option<&Error>, time: Timestamp) 
         Operation::Upgrade { .. } => ("upgrade", None),
         Operation::PublishConfig { .. } | Operation::DigestMark | Operation::Started { .. } => return None,
     };
+    Some((what, path.map(String::as_str)))
+}
+
+/// Builds the audit entry for a command, or returns `None` for routine internal commands.
+fn entry<'a>(
+    command: &'a Command,
+    rejection: &Option<&Error>,
+    time: Timestamp,
+    access: &Access,
+) -> Option<Entry<'a>> {
+    let (what, path) = describe_write(&command.operation)?;
     let session = match (&command.operation, &command.origin) {
         (Operation::CloseSession { session, .. } | Operation::Attach { session, .. }, _) => Some(session),
         (_, Origin::Session { session, .. }) => Some(session),
         _ => None,
     };
-    let operations = match &command.operation {
-        Operation::Multi(operations) => operations.iter().filter_map(part).collect(),
-        Operation::Bulk(write) => write.operations.iter().map(bulk_part).collect(),
-        _ => Vec::new(),
-    };
     let who = match command.origin {
-        Origin::Internal => vec!["cluster".to_owned()],
-        _ => names(&command.identities),
+        Origin::Internal => Who::cluster(),
+        _ => Who::of(&command.identities, access),
     };
     Some(Entry {
         time_ms: time.0,
         session: session.map(|session| format!("{:x}", session.0)),
         who,
         what,
-        path: path.map(String::as_str),
-        operations,
+        path,
+        operations: parts(&command.operation),
         outcome: outcome(*rejection),
         ..Entry::default()
     })
@@ -293,6 +369,14 @@ fn bulk_part(operation: &BulkOperation) -> Part<'_> {
     Part { what, path: operation.path() }
 }
 
+fn parts(operation: &Operation) -> Vec<Part<'_>> {
+    match operation {
+        Operation::Multi(operations) => operations.iter().filter_map(part).collect(),
+        Operation::Bulk(write) => write.operations.iter().map(bulk_part).collect(),
+        _ => Vec::new(),
+    }
+}
+
 /// Describes one operation of a transaction. Returns `None` for checks and guards, which change nothing.
 fn part(operation: &MultiOperation) -> Option<Part<'_>> {
     let (what, path) = match operation {
@@ -302,16 +386,6 @@ fn part(operation: &MultiOperation) -> Option<Part<'_>> {
         MultiOperation::Check { .. } | MultiOperation::Guard(_) => return None,
     };
     Some(Part { what, path })
-}
-
-/// Formats identities in ACL syntax. Omits password hashes, because they could be cracked offline.
-fn names(identities: &[Identity]) -> Vec<String> {
-    let name = |Identity { scheme, id }: &Identity| match (scheme.as_str(), id.split_once(':')) {
-        (Identity::SUPER, _) => Identity::SUPER.to_owned(),
-        ("digest", Some((user, _))) => format!("digest:{user}"),
-        _ => format!("{scheme}:{id}"),
-    };
-    identities.iter().map(name).collect()
 }
 
 #[cfg(test)]
@@ -375,7 +449,7 @@ mod tests {
         assert_eq!(outcomes, ["done", "NodeExists", "NoNode"]);
         let first = serde_json::json!({
             "time_ms": 5, "zxid": 1, "index": 1, "who": ["ip:10.0.0.9", "digest:ann"], "what": "create", "path": "/a",
-            "outcome": "done",
+            "unverified": ["digest:ann"], "outcome": "done",
         });
         assert_eq!(lines[0], first);
     }

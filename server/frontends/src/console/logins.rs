@@ -114,8 +114,8 @@ pub async fn me(principal: Principal, frontend: ConsoleFrontend) -> JsonResult<M
 /// An empty response that sets a cookie.
 type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 
-/// Logs in with a `name:password` request body. As in ZooKeeper's `digest` scheme, passwords are not checked
-/// against an account list. A wrong password logs in as a different identity, to which no ACL or role refers.
+/// Logs in with a `name:password` request body. If that is not an account's password or a token, it counts as a
+/// `digest` credential: as in ZooKeeper, a wrong password logs in as an identity to which no ACL or role refers.
 pub async fn log_in(
     principal: Principal,
     frontend: ConsoleFrontend,
@@ -125,7 +125,7 @@ pub async fn log_in(
         let message = "password login requires HTTPS or a connection from localhost; see docs/console.md";
         return Err(Error::new(ErrorKind::AuthFailed, message).into());
     }
-    let key = frontend.logins.add(principal.authenticate(&credential)?);
+    let key = frontend.logins.add(principal.authenticate(&credential).await?);
     Ok(set_cookie(&format!("{COOKIE}={key}")))
 }
 

@@ -2,13 +2,14 @@
 
 use std::future::Future;
 
-use axum::Json;
 use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Query};
 use axum::http::StatusCode;
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
+use axum::{Extension, Json};
 use futures_util::future::BoxFuture;
+use quorate_core::access::accounts::{CREDENTIAL, TOKEN, Token};
 use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
@@ -21,8 +22,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::{ConnectionInfo, ConsoleComponents, ConsoleFrontend};
+use crate::credentials::authenticate;
 use quorate_coordination::Coordinator;
-use quorate_coordination::auth::merge_identities;
+use quorate_coordination::auth::{BASIC, merge_identities, split_password};
 use quorate_discovery::Discovery;
 
 /// The authenticated caller of a request. Its identities determine what it may read and write.
@@ -120,15 +122,21 @@ impl Principal {
 
     /// Returns the caller's identities as `scheme:id`, the form that `quorate role grant` expects.
     pub fn names(&self) -> Vec<String> {
-        self.identities.iter().map(|identity| format!("{}:{}", identity.scheme, identity.id)).collect()
+        let named = self.identities.iter().filter(|identity| identity.scheme != CREDENTIAL);
+        named.map(|identity| format!("{}:{}", identity.scheme, identity.id)).collect()
     }
 
-    /// Authenticates a `name:password` credential with the `digest` scheme, and returns its identities.
+    /// Authenticates a login, which is a token or the `name:password` of an account or digest. Returns its
+    /// identities.
     ///
     /// # Errors
     /// `AuthFailed` if the credential is invalid.
-    pub fn authenticate(&self, credential: &[u8]) -> Result<Vec<Identity>, Error> {
-        self.components.authenticator.authenticate("digest", credential)
+    pub async fn authenticate(&self, credential: &[u8]) -> Result<Vec<Identity>, Error> {
+        // The login form has two fields, so a token arrives as the password of any name.
+        let password = split_password(credential).map_or(credential, |(_, password)| password);
+        let (scheme, credential) =
+            if Token::id_in(password).is_some() { (TOKEN, password) } else { (BASIC, credential) };
+        self.components.authenticator.log_in(self.coordinator(), &self.identities, scheme, credential).await
     }
 }
 
@@ -155,7 +163,7 @@ impl ApiRequest {
     /// Runs a handler that takes the caller and the parsed query string.
     pub fn handle<T, F, A>(self, handler: impl FnOnce(Principal, T) -> F + Send + 'static) -> ResponseFuture
     where
-        T: DeserializeOwned,
+        T: DeserializeOwned + Send + 'static,
         F: Future<Output = Result<A, ApiError>> + Send + 'static,
         A: IntoResponse,
     {
@@ -168,32 +176,65 @@ impl ApiRequest {
         handler: impl FnOnce(Principal, T, Bytes) -> F + Send + 'static,
     ) -> ResponseFuture
     where
-        T: DeserializeOwned,
+        T: DeserializeOwned + Send + 'static,
         F: Future<Output = Result<A, ApiError>> + Send + 'static,
         A: IntoResponse,
     {
-        let principal = self.principal();
-        let query = Query::try_from_uri(&self.head.uri);
+        let ApiRequest { frontend, head, body } = self;
+        let query = Query::<T>::try_from_uri(&head.uri);
         let query = query.map_err(|error| Error::new(ErrorKind::BadArguments, error.body_text()));
-        let response = match (principal, query) {
-            (Ok(principal), Ok(Query(query))) => handler(principal, query, self.body),
-            (Err(error), _) | (_, Err(error)) => return Box::pin(async { ApiError(error).into_response() }),
-        };
-        // The handler owns its arguments, so the future borrows nothing from the request.
-        Box::pin(async { response.await.into_response() })
+        let run: Handler = Box::new(move |principal| match query {
+            Ok(Query(query)) => {
+                let response = handler(principal, query, body);
+                Box::pin(async { response.await.into_response() })
+            }
+            Err(error) => Box::pin(async { ApiError(error).into_response() }),
+        });
+        Box::pin(authenticate_and_run(frontend, head, run))
     }
+}
 
-    fn principal(&self) -> Result<Principal, Error> {
-        let Some(components) = self.frontend.components.get().cloned() else {
+/// A route's handler, with its arguments other than the caller.
+type Handler = Box<dyn FnOnce(Principal) -> ResponseFuture + Send>;
+
+/// Runs a handler as the request's caller, and audits it if it is a read.
+async fn authenticate_and_run(frontend: ConsoleFrontend, head: Parts, run: Handler) -> Response {
+    let principal = match Principal::of(&frontend, &head).await {
+        Ok(principal) => principal,
+        Err(error) => return ApiError(error).into_response(),
+    };
+    let (coordinator, identities) = (principal.coordinator().clone(), principal.identities.clone());
+    let response = run(principal).await;
+    if head.method.is_safe() {
+        let route = head.uri.path_and_query().map_or("", |route| route.as_str());
+        coordinator.audit_read(
+            "console",
+            route,
+            &identities,
+            response.extensions().get::<ErrorKind>().copied(),
+        );
+    }
+    response
+}
+
+impl Principal {
+    async fn of(frontend: &ConsoleFrontend, head: &Parts) -> Result<Principal, Error> {
+        let Some(components) = frontend.components.get().cloned() else {
             let message =
-                format!("this member is not part of its cluster yet: {}", self.frontend.switch.waits_for());
+                format!("this member is not part of its cluster yet: {}", frontend.switch.waits_for());
             return Err(Error::new(ErrorKind::Unavailable, message));
         };
-        let connection = self.head.extensions.get::<ConnectInfo<ConnectionInfo>>();
+        let connection = head.extensions.get::<ConnectInfo<ConnectionInfo>>();
         let ConnectionInfo { caller, is_secure } =
             connection.map(|ConnectInfo(connection)| connection.clone()).unwrap_or_default();
-        let mut identities = components.authenticator.connection_identities(&caller);
-        merge_identities(&mut identities, &self.frontend.logins.of(&self.head.headers))?;
+        let coordinator = &components.backend.coordinator;
+        let mut identities =
+            authenticate(&components.authenticator, coordinator, &caller, &head.headers).await?;
+        let login = frontend.logins.of(&head.headers);
+        // A revoked login counts as logged out, so that the user can log in again.
+        if coordinator.check_credentials(&login).is_ok() {
+            merge_identities(&mut identities, &login)?;
+        }
         Ok(Principal { components, identities, is_secure })
     }
 }
@@ -248,7 +289,8 @@ impl IntoResponse for ApiError {
             }
             (_, detail) => detail,
         };
-        (status, Json(ErrorJson { code: name_of(code(error.kind)), message })).into_response()
+        (status, Extension(error.kind), Json(ErrorJson { code: name_of(code(error.kind)), message }))
+            .into_response()
     }
 }
 

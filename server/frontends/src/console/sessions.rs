@@ -139,7 +139,11 @@ fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
 
 /// Returns an identity's display name.
 fn display_name(identity: &Identity) -> String {
-    if identity.scheme == Identity::SUPER { "superuser".into() } else { identity.user().into() }
+    match identity.scheme.as_str() {
+        Identity::SUPER => "superuser".into(),
+        "digest" => quorate_core::acl::digest_user(&identity.id).unwrap_or("(malformed)").into(),
+        _ => identity.id.clone(),
+    }
 }
 
 fn parse(field: &str, id: &str) -> Result<SessionId, Error> {

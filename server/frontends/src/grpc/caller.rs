@@ -1,19 +1,17 @@
 //! Code shared by all gRPC services: authenticating callers and converting errors to a gRPC status.
 
-use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_core::access::accounts::USER;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_proto::convert::{status_from_error, status_with_code};
 use quorate_proto::v1;
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Request, Status};
 
+use super::authorization::CallIdentities;
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{self, Authenticator};
 use quorate_discovery::Discovery;
 use quorate_transport::security::socket::Caller;
-
-const BASIC: &[u8] = b"Basic ";
 
 /// The components that every gRPC service needs to authenticate a caller and serve its requests. Cheap to
 /// clone.
@@ -32,74 +30,93 @@ impl ServiceContext {
         ServiceContext { coordinator: discovery.coordinator().clone(), discovery, authenticator }
     }
 
-    /// Verifies a credential and returns the identities that it establishes.
-    pub fn authenticate(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
-        self.authenticator.authenticate(scheme, credential)
-    }
-
-    /// Returns all identities of a caller: those from its address, its client certificate and `credentials`.
+    /// Verifies a credential of a session, whose identities so far are `known`. Returns the identities that it
+    /// establishes.
     ///
     /// # Errors
-    /// `AuthFailed` for an invalid credential, `TooLarge` for too many credentials.
-    pub fn identities(
+    /// The same as [`Authenticator::log_in`].
+    pub async fn authenticate(
         &self,
-        caller: &Caller,
-        credentials: &[v1::Credential],
+        known: &[Identity],
+        scheme: &str,
+        credential: &[u8],
     ) -> Result<Vec<Identity>, Error> {
-        let mut identities = self.authenticator.connection_identities(caller);
-        auth::check_count("credentials", credentials.len())?;
-        for credential in credentials {
-            auth::merge_identities(
-                &mut identities,
-                &self.authenticate(&credential.scheme, &credential.credential)?,
-            )?;
-        }
-        Ok(identities)
+        Box::pin(self.authenticator.log_in(&self.coordinator, known, scheme, credential)).await
     }
 
-    /// Authenticates a unary request from its headers and the credentials in its message. Returns the message
-    /// and the caller's identities.
+    /// Adds the identities that a session's `credentials` establish to `known`.
+    ///
+    /// # Errors
+    /// The same as [`Authenticator::log_in`], and `TooLarge` for too many credentials.
+    pub async fn log_in(
+        &self,
+        mut known: Vec<Identity>,
+        credentials: &[v1::Credential],
+    ) -> Result<Vec<Identity>, Error> {
+        auth::check_count("credentials", credentials.len())?;
+        for v1::Credential { scheme, credential } in credentials {
+            let added = self.authenticate(&known, scheme, credential).await?;
+            auth::merge_identities(&mut known, &added)?;
+        }
+        Ok(known)
+    }
+
+    /// Returns the identities that a request has from its connection and its headers.
+    pub fn identities_of<M>(&self, request: &Request<M>) -> Vec<Identity> {
+        match request.extensions().get::<CallIdentities>() {
+            Some(call) => call.get(),
+            None => self.authenticator.connection_identities(&caller_of(request)),
+        }
+    }
+
+    /// Returns the identities of a caller that has authenticated as `identity` alone.
+    pub fn with_superuser(&self, identity: Identity) -> Vec<Identity> {
+        self.authenticator.with_superuser(identity)
+    }
+
+    /// Authenticates a request from its connection, its headers and the credentials in its message. Returns the
+    /// message and the caller's identities.
     pub fn open<M>(
         &self,
         request: Request<M>,
         credentials: impl FnOnce(&M) -> &[v1::Credential],
     ) -> Result<(M, Vec<Identity>), Status> {
-        let caller = caller_of(&request);
-        let mut presented = header_credentials(request.metadata()).map_err(to_status)?;
-        let message = request.into_inner();
-        presented.extend_from_slice(credentials(&message));
-        let identities = self.identities(&caller, &presented).map_err(to_status)?;
-        Ok((message, identities))
+        let mut identities = self.identities_of(&request);
+        self.add_credentials(&mut identities, credentials(request.get_ref())).map_err(to_status)?;
+        if let Some(call) = request.extensions().get::<CallIdentities>() {
+            call.complete(&identities);
+        }
+        Ok((request.into_inner(), identities))
+    }
+
+    fn add_credentials(
+        &self,
+        known: &mut Vec<Identity>,
+        credentials: &[v1::Credential],
+    ) -> Result<(), Error> {
+        auth::check_count("credentials", credentials.len())?;
+        for v1::Credential { scheme, credential } in credentials {
+            if scheme != USER {
+                let added = self.authenticator.log_in_now(&self.coordinator, known, scheme, credential)?;
+                auth::merge_identities(known, &added)?;
+                continue;
+            }
+            // Verifying a password is slow, so it happens before a call is dispatched, when only the headers
+            // have been read.
+            let name = auth::split_password(credential).map(|(name, _)| name);
+            if !known.iter().any(|identity| identity.scheme == USER && Some(identity.id.as_str()) == name) {
+                let detail =
+                    "credentials: send a user's password in the header `authorization: Password BASE64`";
+                return Err(Error::new(ErrorKind::AuthFailed, detail));
+            }
+        }
+        Ok(())
     }
 }
 
 /// Returns the connection details (address and certificate) of the client that sent `request`.
 pub fn caller_of<M>(request: &Request<M>) -> Caller {
     request.extensions().get::<Caller>().cloned().unwrap_or_default()
-}
-
-/// Extracts user names and passwords from `authorization: Basic …` headers. Other schemes are ignored,
-/// because they may be meant for a proxy.
-///
-/// # Errors
-/// `AuthFailed` if a header is not valid base64.
-pub fn header_credentials(headers: &MetadataMap) -> Result<Vec<v1::Credential>, Error> {
-    let mut credentials = Vec::new();
-    for value in headers.get_all("authorization") {
-        let value = value.as_bytes();
-        let Some((scheme, encoded)) = value.split_at_checked(BASIC.len()) else { continue };
-        if !scheme.eq_ignore_ascii_case(BASIC) {
-            continue;
-        }
-        let credential = BASE64_STANDARD.decode(encoded.trim_ascii()).map_err(|_| {
-            Error::new(
-                ErrorKind::AuthFailed,
-                "invalid authorization header: `Basic` must be followed by USER:PASSWORD in base64",
-            )
-        })?;
-        credentials.push(v1::Credential { scheme: "digest".into(), credential: credential.into() });
-    }
-    Ok(credentials)
 }
 
 /// Converts an error to a gRPC status that carries Quorate's error details.

@@ -8,6 +8,7 @@
 //! - [`links`]: links to other clusters;
 //! - [`bulk`]: nodes together with their metadata, for restores and imports;
 //! - [`cluster`]: membership, digests, snapshots and sessions;
+//! - [`access`]: the access policy, users and tokens; `authorization`: ends streams whose access is revoked;
 //! - `stale_streams`: ends streams while this member is stale;
 //! - [`request_metrics`]: counts all calls;
 //! - [`startup`]: rejects calls until the member has joined its cluster;
@@ -15,6 +16,8 @@
 //!
 //! The services only translate requests. The [`Backend`] executes them.
 
+pub mod access;
+mod authorization;
 pub mod bulk;
 pub mod caller;
 pub mod cluster;
@@ -112,6 +115,7 @@ pub async fn serve(
     report_health(&health, ServingStatus::NotServing).await;
     let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.readiness()));
     let counting = RequestMetricsLayer::new(coordinator.metrics());
+    let authorize = authorization::Authorize::new(coordinator.clone(), authenticator.clone());
     let context = ServiceContext::new(backend.discovery.clone(), authenticator);
     let reflection = || {
         tonic_reflection::server::Builder::configure()
@@ -154,6 +158,10 @@ pub async fn serve(
         .add_service(OutboundPoliciesServer::new(linkerd).max_decoding_message_size(MESSAGE_BYTES_MAX))
         .add_service(limited!(ExternalScalerServer, ScalerService::new(context.clone())))
         .add_service(limited!(
+            v1::access_server::AccessServer,
+            access::AccessService::new(context.clone(), administration.clone())
+        ))
+        .add_service(limited!(
             v1::links_server::LinksServer,
             links::LinksService::new(context.clone(), backend.clone(), administration.clone())
         ))
@@ -168,6 +176,7 @@ pub async fn serve(
         .layer(counting)
         .layer(link_guard::ConfineLinks)
         .layer(EndStaleStreams::new(coordinator.clone()))
+        .layer(authorize)
         .layer(MapRequestLayer::new(large_requests::enable_bypass))
         .layer(MapResponseLayer::new(large_responses::enable_bypass));
     // A client may keep retrying on the same connection forever, for example behind a load balancer. To make

@@ -19,7 +19,7 @@ use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_wr
 use quorate_proto::v1;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::caller::{ServiceContext, caller_of, header_credentials, to_status};
+use super::caller::{ServiceContext, to_status};
 use super::large_requests::Requests;
 use super::large_responses::streaming;
 use crate::administration::Administration;
@@ -56,8 +56,7 @@ impl v1::session_server::Session for SessionService {
     type OpenStream = Frames;
 
     async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
-        let caller = caller_of(&request);
-        let in_headers = header_credentials(request.metadata());
+        let known = self.context.identities_of(&request);
         let mut incoming = Requests::of(request);
         let Some(first) = incoming.message().await? else {
             return Err(Status::invalid_argument(
@@ -70,8 +69,7 @@ impl v1::session_server::Session for SessionService {
             ));
         };
         let attached = async {
-            let identities =
-                self.context.identities(&caller, &[in_headers?, connect_request.credentials].concat())?;
+            let identities = self.context.log_in(known, &connect_request.credentials).await?;
             let resume = match connect_request.resume {
                 None => None,
                 Some(resume) => Some((
@@ -184,7 +182,7 @@ impl Reader {
             self.context.coordinator.heartbeat(self.session, self.epoch, heartbeat.sequence);
         }
         for request in requests {
-            let Some(mut incoming) = self.decode(request) else { continue };
+            let Some(mut incoming) = self.decode(request).await else { continue };
             if let Incoming::Read { xid, request: ReadRequest::Sessions, .. } = incoming
                 && let Err(error) = Box::pin(self.authorise_operator()).await
             {
@@ -203,7 +201,7 @@ impl Reader {
             .await
     }
 
-    fn decode(&mut self, request: v1::Request) -> Option<Incoming> {
+    async fn decode(&mut self, request: v1::Request) -> Option<Incoming> {
         let (xid, number) = (request.xid, request.write_number);
         let acknowledged = WriteNumber(self.acknowledged);
         let operations = match &request.operation {
@@ -223,7 +221,7 @@ impl Reader {
                 Some(Incoming::Read { xid, request, consistency })
             }
             Ok(SessionRequest::Auth { xid, scheme, credential }) => {
-                match self.context.authenticate(&scheme, &credential) {
+                match self.context.authenticate(&self.identities, &scheme, &credential).await {
                     Ok(identities) => Some(match merge_identities(&mut self.identities, &identities) {
                         Ok(()) => Incoming::Identified { xid, identities },
                         Err(error) => Incoming::Rejected { xid, error },

@@ -13,6 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 use http::{Request, Response};
 use http_body::Frame;
+use quorate_core::error::Error;
 use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
@@ -20,7 +21,6 @@ use tower::{Layer, Service};
 use super::caller::to_status;
 use super::request_metrics::methods;
 use quorate_coordination::Coordinator;
-use quorate_coordination::serving::StaleReason;
 
 /// Streaming methods that are not ended on a stale member: health watches, reflection, and finite responses
 /// whose consistency the caller chooses. Session streams are exempt too, because the coordinator itself ends
@@ -88,16 +88,21 @@ where
             if let Err(error) = coordinator.ensure_serving().await {
                 return Ok(to_status(error).into_http());
             }
-            let stale = Some(async move { coordinator.until_stale().await }.boxed());
-            Ok(response.await?.map(|body| Body::new(GuardedBody { body, stale })))
+            let stale = async move { Error::from(coordinator.until_stale().await) }.boxed();
+            Ok(response.await?.map(|body| end_when(body, stale)))
         }))
     }
 }
 
+/// Returns a response body that ends with an error status as soon as `end` resolves.
+pub(super) fn end_when(body: Body, end: BoxFuture<'static, Error>) -> Body {
+    Body::new(GuardedBody { body, end: Some(end) })
+}
+
 struct GuardedBody {
     body: Body,
-    /// Resolves when the member becomes stale. `None` once the stream has been ended.
-    stale: Option<BoxFuture<'static, StaleReason>>,
+    /// `None` once the stream has been ended.
+    end: Option<BoxFuture<'static, Error>>,
 }
 
 impl http_body::Body for GuardedBody {
@@ -108,15 +113,15 @@ impl http_body::Body for GuardedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let Some(stale) = &mut self.stale else { return Poll::Ready(None) };
+        let Some(end) = &mut self.end else { return Poll::Ready(None) };
         // tonic never splits a message across body frames, so ending the stream after any frame cannot
         // truncate a message.
-        let Poll::Ready(reason) = stale.poll_unpin(context) else {
+        let Poll::Ready(reason) = end.poll_unpin(context) else {
             return Pin::new(&mut self.body).poll_frame(context);
         };
-        (self.stale, self.body) = (None, Body::empty());
+        (self.end, self.body) = (None, Body::empty());
         let mut trailers = http::HeaderMap::new();
-        let added = to_status(quorate_core::error::Error::from(reason)).add_header(&mut trailers);
+        let added = to_status(reason).add_header(&mut trailers);
         Poll::Ready(Some(added.map(|()| Frame::trailers(trailers))))
     }
 

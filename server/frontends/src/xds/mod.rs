@@ -27,7 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use self::clients::Clients;
 use self::stream::{Delta, StateOfTheWorld, Variant, XdsStream};
-use crate::grpc::caller::{ServiceContext, caller_of, header_credentials, to_status};
+use crate::grpc::caller::{ServiceContext, caller_of, to_status};
 use crate::grpc::large_responses::{Streamed, streaming};
 
 /// The Aggregated Discovery Service (ADS). Cheap to clone.
@@ -48,8 +48,7 @@ impl XdsService {
         request: Request<Streaming<V::Request>>,
     ) -> Result<Response<Streamed<V::Response>>, Status> {
         let caller = caller_of(&request);
-        let presented = header_credentials(request.metadata()).map_err(to_status)?;
-        let identities = self.context.identities(&caller, &presented).map_err(to_status)?;
+        let identities = self.context.identities_of(&request);
         let discovery = self.context.discovery.clone();
         // Catch up with the leader first, or fail. A lagging member could report a service as having no
         // instances, and the client would then stop sending traffic to it.

@@ -401,7 +401,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
     }
 
     async fn authenticate(&mut self, xid: i32, scheme: &str, credential: &[u8]) -> bool {
-        let authenticated = self.frontend.authenticate(&mut self.identities, scheme, credential);
+        let authenticated = self.frontend.authenticate(&mut self.identities, scheme, credential).await;
         let (is_last, since) = (authenticated.is_err(), Instant::now());
         self.push_pending(PendingRequest {
             xid,

@@ -111,7 +111,7 @@ impl ZooKeeperFrontend {
 
     /// Handles an `auth` request: returns the identities that the credential establishes, and adds new ones
     /// to `known`.
-    fn authenticate(
+    async fn authenticate(
         &self,
         known: &mut Vec<Identity>,
         scheme: &str,
@@ -121,7 +121,8 @@ impl ZooKeeperFrontend {
             // The `ip` identity comes from the connection, so the credential is ignored.
             return Ok(known.iter().filter(|identity| identity.scheme == "ip").cloned().collect());
         }
-        let authenticated = self.authenticator.authenticate(scheme, credential)?;
+        let authenticated =
+            Box::pin(self.authenticator.log_in(&self.coordinator, known, scheme, credential)).await?;
         // ZooKeeper clients expect `AuthFailed` for every failed `auth` request.
         merge_identities(known, &authenticated)
             .map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;
@@ -185,7 +186,11 @@ async fn serve_connection(
     address: SocketAddr,
     identities: Vec<Identity>,
 ) {
-    connection::serve(frontend, reader, writer, address, identities).await;
+    tokio::select! {
+        biased;
+        _ = crate::credentials::until_forbidden(&frontend.coordinator, frontend.is_encrypted, &identities) => {}
+        () = connection::serve(frontend, reader, writer, address, identities) => {}
+    }
 }
 
 /// Tracks the open ZooKeeper connections, for the per-address limit and the four-letter commands.

@@ -125,7 +125,7 @@ impl ReadOnlySession {
                 return true;
             }
             DecodedRequest::Auth { scheme, credential } => {
-                let result = self.frontend.authenticate(&mut self.identities, &scheme, &credential);
+                let result = self.frontend.authenticate(&mut self.identities, &scheme, &credential).await;
                 let result = result.map(|_| ReadResult::Watch);
                 put_read(out, (xid, 0), &ResponseType::Empty, &result);
                 return result.is_ok();
@@ -146,6 +146,7 @@ impl ReadOnlySession {
     }
 
     async fn read(&self, request: &ReadRequest) -> Result<ReadResult, Error> {
+        self.frontend.coordinator.check_credentials(&self.identities)?;
         match request {
             ReadRequest::Sync { .. } => Err(no_quorum()),
             ReadRequest::WhoAmI => Ok(ReadResult::Identities(self.identities.clone())),

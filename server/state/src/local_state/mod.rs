@@ -14,6 +14,7 @@
 //! [`subscribers`] tracks waiting clients, and [`watches`] serves reads and fires watches.
 //! `quorate_consensus` replicates the commands, which `quorate_coordination` builds from requests.
 
+mod revocation;
 mod subscribers;
 mod watches;
 

@@ -20,6 +20,8 @@ use super::validity::Validity;
 /// The remote end of a connection. It is attached to every request on that connection.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
+    /// Whether the connection uses TLS.
+    pub is_encrypted: bool,
     /// The remote address, if known.
     pub address: Option<SocketAddr>,
     /// The identities that the connection has authenticated, normally by its certificate.
@@ -59,7 +61,7 @@ enum Stream {
 impl Socket {
     /// Wraps a plaintext connection.
     pub fn plain(stream: TcpStream, address: Option<SocketAddr>) -> Socket {
-        let caller = Caller { address, authenticated: Arc::default() };
+        let caller = Caller { address, ..Caller::default() };
         Socket {
             stream: Stream::Plain(stream),
             caller,
@@ -88,7 +90,7 @@ impl Socket {
         let validity = (!chain.is_empty()).then(|| Box::new(Validity::new(remote, chain, trust)));
         Socket {
             stream: Stream::Tls(Box::new(stream)),
-            caller: Caller { address, authenticated },
+            caller: Caller { address, authenticated, is_encrypted: true },
             lacks_tls: false,
             permit: None,
             validity,
@@ -99,7 +101,7 @@ impl Socket {
     /// Wraps a connection to the admin socket, whose caller is the superuser.
     pub fn of_superuser(stream: UnixStream) -> Socket {
         let authenticated = [Identity::superuser()].into();
-        let caller = Caller { address: None, authenticated };
+        let caller = Caller { authenticated, ..Caller::default() };
         Socket {
             stream: Stream::Local(stream),
             caller,

@@ -1,0 +1,106 @@
+//! `quorate policy`: shows and changes the cluster's access policy.
+
+use std::collections::BTreeMap;
+
+use clap::{Args, Subcommand};
+use quorate_proto::v1;
+use serde::Serialize;
+use tonic::Code;
+
+use crate::api::Call;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::human::line;
+use crate::output::table::{Cell, Table};
+
+/// Show or change the access policy, which applies to all members.
+///
+/// Each member enforces the stricter of the policy and its own configuration.
+#[derive(Args, Debug)]
+pub struct PolicyArguments {
+    #[command(subcommand)]
+    command: PolicyCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum PolicyCommand {
+    /// Show the policy.
+    Show,
+    /// Change the policy. Omitted keys are unchanged.
+    Set(Changes),
+}
+
+#[derive(Args, Debug)]
+#[group(required = true, multiple = true)]
+struct Changes {
+    /// Who may administer the cluster: any client, or only clients with a role.
+    #[arg(long, value_parser = ["anyone", "roles"])]
+    admin_access: Option<String>,
+    /// Whether clients may access paths for which no role has a rule. deny implies --admin-access roles.
+    #[arg(long, value_parser = ["allow", "deny"])]
+    default_access: Option<String>,
+    /// What a client's connection needs: nothing, TLS, or TLS with a client certificate.
+    #[arg(long, value_parser = ["any", "tls", "certificate"])]
+    connections: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct PolicyJson {
+    policy: BTreeMap<String, String>,
+}
+
+pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
+    let response = match arguments.command {
+        PolicyCommand::Show => {
+            let request = v1::GetAccessPolicyRequest {};
+            context.api.access(Call::Read, async |client| client.get_access_policy(request).await).await?
+        }
+        PolicyCommand::Set(Changes { admin_access, default_access, connections }) => {
+            let changes = [
+                ("admin_access", admin_access),
+                ("default_access", default_access),
+                ("connections", connections),
+            ];
+            let changes = changes.into_iter().filter_map(|(key, value)| Some((key.to_owned(), value?)));
+            let request = v1::SetAccessPolicyRequest { changes: changes.collect() };
+            context
+                .api
+                .access(Call::IdempotentWrite, async |client| client.set_access_policy(request.clone()).await)
+                .await?
+        }
+    };
+    let document = PolicyJson { policy: response.into_inner().policy.into_iter().collect() };
+    context.output.show(&document, |style| {
+        let facts: Vec<_> =
+            document.policy.iter().map(|(key, value)| (key.as_str(), Cell::text(value))).collect();
+        Table::facts(style, &facts)
+    })
+}
+
+/// Returns whether the policy is known to deny by default.
+pub(super) async fn denies_by_default(context: &mut Context) -> bool {
+    fetch(context)
+        .await
+        .is_ok_and(|known| known.policy.get("default_access").is_some_and(|value| value == "deny"))
+}
+
+/// Returns a member's security settings for a new member's quorate.toml, each after a line feed.
+pub(super) async fn security_settings(context: &mut Context) -> Outcome<String> {
+    match fetch(context).await {
+        Ok(known) => Ok(known.member_settings.iter().map(|setting| format!("\n{}", line(setting))).collect()),
+        // The membership change is rejected too, and its error names the role that it needs.
+        Err(Failure::Message { kind: "no_auth", .. }) => Ok(String::new()),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Fetches the policy. Members of releases before 0.3.0 have none.
+async fn fetch(context: &mut Context) -> Outcome<v1::AccessPolicyResponse> {
+    let fetched = context.api.access(Call::Read, async |client| {
+        match client.get_access_policy(v1::GetAccessPolicyRequest {}).await {
+            Err(status) if status.code() == Code::Unimplemented => Ok(v1::AccessPolicyResponse::default()),
+            response => response.map(tonic::Response::into_inner),
+        }
+    });
+    fetched.await
+}

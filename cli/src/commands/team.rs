@@ -1,0 +1,135 @@
+//! `quorate team`: sets up everything that one team of a shared cluster needs.
+
+use clap::{Args, Subcommand};
+use quorate_core::acl::{AclEntry, Identity, Permissions};
+use quorate_core::registry::names::check_label;
+use quorate_core::registry::{configuration, layout};
+use quorate_core::roles::{Line, Role};
+use quorate_core::znode::CreateMode;
+use serde::Serialize;
+
+use super::create::{create, create_parents};
+use super::policy::denies_by_default;
+use super::quota::{Amount, SetArguments, amount, limit};
+use super::role::{add_lines, identity};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::table::{Cell, Table};
+
+/// The parent of the demand reports for each namespace's services.
+const DEMAND: &str = "/quorate/demand";
+
+/// Set up the teams of a shared cluster.
+#[derive(Args, Debug)]
+pub struct TeamArguments {
+    #[command(subcommand)]
+    command: TeamCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum TeamCommand {
+    /// Give a team a role, a subtree, a service namespace, a configuration prefix and quotas.
+    ///
+    /// Running the command again adds members and sets all quotas again. Use `quorate role` and `quorate quota`
+    /// for other changes.
+    Create(CreateArguments),
+}
+
+#[derive(Args, Debug)]
+struct CreateArguments {
+    /// Name of the team, its role and its service namespace. Its configuration values are named NAME.*.
+    #[arg(value_parser = team_name)]
+    name: String,
+    /// Identities of the team's members, as for `role grant`.
+    #[arg(value_name = "SCHEME:ID", value_parser = identity)]
+    members: Vec<Identity>,
+    /// Root of the team's subtree. Default: /apps/NAME.
+    #[arg(long, value_parser = subtree)]
+    path: Option<String>,
+    /// Maximum number of nodes. Each quota applies to the subtree and to the namespace separately.
+    #[arg(long, value_name = "NUMBER", default_value = "100000", value_parser = amount)]
+    nodes: Amount,
+    /// Maximum total size of node data.
+    #[arg(long, value_name = "SIZE", default_value = "64MiB", value_parser = amount)]
+    bytes: Amount,
+    /// Maximum number of sessions with ephemeral nodes.
+    #[arg(long, value_name = "NUMBER", default_value = "10000", value_parser = amount)]
+    sessions: Amount,
+    /// Maximum number of watches per member.
+    #[arg(long, value_name = "NUMBER", default_value = "100000", value_parser = amount)]
+    watches: Amount,
+    /// Maximum number of writes per second.
+    #[arg(long, value_name = "NUMBER", default_value = "1000", value_parser = amount)]
+    writes: Amount,
+}
+
+fn team_name(text: &str) -> Result<String, String> {
+    check_label("name", text).map_err(|error| error.detail)?;
+    match Role::ALL.map(Role::name).contains(&text) {
+        true => Err(format!("{text} is a built-in role")),
+        false => Ok(text.into()),
+    }
+}
+
+fn subtree(text: &str) -> Result<String, String> {
+    quorate_core::path::validate(text).map_err(|error| error.detail)?;
+    match matches!(text.split('/').nth(1), Some("" | "quorate" | "zookeeper")) || text.contains('*') {
+        true => Err("must not be /, lie in /quorate or /zookeeper, or contain *".into()),
+        false => Ok(text.into()),
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct TeamJson {
+    role: String,
+    path: String,
+    namespace: String,
+    configuration_prefix: String,
+}
+
+pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
+    let TeamCommand::Create(CreateArguments { name, members, path, nodes, bytes, sessions, watches, writes }) =
+        arguments.command;
+    let path = path.unwrap_or_else(|| format!("/apps/{name}"));
+    let subtrees = [path.clone(), format!("{}/{name}", layout::ROOT), format!("{DEMAND}/{name}")];
+    let values = format!("{}/{name}.*", configuration::ROOT);
+    // The team cannot create the parents that it shares with other teams. Create the nodes before the rules,
+    // which exclude the admin too.
+    for node in subtrees.iter().map(String::as_str).chain([configuration::ROOT]) {
+        let created = match create_parents(context, node).await {
+            Ok(()) => create(context, node, None, CreateMode::Persistent, AclEntry::open()).await.map(drop),
+            failed => failed,
+        };
+        match created {
+            // A rule may already cover the node. If the caller is no admin, writing the role fails below.
+            Ok(()) | Err(Failure::Message { kind: "node_exists" | "no_auth", .. }) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    let rules = subtrees
+        .iter()
+        .chain([&values])
+        .map(|path| Line::Allows { permissions: Permissions::ALL, path: path.clone() });
+    let lines: Vec<Line> = members.into_iter().map(Line::Holder).chain(rules).collect();
+    add_lines(context, &name, &lines).await?;
+    for path in subtrees {
+        let [nodes, bytes, sessions, watches, writes] = [nodes, bytes, sessions, watches, writes].map(Some);
+        limit(context, &SetArguments { path, nodes, bytes, sessions, watches, writes }).await?;
+    }
+    if !denies_by_default(context).await {
+        context.output.warn(
+            "teams can still interfere through the nodes that they share; to prevent that: quorate policy set --default-access deny",
+        );
+    }
+    let document =
+        TeamJson { role: name.clone(), path, configuration_prefix: format!("{name}."), namespace: name };
+    context.output.show(&document, |style| {
+        let facts = [
+            ("role", Cell::text(&document.role)),
+            ("subtree", Cell::text(&document.path)),
+            ("services", Cell::text(format!("{}/*", document.namespace))),
+            ("configuration", Cell::text(format!("{}*", document.configuration_prefix))),
+        ];
+        Table::facts(style, &facts)
+    })
+}

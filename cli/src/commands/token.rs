@@ -1,0 +1,132 @@
+//! `quorate token`: manages bearer tokens.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use quorate_core::access::accounts::Token;
+use quorate_core::id::Timestamp;
+use quorate_proto::v1;
+use serde::Serialize;
+
+use super::user::account_name;
+use crate::api::Call;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::human::instant;
+use crate::output::style::Style;
+use crate::output::table::{Cell, Table};
+use crate::values::parse_duration;
+
+/// Manage bearer tokens, for clients without certificates.
+///
+/// A client authenticates with --auth token:TOKEN or the header `authorization: Bearer TOKEN`, and is
+/// token:NAME in roles and ACLs.
+#[derive(Args, Debug)]
+pub struct TokenArguments {
+    #[command(subcommand)]
+    command: TokenCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum TokenCommand {
+    /// List the tokens that have not expired.
+    List,
+    /// Create a token and print it. It cannot be shown again.
+    Create {
+        /// Name of the token. To rotate a token, create another one with the same name.
+        #[arg(value_parser = account_name)]
+        name: String,
+        /// How long the token is valid.
+        #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_duration)]
+        ttl: Duration,
+    },
+    /// Revoke tokens, and disconnect their clients.
+    Revoke {
+        /// A token, its id, or a name to revoke all tokens with that name.
+        #[arg(value_name = "ID|NAME")]
+        token: String,
+    },
+}
+
+#[derive(Debug, Serialize)]
+struct TokensJson {
+    tokens: Vec<TokenJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct TokenJson {
+    id: String,
+    name: String,
+    expires_ms: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    token: Option<String>,
+}
+
+impl From<v1::TokenInfo> for TokenJson {
+    fn from(v1::TokenInfo { id, name, expires_ms }: v1::TokenInfo) -> TokenJson {
+        TokenJson { id, name, expires_ms, token: None }
+    }
+}
+
+pub async fn run(arguments: TokenArguments, context: &mut Context) -> Outcome {
+    match arguments.command {
+        TokenCommand::List => {
+            let document = TokensJson { tokens: list(context).await? };
+            context.output.show(&document, |style| table(style, &document.tokens))
+        }
+        TokenCommand::Create { name, ttl } => {
+            let request =
+                v1::CreateTokenRequest { name, ttl_ms: u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX) };
+            let created = context
+                .api
+                .access(Call::Write, async |client| client.create_token(request.clone()).await)
+                .await?;
+            let v1::CreateTokenResponse { info, token } = created.into_inner();
+            let document = TokenJson { token: Some(token.clone()), ..info.unwrap_or_default().into() };
+            let TokenJson { id, name, expires_ms, .. } = &document;
+            context
+                .output
+                .note(&format!("token:{name}, id {id}, expires {} UTC", instant(Timestamp(*expires_ms))));
+            context.output.show(&document, |_| token)
+        }
+        TokenCommand::Revoke { token } => {
+            let wanted = Token::id_in(token.as_bytes()).unwrap_or(&token);
+            let mut tokens = list(context).await?;
+            tokens.retain(|known| known.id == wanted || known.name == wanted);
+            if tokens.is_empty() {
+                return Err(Failure::not_found(format!("no token has the id or name {wanted}")));
+            }
+            for known in &tokens {
+                let request = v1::RevokeTokenRequest { id: known.id.clone() };
+                context
+                    .api
+                    .access(Call::Write, async |client| client.revoke_token(request.clone()).await)
+                    .await?;
+            }
+            let document = TokensJson { tokens };
+            context.output.show(&document, |style| format!("revoked:\n{}", table(style, &document.tokens)))
+        }
+    }
+}
+
+async fn list(context: &mut Context) -> Outcome<Vec<TokenJson>> {
+    let response = context
+        .api
+        .access(Call::Read, async |client| client.list_tokens(v1::ListTokensRequest {}).await)
+        .await?;
+    let mut tokens: Vec<TokenJson> = response.into_inner().tokens.into_iter().map(Into::into).collect();
+    tokens.sort_by(|one, other| (&one.name, one.expires_ms).cmp(&(&other.name, other.expires_ms)));
+    Ok(tokens)
+}
+
+fn table(style: &Style, tokens: &[TokenJson]) -> String {
+    let mut table = Table::new(&["ID", "NAME", "EXPIRES (UTC)"]);
+    for token in tokens {
+        table.row(vec![
+            Cell::text(&token.id),
+            Cell::text(&token.name),
+            Cell::text(instant(Timestamp(token.expires_ms))),
+        ]);
+    }
+    table.render(style)
+}

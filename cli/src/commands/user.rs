@@ -1,0 +1,145 @@
+//! `quorate user`: manages user accounts.
+
+use std::io::{self, IsTerminal, Write};
+
+use clap::{Args, Subcommand};
+use quorate_core::access::accounts::{USER, check_name};
+use quorate_core::acl::Identity;
+use quorate_core::id::Timestamp;
+use quorate_proto::v1;
+use serde::Serialize;
+
+use super::role::warn_if_granted;
+use crate::api::Call;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::human::{now_ms, time};
+use crate::output::table::{Cell, Table};
+
+/// Manage user accounts.
+///
+/// A user authenticates with --auth user:NAME:PASSWORD, and is user:NAME in roles and ACLs. Passwords are read
+/// from the terminal, or from the first line of standard input.
+#[derive(Args, Debug)]
+pub struct UserArguments {
+    #[command(subcommand)]
+    command: UserCommand,
+}
+
+#[derive(Debug, Subcommand)]
+enum UserCommand {
+    /// List the users.
+    List,
+    /// Add a user.
+    Add(Name),
+    /// Change a user's password, and disconnect the clients that use the old one. Users may change their own.
+    Passwd(Name),
+    /// Remove a user, and disconnect the user's clients.
+    Remove(Name),
+}
+
+#[derive(Args, Debug)]
+struct Name {
+    /// Name of the user.
+    #[arg(value_parser = account_name)]
+    name: String,
+}
+
+pub(super) fn account_name(text: &str) -> Result<String, String> {
+    check_name(text).map(|()| text.into()).map_err(|error| error.detail)
+}
+
+#[derive(Debug, Serialize)]
+struct ChangedJson {
+    user: String,
+    zxid: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct UsersJson {
+    users: Vec<UserJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct UserJson {
+    name: String,
+    changed_ms: i64,
+}
+
+pub async fn run(arguments: UserArguments, context: &mut Context) -> Outcome {
+    let (user, verb, response) = match arguments.command {
+        UserCommand::List => return list(context).await,
+        UserCommand::Add(Name { name }) => {
+            let request = v1::UserPasswordRequest { name: name.clone(), password: read_password()?.into() };
+            let added =
+                context.api.access(Call::Write, async |client| client.add_user(request.clone()).await);
+            (name, "added", added.await?)
+        }
+        UserCommand::Passwd(Name { name }) => {
+            let request = v1::UserPasswordRequest { name: name.clone(), password: read_password()?.into() };
+            let changed =
+                context.api.access(Call::Write, async |client| client.change_password(request.clone()).await);
+            (name, "changed the password of", changed.await?)
+        }
+        UserCommand::Remove(Name { name }) => {
+            let request = v1::RemoveUserRequest { name: name.clone() };
+            let removed = context
+                .api
+                .access(Call::Write, async |client| client.remove_user(request.clone()).await)
+                .await?;
+            warn_if_granted(context, &Identity { scheme: USER.into(), id: name.clone() }).await;
+            (name, "removed", removed)
+        }
+    };
+    let document = ChangedJson { user, zxid: response.into_inner().zxid };
+    context.output.show(&document, |_| format!("{verb} user:{}", document.user))
+}
+
+async fn list(context: &mut Context) -> Outcome {
+    let response = context
+        .api
+        .access(Call::Read, async |client| client.list_users(v1::ListUsersRequest {}).await)
+        .await?;
+    let users = response.into_inner().users.into_iter();
+    let document = UsersJson {
+        users: users.map(|v1::UserInfo { name, changed_ms }| UserJson { name, changed_ms }).collect(),
+    };
+    context.output.show(&document, |style| {
+        let mut table = Table::new(&["NAME", "PASSWORD SET"]);
+        for user in &document.users {
+            table.row(vec![Cell::text(&user.name), Cell::text(time(Timestamp(user.changed_ms), now_ms()))]);
+        }
+        table.render(style)
+    })
+}
+
+/// Reads a new password. It is never an argument, because other users of the machine can see those.
+fn read_password() -> Outcome<String> {
+    if !io::stdin().is_terminal() {
+        return read_line();
+    }
+    let password = prompt("New password: ")?;
+    match prompt("Repeat the password: ")? == password {
+        true => Ok(password),
+        false => Err(Failure::usage("the passwords differ")),
+    }
+}
+
+/// Reads a line from the terminal without echoing it.
+fn prompt(text: &str) -> Outcome<String> {
+    use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+    let visible = tcgetattr(io::stdin()).map_err(io::Error::from)?;
+    let mut hidden = visible.clone();
+    hidden.local_modes.remove(LocalModes::ECHO);
+    hidden.local_modes.insert(LocalModes::ECHONL);
+    tcsetattr(io::stdin(), OptionalActions::Flush, &hidden).map_err(io::Error::from)?;
+    let line = write!(io::stderr(), "{text}").map_err(Failure::from).and_then(|()| read_line());
+    tcsetattr(io::stdin(), OptionalActions::Now, &visible).map_err(io::Error::from)?;
+    line
+}
+
+fn read_line() -> Outcome<String> {
+    let mut line = String::new();
+    io::stdin().read_line(&mut line)?;
+    Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).into())
+}

@@ -1,0 +1,179 @@
+//! User accounts and bearer tokens: their nodes, and the identities that they authenticate.
+//!
+//! ```text
+//!   /quorate/roles/.access/users/NAME    the password's Argon2id hash, as a PHC string
+//!   /quorate/roles/.access/tokens/ID     NAME EXPIRY_MS SHA256_OF_THE_TOKEN
+//! ```
+//!
+//! A password or token authenticates two identities. ACLs and roles name the first, `user:NAME` or
+//! `token:NAME`. The second has the scheme [`CREDENTIAL`], and names the node and the zxid of its last change.
+//! It lets any holder of a caller's identities find out later whether the credential is
+//! [still valid](check_current).
+
+use std::fmt;
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use sha2::{Digest, Sha256};
+
+use super::ROOT;
+use crate::acl::Identity;
+use crate::error::{Error, ErrorKind};
+use crate::id::{Timestamp, Zxid};
+use crate::state::State;
+
+/// The scheme of user accounts.
+pub const USER: &str = "user";
+/// The scheme of bearer tokens.
+pub const TOKEN: &str = "token";
+/// The scheme of the identity that refers to the stored credential. No ACL can name it.
+pub const CREDENTIAL: &str = "credential";
+/// The parent of the users.
+pub const USERS: &str = "/quorate/roles/.access/users";
+/// The parent of the tokens.
+pub const TOKENS: &str = "/quorate/roles/.access/tokens";
+/// The start of every token. It distinguishes Quorate's tokens from those that are meant for a proxy.
+pub const TOKEN_PREFIX: &str = "qt_";
+/// The maximum length of a user's or token's name, in bytes.
+const NAME_BYTES_MAX: usize = 64;
+
+/// Checks the name of a user or token.
+///
+/// # Errors
+/// [`ErrorKind::BadArguments`], with the rules for names.
+pub fn check_name(name: &str) -> Result<(), Error> {
+    let is_valid = name.len() <= NAME_BYTES_MAX
+        && name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.chars().all(|other| other.is_ascii_alphanumeric() || "._@-".contains(other));
+    if is_valid {
+        return Ok(());
+    }
+    let detail = format!(
+        "name: must start with a letter or digit, and consist of at most {NAME_BYTES_MAX} letters, digits, '.', '_', '@' and '-'"
+    );
+    Err(Error::new(ErrorKind::BadArguments, detail))
+}
+
+/// A user account.
+#[derive(Clone, PartialEq, Eq)]
+pub struct User {
+    name: String,
+    /// The password's hash, as a PHC string.
+    pub hash: String,
+    changed: Zxid,
+}
+
+impl User {
+    /// Returns the user `name`, if there is one.
+    pub fn find(state: &State, name: &str) -> Option<User> {
+        check_name(name).ok().filter(|()| state.cluster_version().supports_access_policy())?;
+        let (hash, changed) = state.system_node(&format!("{USERS}/{name}"))?;
+        Some(User { name: name.into(), hash: String::from_utf8_lossy(hash).into_owned(), changed })
+    }
+
+    /// Returns the identities of a caller that knows the user's password.
+    pub fn identities(&self) -> Vec<Identity> {
+        identities(USER, &self.name, &format!("users/{}", self.name), self.changed)
+    }
+}
+
+impl fmt::Debug for User {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "User({})", self.name)
+    }
+}
+
+/// What the cluster stores about a token. A token is random, so a fast hash is enough to protect it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Token {
+    /// The name in the identity `token:NAME`. Several tokens may share it.
+    pub name: String,
+    /// When the token expires.
+    pub expiry: Timestamp,
+    hash: String,
+}
+
+impl Token {
+    /// Creates a token from random bits. Returns its id, its text for the client, and what to store.
+    pub fn issue(name: &str, expiry: Timestamp, id: u64, secret: [u8; 16]) -> (String, String, Token) {
+        let id = format!("{id:016x}");
+        let text = format!("{TOKEN_PREFIX}{id}_{:032x}", u128::from_be_bytes(secret));
+        let hash = BASE64_STANDARD.encode(fingerprint(&[text.as_bytes()]));
+        (id, text, Token { name: name.into(), expiry, hash })
+    }
+
+    /// Parses the data of a token's node.
+    pub fn decode(data: &[u8]) -> Option<Token> {
+        let mut fields = str::from_utf8(data).ok()?.split(' ');
+        let (name, expiry, hash) = (fields.next()?, fields.next()?.parse().ok()?, fields.next()?);
+        check_name(name).ok()?;
+        Some(Token { name: name.into(), expiry: Timestamp(expiry), hash: hash.into() })
+    }
+
+    /// Returns the data of the token's node.
+    pub fn encode(&self) -> String {
+        format!("{} {} {}", self.name, self.expiry.0, self.hash)
+    }
+
+    /// Returns the id within a token's text, or `None` if the text is not a token.
+    pub fn id_in(text: &[u8]) -> Option<&str> {
+        let (id, secret) = str::from_utf8(text).ok()?.strip_prefix(TOKEN_PREFIX)?.split_once('_')?;
+        let is_hex =
+            |part: &str, length| part.len() == length && part.bytes().all(|byte| byte.is_ascii_hexdigit());
+        (is_hex(id, 16) && is_hex(secret, 32)).then_some(id)
+    }
+
+    /// Returns the identities of a caller that presents the token `text` at the time `now`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::AuthFailed`] if the token is unknown, revoked or expired.
+    pub fn authenticate(state: &State, text: &[u8], now: Timestamp) -> Result<Vec<Identity>, Error> {
+        let valid = || {
+            let id = Token::id_in(text).filter(|_| state.cluster_version().supports_access_policy())?;
+            let (data, changed) = state.system_node(&format!("{TOKENS}/{id}"))?;
+            let token = Token::decode(data)?;
+            // The comparison is of hashes, so its duration reveals nothing about the token.
+            let is_valid = token.hash == BASE64_STANDARD.encode(fingerprint(&[text])) && now < token.expiry;
+            is_valid.then(|| identities(TOKEN, &token.name, &format!("tokens/{id}"), changed))
+        };
+        valid().ok_or_else(|| Error::new(ErrorKind::AuthFailed, "the token is invalid, revoked or expired"))
+    }
+}
+
+/// Returns whether some of these identities come from a password or token, and can therefore be revoked.
+pub fn are_revocable(identities: &[Identity]) -> bool {
+    identities.iter().any(|identity| identity.scheme == CREDENTIAL)
+}
+
+/// Checks that the passwords and tokens behind these identities are still valid at the time `now`.
+///
+/// # Errors
+/// [`ErrorKind::AuthFailed`] if a user was removed, a password has changed, or a token was revoked or has expired.
+pub fn check_current(state: &State, identities: &[Identity], now: Timestamp) -> Result<(), Error> {
+    for Identity { id, .. } in identities.iter().filter(|identity| identity.scheme == CREDENTIAL) {
+        let (node, zxid) = id.rsplit_once('@').unwrap_or_default();
+        let stored =
+            state.system_node(&format!("{ROOT}/{node}")).filter(|(_, changed)| zxid.parse() == Ok(changed.0));
+        let problem = match (node.starts_with("tokens/"), stored) {
+            (false, Some(_)) => continue,
+            (true, Some((data, _))) if Token::decode(data).is_some_and(|token| now < token.expiry) => {
+                continue;
+            }
+            (true, _) => "the token was revoked or has expired",
+            (false, None) => "the user was removed or has a new password",
+        };
+        return Err(Error::new(ErrorKind::AuthFailed, problem));
+    }
+    Ok(())
+}
+
+/// Returns the SHA-256 hash of the concatenation of `parts`.
+pub fn fingerprint(parts: &[&[u8]]) -> [u8; 32] {
+    parts.iter().fold(Sha256::new(), |hasher, part| hasher.chain_update(part)).finalize().into()
+}
+
+fn identities(scheme: &str, name: &str, node: &str, changed: Zxid) -> Vec<Identity> {
+    vec![
+        Identity { scheme: scheme.into(), id: name.into() },
+        Identity { scheme: CREDENTIAL.into(), id: format!("{node}@{}", changed.0) },
+    ]
+}

@@ -1,0 +1,291 @@
+//! An index of the roles and the access policy, rebuilt whenever one of them changes.
+//!
+//! ```text
+//!   /apps ─ web ──▶ role web: cdrw     once a role names a path, that path and its subtree are
+//!         └ * ─ settings ──▶ ops: r    accessible only to callers with a role that covers them
+//! ```
+//!
+//! - [`policy`]: the cluster-wide access policy; [`accounts`]: users and tokens;
+//! - [`validation`]: rejects rules and identities that cannot match.
+//!
+//! All of them are nodes below [`ROOT`]. That is inside the roles' subtree, which every release since cluster
+//! version 2 lets only admins write and only operators read.
+
+pub mod accounts;
+pub mod policy;
+pub mod validation;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use self::policy::Policy;
+use crate::acl::{self, AclEntry, Identity, Permissions};
+use crate::cluster_version::ClusterVersion;
+use crate::roles::{Line, Role, lines};
+
+/// The parent of the policy, the users and the tokens.
+pub const ROOT: &str = "/quorate/roles/.access";
+
+/// The roles and the access policy.
+#[derive(Debug, Default)]
+pub struct Access {
+    policy: Policy,
+    /// Whether `*` at the end of a name matches any suffix. Otherwise only a whole segment can be a wildcard.
+    has_prefixes: bool,
+    roles: Vec<IndexedRole>,
+    /// The index in `roles` of each role's name.
+    by_name: BTreeMap<String, usize>,
+    rules: Vec<Rule>,
+    /// The ids of all `digest` identities that hold a role.
+    digests: BTreeSet<String>,
+    root: TrieNode,
+}
+
+#[derive(Debug, Default, PartialEq, Eq)]
+struct IndexedRole {
+    lines: Vec<Line>,
+    /// The holders that match only themselves.
+    exact: BTreeSet<Identity>,
+    /// The holders that can match many identities, such as networks.
+    patterns: Vec<AclEntry>,
+}
+
+/// A role's permissions on a subtree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Rule {
+    /// The name of the role.
+    pub role: String,
+    /// The permissions granted.
+    pub permissions: Permissions,
+    /// The root of the subtree, which may contain wildcards.
+    pub path: String,
+    role_index: usize,
+}
+
+/// What the rules say about a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision<'a> {
+    /// The caller is the superuser, to whom rules do not apply.
+    Superuser,
+    /// This rule grants the request.
+    Granted(&'a Rule),
+    /// No rule grants the request, and this one restricts the path.
+    Restricted(&'a Rule),
+    /// No rule covers the path, so the policy's default applies.
+    NoRule,
+}
+
+#[derive(Debug, Default)]
+struct TrieNode {
+    /// The rules (by index) for this path and its subtree.
+    rules: Vec<usize>,
+    /// The roles (by index) that have a rule for a descendant.
+    roles_below: BTreeSet<usize>,
+    named: BTreeMap<String, TrieNode>,
+    /// The children for the segments `PREFIX*`, by prefix. The segment `*` has the empty prefix.
+    prefixed: BTreeMap<String, TrieNode>,
+    /// The lengths of the keys of `prefixed`, so that a lookup does not scan all prefixes.
+    prefix_lengths: BTreeSet<usize>,
+}
+
+impl Access {
+    /// Creates an index without roles.
+    pub(crate) fn new(policy: Policy, cluster_version: ClusterVersion) -> Access {
+        Access { policy, has_prefixes: cluster_version.supports_access_policy(), ..Access::default() }
+    }
+
+    /// Adds a role to the index. `data` is the role's definition, as stored in the role's znode.
+    pub(crate) fn add(&mut self, name: &str, data: &[u8]) {
+        let (role_index, mut role) = (self.roles.len(), IndexedRole::default());
+        for line in lines(data).flatten() {
+            match line.clone() {
+                Line::Holder(Identity { scheme, id })
+                    if matches!(scheme.as_str(), "world" | "ip")
+                        || scheme == "spiffe" && id.ends_with('*') =>
+                {
+                    role.patterns.push(AclEntry { permissions: Permissions::READ, scheme, id });
+                }
+                Line::Holder(holder) => {
+                    if holder.scheme == "digest" {
+                        self.digests.insert(holder.id.clone());
+                    }
+                    role.exact.insert(holder);
+                }
+                Line::Allows { permissions, path } => {
+                    self.add_rule(Rule { role: name.into(), permissions, path, role_index });
+                }
+            }
+            role.lines.push(line);
+        }
+        self.by_name.insert(name.into(), role_index);
+        self.roles.push(role);
+    }
+
+    fn add_rule(&mut self, rule: Rule) {
+        let mut node = &mut self.root;
+        for name in names(&rule.path) {
+            node.roles_below.insert(rule.role_index);
+            node = match name.strip_suffix('*').filter(|prefix| prefix.is_empty() || self.has_prefixes) {
+                Some(prefix) => {
+                    node.prefix_lengths.insert(prefix.len());
+                    node.prefixed.entry(prefix.into()).or_default()
+                }
+                None => node.named.entry(name.into()).or_default(),
+            };
+        }
+        node.rules.push(self.rules.len());
+        self.rules.push(rule);
+    }
+
+    /// Returns whether both indexes were built from the same definitions.
+    pub(crate) fn is_same(&self, other: &Access) -> bool {
+        (self.policy, self.has_prefixes, &self.by_name, &self.roles)
+            == (other.policy, other.has_prefixes, &other.by_name, &other.roles)
+    }
+
+    /// Returns the access policy.
+    pub fn policy(&self) -> Policy {
+        self.policy
+    }
+
+    /// Returns whether every path is open to all callers, as far as roles are concerned.
+    pub fn is_open(&self) -> bool {
+        self.rules.is_empty() && !self.policy.denies_by_default
+    }
+
+    /// Returns the lines of a role. An unknown role has none.
+    pub fn lines_of(&self, role: &str) -> &[Line] {
+        self.by_name.get(role).map_or(&[], |index| &self.roles[*index].lines)
+    }
+
+    /// Returns the caller's most privileged built-in role.
+    pub fn built_in_role(&self, identities: &[Identity]) -> Option<Role> {
+        let is_held = |role: &Role| {
+            self.by_name.get(role.name()).is_some_and(|index| self.roles[*index].is_held_by(identities))
+        };
+        if is_superuser(identities) { Some(Role::Admin) } else { Role::ALL.into_iter().rev().find(is_held) }
+    }
+
+    /// Returns the permissions and paths of all rules of the caller's roles.
+    pub fn rules_of(&self, identities: &[Identity]) -> BTreeSet<(Permissions, &str)> {
+        let is_held: Vec<bool> = self.roles.iter().map(|role| role.is_held_by(identities)).collect();
+        let held = self.rules.iter().filter(|rule| is_held[rule.role_index]);
+        held.map(|rule| (rule.permissions, rule.path.as_str())).collect()
+    }
+
+    /// Checks the id of a `digest` identity against the holders of roles. Returns whether its password is
+    /// right, or `None` if no role names the user.
+    pub fn verify_digest(&self, id: &str) -> Option<bool> {
+        let user = &id[..=id.find(':')?];
+        let first = self.digests.range(user.to_owned()..).next()?;
+        first.starts_with(user).then(|| self.digests.contains(id))
+    }
+
+    /// Looks for a rule that grants these identities one of the `requested` permissions on `path`.
+    pub fn decide(&self, path: &str, requested: Permissions, identities: &[Identity]) -> Decision<'_> {
+        if is_superuser(identities) {
+            return Decision::Superuser;
+        }
+        let mut decision = Decision::NoRule;
+        let mut nodes = vec![&self.root];
+        let mut names = names(path);
+        while !nodes.is_empty() {
+            for rule in nodes.iter().flat_map(|node| &node.rules).map(|index| &self.rules[*index]) {
+                if rule.permissions.intersects(requested)
+                    && self.roles[rule.role_index].is_held_by(identities)
+                {
+                    return Decision::Granted(rule);
+                }
+                decision = Decision::Restricted(rule);
+            }
+            let Some(name) = names.next() else { break };
+            nodes = nodes.into_iter().flat_map(|node| node.matching(name)).collect();
+        }
+        decision
+    }
+
+    /// Returns whether the policy denies by default and `path` is the root or an ancestor of one of the
+    /// caller's subtrees. Clients walk such ancestors to find or create their own nodes.
+    pub fn is_traversable(&self, path: &str, identities: &[Identity]) -> bool {
+        if !self.policy.denies_by_default {
+            return false;
+        }
+        let mut nodes = vec![&self.root];
+        for name in names(path) {
+            nodes = nodes.into_iter().flat_map(|node| node.matching(name)).collect();
+        }
+        let mut roles = nodes.iter().flat_map(|node| &node.roles_below);
+        path == "/" || roles.any(|role| self.roles[*role].is_held_by(identities))
+    }
+}
+
+impl Rule {
+    /// Returns whether a segment of the path has the form `PREFIX*`.
+    pub fn has_prefix(&self) -> bool {
+        names(&self.path).any(|name| name.len() > 1 && name.ends_with('*'))
+    }
+}
+
+impl IndexedRole {
+    fn is_held_by(&self, identities: &[Identity]) -> bool {
+        // `acl::permits` treats an empty list as open to all.
+        identities.iter().any(|identity| self.exact.contains(identity))
+            || !self.patterns.is_empty() && acl::permits(&self.patterns, Permissions::READ, identities)
+    }
+}
+
+impl TrieNode {
+    /// Returns the children that match the path segment `name`.
+    fn matching<'a>(&'a self, name: &str) -> impl Iterator<Item = &'a TrieNode> {
+        let prefixed =
+            self.prefix_lengths.iter().filter_map(move |length| self.prefixed.get(name.get(..*length)?));
+        self.named.get(name).into_iter().chain(prefixed)
+    }
+}
+
+fn is_superuser(identities: &[Identity]) -> bool {
+    identities.iter().any(|caller| caller.scheme == Identity::SUPER)
+}
+
+fn names(path: &str) -> impl Iterator<Item = &str> {
+    path.split('/').filter(|name| !name.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_named_by_a_role_is_restricted_to_role_holders() {
+        let mut access = Access::default();
+        let who = |name: &str| [Identity { scheme: "x509".into(), id: format!("CN={name}") }];
+        let may = |access: &Access, name: &str, requested, path: &str| {
+            !matches!(access.decide(path, requested, &who(name)), Decision::Restricted(_))
+        };
+        let (read, write) = (Permissions::READ, Permissions::WRITE);
+        access.add("role-1", b"x509:CN=root");
+        assert!(may(&access, "web", write, "/apps"), "no role names a path");
+        access.add("role-2", b"x509:CN=web\ncdrw /apps/web\n");
+        access.add("role-3", b"x509:CN=ops\nr /apps\nw /apps/*/settings");
+        access.add("role-4", b"rw /nobodys");
+        for (name, requested, path, expected) in [
+            ("web", write, "/apps/web", true),
+            ("web", write, "/apps/web/a/b", true),
+            ("web", read, "/apps", false),
+            ("web", read, "/apps/webs", false),
+            ("web", Permissions::ADMIN, "/apps/web", false),
+            ("web", read, "/", true),
+            ("web", write, "/other", true),
+            ("ops", read, "/apps/web/a", true),
+            ("ops", write, "/apps/web/a", false),
+            ("ops", write, "/apps/shop/settings/b", true),
+            ("ops", write, "/apps/shop", false),
+            ("nobody", read, "/apps/web", false),
+            ("nobody", read, "/nobodys/a", false),
+        ] {
+            assert_eq!(may(&access, name, requested, path), expected, "{name} {requested:?} {path}");
+        }
+        assert_eq!(access.decide("/nobodys", write, &[Identity::superuser()]), Decision::Superuser);
+        access.add("role-5", b"x509:CN=all\nr /");
+        assert!(!may(&access, "web", read, "/other") && may(&access, "all", read, "/other"));
+    }
+}

@@ -1,0 +1,103 @@
+//! The replicated access policy. Each member enforces the stricter of the policy and its own configuration.
+//!
+//! The policy is stored at [`PATH`] as lines of `key=value`. A missing key or node is the most permissive value.
+
+use std::fmt;
+
+use crate::error::{Error, ErrorKind};
+
+/// The node that stores the policy.
+pub const PATH: &str = "/quorate/roles/.access/policy";
+
+/// The access policy of a cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// Whether administration requires a role. See also [`Policy::requires_roles`].
+    pub has_admin_roles: bool,
+    /// Whether only admins may access a path that no rule covers.
+    pub denies_by_default: bool,
+    /// The connections that clients may use.
+    pub connections: Connections,
+}
+
+/// The connections that clients may use, from the most permissive value to the strictest.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Connections {
+    /// Plaintext or TLS.
+    #[default]
+    Any,
+    /// TLS.
+    Tls,
+    /// TLS with a client certificate.
+    Certificate,
+}
+
+impl Policy {
+    /// Returns whether administration requires a role. Denying by default implies that, because a snapshot
+    /// contains all data.
+    pub fn requires_roles(self) -> bool {
+        self.has_admin_roles || self.denies_by_default
+    }
+
+    /// Returns each key with its value.
+    pub fn entries(self) -> [(&'static str, &'static str); 3] {
+        let connections = match self.connections {
+            Connections::Any => "any",
+            Connections::Tls => "tls",
+            Connections::Certificate => "certificate",
+        };
+        [
+            ("admin_access", if self.has_admin_roles { "roles" } else { "anyone" }),
+            ("default_access", if self.denies_by_default { "deny" } else { "allow" }),
+            ("connections", connections),
+        ]
+    }
+
+    /// Sets one key.
+    ///
+    /// # Errors
+    /// [`ErrorKind::BadArguments`] for an unknown key or value.
+    pub fn set(&mut self, key: &str, value: &str) -> Result<(), Error> {
+        match (key, value) {
+            ("admin_access", "anyone" | "roles") => self.has_admin_roles = value == "roles",
+            ("default_access", "allow" | "deny") => self.denies_by_default = value == "deny",
+            ("connections", "any") => self.connections = Connections::Any,
+            ("connections", "tls") => self.connections = Connections::Tls,
+            ("connections", "certificate") => self.connections = Connections::Certificate,
+            _ => {
+                let detail = format!(
+                    "invalid policy setting {:?} = {:?}: use admin_access = anyone|roles, default_access = allow|deny \
+                     or connections = any|tls|certificate",
+                    crate::path::excerpt(key),
+                    crate::path::excerpt(value)
+                );
+                return Err(Error::new(ErrorKind::BadArguments, detail));
+            }
+        }
+        Ok(())
+    }
+
+    /// Parses the data of the policy's node.
+    ///
+    /// # Errors
+    /// [`ErrorKind::BadArguments`] for the first invalid line.
+    pub fn decode(data: &[u8]) -> Result<Policy, Error> {
+        let mut policy = Policy::default();
+        for line in String::from_utf8_lossy(data).lines().filter(|line| !line.trim().is_empty()) {
+            let (key, value) = line.split_once('=').unwrap_or((line, ""));
+            policy.set(key.trim(), value.trim())?;
+        }
+        Ok(policy)
+    }
+
+    /// Like [`Policy::decode`], but invalid data denies by default, so that damage never opens the cluster.
+    pub(crate) fn decode_stored(data: &[u8]) -> Policy {
+        Policy::decode(data).unwrap_or(Policy { denies_by_default: true, ..Policy::default() })
+    }
+}
+
+impl fmt::Display for Policy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.entries().iter().try_for_each(|(key, value)| writeln!(f, "{key}={value}"))
+    }
+}

@@ -1,0 +1,179 @@
+//! Rejects rules and identities that cannot match, and so would protect or grant nothing.
+//!
+//! A member runs these checks before it proposes a write. They are not part of apply, and they cover only the
+//! lines that a write adds, so a role that an earlier release stored can still be edited.
+
+use std::collections::BTreeSet;
+
+use super::accounts::{self, Token};
+use super::policy::{self, Policy};
+use crate::acl::{self, Identity};
+use crate::cluster_version::ClusterVersion;
+use crate::command::{Create, MultiOperation, Operation};
+use crate::error::{Error, ErrorKind};
+use crate::path::excerpt;
+use crate::registry::names::check_label;
+use crate::registry::{configuration, layout};
+use crate::roles::{self, Line};
+use crate::state::State;
+use crate::text;
+
+/// Checks what `operation` writes to roles, users, tokens and the policy.
+///
+/// # Errors
+/// [`ErrorKind::BadArguments`] for the first problem.
+pub fn check_write(state: &State, operation: &Operation) -> Result<(), Error> {
+    let check = |path: &str, data: Option<&[u8]>| check_node(state, path, data.unwrap_or_default());
+    match operation {
+        Operation::Create(Create { path, data, .. }) | Operation::SetData { path, data, .. } => {
+            check(path, data.as_deref())
+        }
+        Operation::Multi(parts) => parts.iter().try_for_each(|part| match part {
+            MultiOperation::Create(Create { path, data, .. })
+            | MultiOperation::SetData { path, data, .. } => check(path, data.as_deref()),
+            _ => Ok(()),
+        }),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that the cluster supports `feature`, which needs cluster version 3.
+///
+/// # Errors
+/// [`ErrorKind::BadArguments`], naming the command that upgrades the cluster.
+pub fn require_support(cluster_version: ClusterVersion, feature: &str) -> Result<(), Error> {
+    match cluster_version.supports_access_policy() {
+        true => Ok(()),
+        false => {
+            Err(bad(format!("cluster version 3 is required for {feature}: run `quorate cluster upgrade`")))
+        }
+    }
+}
+
+/// Checks that a client can authenticate as `holder`, and that it fits on one line of a role.
+///
+/// # Errors
+/// [`ErrorKind::BadArguments`]. The message omits the identity, which may contain a password.
+pub fn check_holder(holder: &Identity) -> Result<(), Error> {
+    if holder.id.contains(text::is_control) || holder.id.trim() != holder.id {
+        return Err(bad(
+            "an identity must not contain control characters, or start or end with a space".into()
+        ));
+    }
+    if holder.scheme == "digest"
+        && !holder.id.split_once(':').is_some_and(|(_, hash)| acl::is_digest_hash(hash))
+    {
+        return Err(bad("a digest identity must be digest:USER:HASH, as `quorate auth` prints it".into()));
+    }
+    Ok(())
+}
+
+/// Checks that the path of a rule can match a node.
+///
+/// # Errors
+/// [`ErrorKind::BadArguments`] for a misplaced `*`, or a name that no service or configuration value can have.
+pub fn check_rule_path(path: &str) -> Result<(), Error> {
+    let cannot_match =
+        |problem: &str| bad(format!("the rule for {:?} cannot match: {problem}", excerpt(path)));
+    if path.split('/').any(|name| name.strip_suffix('*').unwrap_or(name).contains('*')) {
+        return Err(cannot_match("* is allowed only as a whole name or at the end of one, as in shop.*"));
+    }
+    // Returns the first `count` names below `root`. A prefix is completed to a name that it matches.
+    let samples = |root: &str, count: usize| -> Vec<String> {
+        let below = path.strip_prefix(root).and_then(|rest| rest.strip_prefix('/'));
+        below
+            .into_iter()
+            .flat_map(|rest| rest.split('/').take(count))
+            .map(|name| name.replace('*', "a"))
+            .collect()
+    };
+    for name in samples(layout::ROOT, 2) {
+        check_label("name", &name)
+            .map_err(|_| cannot_match("namespaces and services are DNS labels (a-z, 0-9, hyphens inside)"))?;
+    }
+    for name in samples(configuration::ROOT, 1) {
+        configuration::path(&name).map_err(|_| {
+            cannot_match("configuration names are DNS labels (a-z, 0-9, hyphens inside) joined by dots")
+        })?;
+    }
+    Ok(())
+}
+
+fn check_node(state: &State, path: &str, data: &[u8]) -> Result<(), Error> {
+    if roles::is_within(path, super::ROOT) {
+        require_support(state.cluster_version(), "users, tokens and the access policy")?;
+    }
+    match path.rsplit_once('/').unwrap_or_default() {
+        _ if path == policy::PATH => Policy::decode(data).map(drop),
+        (accounts::USERS, _) if !data.starts_with(b"$argon2id$") => {
+            Err(bad("a user's node must contain an Argon2id hash: use `quorate user`".into()))
+        }
+        (accounts::TOKENS, _) if Token::decode(data).is_none() => {
+            Err(bad("invalid token record: use `quorate token`".into()))
+        }
+        (roles::ROOT, role) => {
+            let known: BTreeSet<String> = state.access().lines_of(role).iter().map(Line::to_string).collect();
+            // Apply rejects the lines that cannot be parsed.
+            let mut added = roles::lines(data).flatten().filter(|line| !known.contains(&line.to_string()));
+            added.try_for_each(|line| check_line(&line, state.cluster_version()))
+        }
+        _ => Ok(()),
+    }
+}
+
+fn check_line(line: &Line, cluster_version: ClusterVersion) -> Result<(), Error> {
+    match line {
+        Line::Holder(holder) => {
+            if matches!(holder.scheme.as_str(), accounts::USER | accounts::TOKEN) {
+                require_support(cluster_version, "users and tokens")?;
+            }
+            check_holder(holder)
+        }
+        Line::Allows { path, .. } => {
+            check_rule_path(path)?;
+            match path.split('/').any(|name| name.len() > 1 && name.ends_with('*')) {
+                true => require_support(cluster_version, "name prefixes in rules"),
+                false => Ok(()),
+            }
+        }
+    }
+}
+
+fn bad(detail: String) -> Error {
+    Error::new(ErrorKind::BadArguments, detail)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_rules_that_can_match_are_accepted() {
+        for path in
+            ["/", "/apps/*/Settings", "/apps/shop-*", "/quorate/config/shop.*", "/quorate/registry/*/web-*"]
+        {
+            assert_eq!(check_rule_path(path), Ok(()), "{path}");
+        }
+        for path in [
+            "/apps/**",
+            "/apps/*.prod",
+            "/apps/a*b/c",
+            "/quorate/config/shop.",
+            "/quorate/config/Shop.*",
+            "/quorate/registry/shop.*",
+            "/quorate/registry/shop/Web",
+        ] {
+            assert!(check_rule_path(path).is_err(), "{path}");
+        }
+    }
+
+    #[test]
+    fn new_kinds_of_lines_need_cluster_version_3() {
+        for line in ["r /apps/shop-*", "user:ann", "token:ci"] {
+            let line: Line = line.parse().expect("a valid line");
+            let rejected = check_line(&line, ClusterVersion(2)).expect_err("release 0.2.0 cannot enforce it");
+            assert!(rejected.detail.contains("quorate cluster upgrade"), "{rejected}");
+            assert_eq!(check_line(&line, ClusterVersion(3)), Ok(()));
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Manages the access policy, users and tokens, by writing their nodes.
+//!
+//! Writes carry the caller's identities, so the state machine requires the admin role for them, and the audit
+//! log names the caller. Frontends authorize the reads.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_core::access::accounts::{self, TOKENS, Token, USERS};
+use quorate_core::access::policy::{self, Policy};
+use quorate_core::access::validation::require_support;
+use quorate_core::acl::{AclEntry, Identity};
+use quorate_core::command::{Create, Operation};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{Timestamp, Zxid};
+use quorate_core::registry::names::check_range;
+use quorate_core::reply::{Child, ReadResult};
+use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::roles::Role;
+use quorate_core::znode::CreateMode;
+
+use quorate_coordination::Coordinator;
+use quorate_runtime::environment::Environment;
+
+/// The shortest and the longest password, in bytes.
+const PASSWORD_BYTES: [u64; 2] = [8, 1024];
+/// The shortest and the longest lifetime of a token, in milliseconds.
+const TOKEN_TTL_MS: [u64; 2] = [1000, 3650 * 86_400_000];
+
+/// Manages the access policy, users and tokens. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct AccessAdmin {
+    coordinator: Coordinator,
+    environment: Environment,
+    /// This member's security settings, as lines of quorate.toml.
+    pub member_settings: Arc<[String]>,
+    /// Whether this member's configuration sets `default_access = "deny"`.
+    pub is_deny_configured: bool,
+}
+
+impl AccessAdmin {
+    /// Creates the handle.
+    pub fn new(
+        coordinator: Coordinator,
+        environment: Environment,
+        member_settings: Arc<[String]>,
+        is_deny_configured: bool,
+    ) -> AccessAdmin {
+        AccessAdmin { coordinator, environment, member_settings, is_deny_configured }
+    }
+
+    /// Applies `edit` to the policy, and returns the new policy. Retries if the policy changes concurrently.
+    ///
+    /// # Errors
+    /// The error of `edit`; `BadArguments` if the policy would be weaker than this member's `default_access`.
+    pub async fn set_policy(
+        &self,
+        caller: &[Identity],
+        edit: impl Fn(&mut Policy) -> Result<(), Error>,
+    ) -> Result<Policy, Error> {
+        loop {
+            self.prepare(caller, "the access policy").await?;
+            let exists = ReadRequest::Exists { path: policy::PATH.into(), watch: None };
+            // Read the version first. If the policy changes in between, the write then fails and is retried.
+            let stored = self.coordinator.read_as_superuser(&exists);
+            let mut policy = self.coordinator.access().policy();
+            edit(&mut policy)?;
+            if self.is_deny_configured && !policy.denies_by_default {
+                let detail =
+                    "default_access: remove default_access = \"deny\" from the members' configuration first";
+                return Err(Error::new(ErrorKind::BadArguments, detail));
+            }
+            let (path, data) = (policy::PATH.to_owned(), policy.to_string());
+            let written = match stored {
+                Ok(ReadResult::Exists(stat)) => {
+                    self.write(
+                        caller,
+                        Operation::SetData { path, data: Some(data.into()), version: stat.version },
+                    )
+                    .await
+                }
+                _ => self.create(caller, path, data, CreateMode::Persistent).await,
+            };
+            match written {
+                Err(error) if matches!(error.kind, ErrorKind::BadVersion | ErrorKind::NodeExists) => {}
+                written => return written.map(|_| policy),
+            }
+        }
+    }
+
+    /// Adds a user.
+    ///
+    /// # Errors
+    /// `BadArguments` for an invalid name or password; `NodeExists` if the user exists.
+    pub async fn add_user(&self, caller: &[Identity], name: &str, password: &[u8]) -> Result<Zxid, Error> {
+        let path = user_path(name)?;
+        self.prepare(caller, "users").await?;
+        let hash = self.hash(password).await?;
+        self.create(caller, path, hash, CreateMode::Persistent).await.map_err(about("user", name))
+    }
+
+    /// Changes a user's password.
+    ///
+    /// # Errors
+    /// `BadArguments` for an invalid name or password; `NoNode` if there is no such user.
+    pub async fn change_password(
+        &self,
+        caller: &[Identity],
+        name: &str,
+        password: &[u8],
+    ) -> Result<Zxid, Error> {
+        let path = user_path(name)?;
+        self.prepare(caller, "users").await?;
+        let data = Some(self.hash(password).await?.into());
+        // A caller whose own password was changed in the meantime must not undo that.
+        self.coordinator.check_credentials(caller)?;
+        self.write(caller, Operation::SetData { path, data, version: -1 }).await.map_err(about("user", name))
+    }
+
+    /// Removes a user.
+    ///
+    /// # Errors
+    /// `NoNode` if there is no such user.
+    pub async fn remove_user(&self, caller: &[Identity], name: &str) -> Result<Zxid, Error> {
+        let delete = Operation::Delete { path: user_path(name)?, version: -1 };
+        self.write(caller, delete).await.map_err(about("user", name))
+    }
+
+    /// Returns each user's name, and when its password was set.
+    ///
+    /// # Errors
+    /// `Unavailable` without a quorum.
+    pub async fn users(&self) -> Result<Vec<(String, Timestamp)>, Error> {
+        let users = self.list(USERS).await?.into_iter();
+        Ok(users.filter_map(|child| Some((child.name, child.stat?.mtime))).collect())
+    }
+
+    /// Creates a token. Returns its id, its text and its record. The node expires together with the token.
+    ///
+    /// # Errors
+    /// `BadArguments` for an invalid name or lifetime.
+    pub async fn create_token(
+        &self,
+        caller: &[Identity],
+        name: &str,
+        ttl_ms: u64,
+    ) -> Result<(String, String, Token), Error> {
+        accounts::check_name(name)?;
+        check_range("ttl_ms", ttl_ms, TOKEN_TTL_MS[0], TOKEN_TTL_MS[1])?;
+        self.prepare(caller, "tokens").await?;
+        let ttl_ms = ttl_ms.cast_signed();
+        let expiry = Timestamp(self.coordinator.cluster_time().0 + ttl_ms);
+        let (id, text, token) =
+            Token::issue(name, expiry, self.environment.random_u64(), self.environment.entropy());
+        self.create(caller, format!("{TOKENS}/{id}"), token.encode(), CreateMode::Ttl { ttl_ms }).await?;
+        Ok((id, text, token))
+    }
+
+    /// Revokes a token.
+    ///
+    /// # Errors
+    /// `BadArguments` for an invalid id; `NoNode` if there is no such token.
+    pub async fn revoke_token(&self, caller: &[Identity], id: &str) -> Result<Zxid, Error> {
+        if id.len() != 16 || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            return Err(Error::new(ErrorKind::BadArguments, "id: must be 16 hexadecimal digits"));
+        }
+        let delete = Operation::Delete { path: format!("{TOKENS}/{id}"), version: -1 };
+        self.write(caller, delete).await.map_err(about("token", id))
+    }
+
+    /// Returns the tokens that have not expired, with their ids.
+    ///
+    /// # Errors
+    /// `Unavailable` without a quorum.
+    pub async fn tokens(&self) -> Result<Vec<(String, Token)>, Error> {
+        let stored = self.list(TOKENS).await?.into_iter();
+        let now = self.coordinator.cluster_time();
+        let tokens = stored.filter_map(|child| Some((child.name, Token::decode(&child.data?)?)));
+        Ok(tokens.filter(|(_, token)| now < token.expiry).collect())
+    }
+
+    /// Catches up with the leader, and rejects a change early that the state machine would reject.
+    async fn prepare(&self, caller: &[Identity], feature: &str) -> Result<(), Error> {
+        self.coordinator.wait_first_upgrade().await?;
+        self.coordinator.wait_fresh(Consistency::Linearizable).await?;
+        self.coordinator.with_state(|state| {
+            require_support(state.cluster_version(), feature)?;
+            match state.has_role(caller, Role::Admin) {
+                true => Ok(()),
+                false => Err(needs_admin()),
+            }
+        })
+    }
+
+    async fn hash(&self, password: &[u8]) -> Result<String, Error> {
+        check_range("the password's length", password.len() as u64, PASSWORD_BYTES[0], PASSWORD_BYTES[1])?;
+        self.coordinator.passwords().hash(password, self.environment.entropy()).await
+    }
+
+    /// Creates a node, and its ancestors if they are missing.
+    async fn create(
+        &self,
+        caller: &[Identity],
+        path: String,
+        data: String,
+        mode: CreateMode,
+    ) -> Result<Zxid, Error> {
+        let is_missing = |path: &&str| {
+            self.coordinator
+                .read_as_superuser(&ReadRequest::Exists { path: (*path).into(), watch: None })
+                .is_err()
+        };
+        let ancestors = path.match_indices('/').skip(1).map(|(end, _)| &path[..end]).filter(is_missing);
+        let missing: Vec<_> =
+            ancestors.map(|ancestor| (ancestor.to_owned(), CreateMode::Persistent)).collect();
+        self.coordinator.create_missing_nodes(missing, caller).await?;
+        let create = Create { path, data: Some(Bytes::from(data)), acl: AclEntry::open(), mode };
+        self.write(caller, Operation::Create(create)).await
+    }
+
+    async fn write(&self, caller: &[Identity], operation: Operation) -> Result<Zxid, Error> {
+        let reply = self.coordinator.write(caller.to_vec(), operation, None).await?;
+        match reply.result {
+            Ok(_) => Ok(reply.zxid),
+            Err(error) if error.kind == ErrorKind::NoAuth => Err(needs_admin()),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn list(&self, parent: &str) -> Result<Vec<Child>, Error> {
+        self.coordinator.wait_fresh(Consistency::Linearizable).await?;
+        let path = parent.into();
+        let list =
+            ReadRequest::List { path, after: None, limit: 0, with_stat: true, with_data: true, watch: None };
+        match self.coordinator.read_as_superuser(&list) {
+            Ok(ReadResult::Children { children, .. }) => Ok(children),
+            Err(error) if error.kind != ErrorKind::NoNode => Err(error),
+            _ => Ok(Vec::new()),
+        }
+    }
+}
+
+fn user_path(name: &str) -> Result<String, Error> {
+    accounts::check_name(name).map(|()| format!("{USERS}/{name}"))
+}
+
+fn needs_admin() -> Error {
+    Error::new(
+        ErrorKind::NoAuth,
+        "this needs the role admin; to grant it, run: quorate role grant admin SCHEME:ID",
+    )
+}
+
+/// Returns a function that makes an error name the account instead of its node.
+fn about(kind: &str, name: &str) -> impl FnOnce(Error) -> Error {
+    move |error| match error.kind {
+        ErrorKind::NoNode | ErrorKind::NodeExists => Error::new(error.kind, format!("{kind} {name}")),
+        _ => error,
+    }
+}

@@ -1,0 +1,98 @@
+//! Formats callers and changes of roles for the audit log, without passwords or their hashes.
+
+use std::collections::BTreeSet;
+
+use quorate_core::access::{Access, policy};
+use quorate_core::acl::{self, Identity};
+use quorate_core::change::Change;
+use quorate_core::roles::{self, Line};
+use serde::Serialize;
+
+/// The caller of a request.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Who {
+    /// The caller's identities in ACL syntax, including its IP address.
+    who: Vec<String>,
+    /// The names in `who` that any password would have produced, because no role has a hash to compare with.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    unverified: Vec<String>,
+}
+
+impl Who {
+    /// Returns the caller of an internal command.
+    pub(super) fn cluster() -> Who {
+        Who { who: vec!["cluster".into()], unverified: Vec::new() }
+    }
+
+    /// Names a caller. A digest whose password differs from the one in a role is not attributed to its user.
+    pub(super) fn of(identities: &[Identity], access: &Access) -> Who {
+        let mut caller = Who::default();
+        for identity in identities {
+            let user = (identity.scheme == "digest").then(|| acl::digest_user(&identity.id)).flatten();
+            let shown = match user {
+                Some(user) => match access.verify_digest(&identity.id) {
+                    Some(true) => name(identity),
+                    Some(false) => format!("unverified:{user}"),
+                    None => {
+                        caller.unverified.push(name(identity));
+                        name(identity)
+                    }
+                },
+                None => name(identity),
+            };
+            caller.who.push(shown);
+        }
+        caller
+    }
+}
+
+/// How a transaction has changed the roles and the policy.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct AccessChanges {
+    /// The holders and rules that were added, each as `ROLE LINE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    granted: Vec<String>,
+    /// The holders and rules that were removed, each as `ROLE LINE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    revoked: Vec<String>,
+    /// The new policy, each key as `KEY=VALUE`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    policy: Vec<String>,
+}
+
+impl AccessChanges {
+    /// Compares the roles before and after a transaction that made `changes`.
+    pub(super) fn between(before: &Access, after: &Access, changes: &[Change]) -> AccessChanges {
+        let mut found = AccessChanges::default();
+        let changed: BTreeSet<&str> =
+            changes.iter().filter_map(|change| roles::name_of(&change.path)).collect();
+        for role in changed {
+            found.granted.extend(missing(role, after, before));
+            found.revoked.extend(missing(role, before, after));
+        }
+        if changes.iter().any(|change| *change.path == *policy::PATH) {
+            found.policy = after.policy().to_string().lines().map(Into::into).collect();
+        }
+        found
+    }
+}
+
+/// Returns the lines of `role` that are in `present` but not in `absent`.
+fn missing(role: &str, present: &Access, absent: &Access) -> Vec<String> {
+    let known: BTreeSet<String> = absent.lines_of(role).iter().map(Line::to_string).collect();
+    let lines = present.lines_of(role).iter().filter(|line| !known.contains(&line.to_string()));
+    let describe = |line: &Line| match line {
+        Line::Holder(holder) => format!("{role} {}", name(holder)),
+        Line::Allows { .. } => format!("{role} {line}"),
+    };
+    lines.map(describe).collect()
+}
+
+/// Formats an identity in ACL syntax. Omits password hashes, because they could be cracked offline.
+fn name(Identity { scheme, id }: &Identity) -> String {
+    match scheme.as_str() {
+        Identity::SUPER => Identity::SUPER.into(),
+        "digest" => format!("digest:{}", acl::digest_user(id).unwrap_or("(malformed)")),
+        _ => format!("{scheme}:{id}"),
+    }
+}

@@ -1,0 +1,159 @@
+//! Enforces the access policy on this member, and ends access when it is taken away.
+//!
+//! - [`passwords`]: verifies passwords off the serving threads, with a rate limit;
+//! - [`revocation`]: rechecks open streams and sessions;
+//! - [`Auditor`]: reports to the audit log what never reaches the Raft log.
+//!
+//! [`crate::auth`] turns credentials into identities, and the state machine decides what they may do.
+
+pub mod passwords;
+pub mod revocation;
+
+use std::fmt::Debug;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
+
+use quorate_core::access::Access;
+use quorate_core::access::policy::Connections;
+use quorate_core::acl::{Identity, Permissions};
+use quorate_core::command::Operation;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_transport::security::socket::Caller;
+use tokio::sync::watch;
+
+use self::passwords::Passwords;
+use crate::Coordinator;
+
+/// Receives the events for the audit log that the state machine does not see. Implementations must not block.
+pub trait Auditor: Send + Sync + Debug {
+    /// Returns whether reads are audited.
+    fn has_reads(&self) -> bool;
+    /// Records a request of the kind `what`, and its rejection if there was one.
+    fn request(
+        &self,
+        what: &'static str,
+        path: Option<&str>,
+        caller: &[Identity],
+        rejection: Option<ErrorKind>,
+    );
+    /// Records a write that this member rejected instead of proposing it.
+    fn rejected_write(&self, operation: &Operation, caller: &[Identity], rejection: &Error);
+}
+
+/// This member's part of access control.
+#[derive(Debug, Default)]
+pub(crate) struct AccessControl {
+    auditor: OnceLock<Arc<dyn Auditor>>,
+    /// Whether this member has joined an existing cluster, and may not have applied its policy yet.
+    awaits_policy: AtomicBool,
+    /// Whether any caller has authenticated with a password or token since this member started.
+    has_revocable_callers: AtomicBool,
+    /// Notified after the roles or the policy have changed.
+    changed: watch::Sender<()>,
+    passwords: Passwords,
+}
+
+impl Coordinator {
+    /// Sets the audit log. Later calls have no effect.
+    pub fn audit_to(&self, auditor: Arc<dyn Auditor>) {
+        self.shared.access.auditor.get_or_init(|| auditor);
+    }
+
+    /// Makes [`Coordinator::wait_policy_known`] hold clients back until this joining member has caught up.
+    pub fn await_policy(&self) {
+        self.shared.access.awaits_policy.store(true, Ordering::Relaxed);
+    }
+
+    /// Returns once this member has applied the roles and the policy that were in force when it joined. A
+    /// joining member replays the log from its start, and passes through states that protect nothing.
+    ///
+    /// # Errors
+    /// `Unavailable` if the member has not caught up yet.
+    pub async fn wait_policy_known(&self) -> Result<(), Error> {
+        let awaits_policy = &self.shared.access.awaits_policy;
+        if awaits_policy.load(Ordering::Relaxed) {
+            // The leader publishes a member after adding it, so a state that lists this member is recent
+            // enough. This lets a member that joined long ago serve local reads after a restart without a quorum.
+            let own = format!("server.{}=", self.shared.member.0);
+            let published = self.with_state(|state| state.published_members());
+            if !published.lines().any(|line| line.starts_with(&own)) {
+                Box::pin(self.ensure_serving()).await?;
+            }
+            awaits_policy.store(false, Ordering::Relaxed);
+        }
+        Ok(())
+    }
+
+    /// Returns the current roles and policy.
+    pub fn access(&self) -> Arc<Access> {
+        self.with_state(|state| state.access().clone())
+    }
+
+    /// Returns whether this member's configuration or the policy requires roles for administration.
+    pub fn requires_roles(&self) -> bool {
+        self.shared.limits.requires_roles || self.access().policy().requires_roles()
+    }
+
+    /// Returns the password hasher, which all frontends share.
+    pub fn passwords(&self) -> &Passwords {
+        &self.shared.access.passwords
+    }
+
+    /// Checks that the policy allows the caller's kind of connection.
+    ///
+    /// # Errors
+    /// The same as [`check_connection`].
+    pub fn check_connection(&self, caller: &Caller) -> Result<(), Error> {
+        check_connection(self.with_state(|state| state.access().policy().connections), caller)
+    }
+
+    /// Audits a read that does not go through [`Coordinator::read`], if reads are audited.
+    pub fn audit_read(
+        &self,
+        what: &'static str,
+        path: &str,
+        caller: &[Identity],
+        rejection: Option<ErrorKind>,
+    ) {
+        if let Some(auditor) = self.auditor().filter(|auditor| auditor.has_reads()) {
+            auditor.request(what, Some(path), caller, rejection);
+        }
+    }
+
+    /// Audits a read of the registry below the path that `path` returns, if reads are audited. The outcome is
+    /// whether roles let the caller read that path. Must not be called while the state is locked.
+    pub fn audit_registry_read(&self, path: impl FnOnce() -> String, caller: &[Identity]) {
+        if let Some(auditor) = self.auditor().filter(|auditor| auditor.has_reads()) {
+            let path = path();
+            let checked =
+                self.with_state(|state| state.check_role_permissions(&path, Permissions::READ, caller));
+            auditor.request("discover", Some(&path), caller, checked.err().map(|error| error.kind));
+        }
+    }
+
+    /// Audits a write that is not proposed.
+    pub(crate) fn audit_rejected_write(&self, operation: &Operation, caller: &[Identity], rejection: &Error) {
+        if let Some(auditor) = self.auditor() {
+            auditor.rejected_write(operation, caller, rejection);
+        }
+    }
+
+    pub(crate) fn auditor(&self) -> Option<&Arc<dyn Auditor>> {
+        self.shared.access.auditor.get()
+    }
+}
+
+/// Checks that a caller's connection is of the `required` kind. The admin socket always is.
+///
+/// # Errors
+/// `AuthFailed`, naming what the connection lacks.
+pub fn check_connection(required: Connections, caller: &Caller) -> Result<(), Error> {
+    let lacking = match required {
+        Connections::Any => return Ok(()),
+        _ if caller.authenticated.iter().any(|identity| identity.scheme == Identity::SUPER) => return Ok(()),
+        _ if !caller.is_encrypted => "TLS",
+        Connections::Certificate if caller.authenticated.is_empty() => "a client certificate",
+        Connections::Tls | Connections::Certificate => return Ok(()),
+    };
+    Err(Error::new(ErrorKind::AuthFailed, format!("the cluster's access policy requires {lacking}")))
+}

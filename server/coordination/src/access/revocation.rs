@@ -1,0 +1,154 @@
+//! Rechecks access for as long as a stream or session lives.
+//!
+//! Every read, write and event is checked against the current roles anyway. This module covers what is
+//! checked only once: credentials, the kind of connection, and the role or rule with which a stream was opened.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use quorate_core::access::{Access, accounts};
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::roles::Role;
+use quorate_transport::security::socket::Caller;
+use tokio::time::sleep;
+
+use crate::Coordinator;
+
+/// How often the passwords and tokens of open streams and sessions are checked.
+const CREDENTIAL_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum interval between two checks for changed roles, so that they cost nothing under load.
+const ROLES_INTERVAL: Duration = Duration::from_millis(100);
+
+/// What a stream depends on, besides the caller's credentials and connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dependency {
+    /// Nothing else: each of its requests is authorized separately.
+    None,
+    /// The caller's built-in role. The stream ends when the caller is demoted.
+    Role,
+    /// The caller's rules. The stream ends when the caller loses one.
+    Rules,
+    /// A filtered view, which was computed from the caller's rules. The stream ends when they change.
+    View,
+}
+
+/// The basis on which a stream was opened.
+#[derive(Debug)]
+pub struct Grant {
+    /// The caller's connection.
+    pub caller: Caller,
+    /// The caller's identities.
+    pub identities: Vec<Identity>,
+    /// What the stream depends on.
+    pub dependency: Dependency,
+    /// The result of [`Coordinator::access`] from before the stream was authorized.
+    pub access: Arc<Access>,
+}
+
+impl Coordinator {
+    /// Checks that the passwords and tokens behind these identities are still valid.
+    ///
+    /// # Errors
+    /// `AuthFailed` if one has been revoked or has expired.
+    pub fn check_credentials(&self, identities: &[Identity]) -> Result<(), Error> {
+        if !accounts::are_revocable(identities) {
+            return Ok(());
+        }
+        let now = self.cluster_time();
+        self.with_state(|state| accounts::check_current(state, identities, now))
+    }
+
+    /// Resolves when a stream must end, with the error for its client. That is `AuthFailed` for a revoked
+    /// credential. After a change of roles it is `Unavailable`, so that the client opens the stream again and is
+    /// authorized again.
+    pub async fn until_revoked(&self, mut grant: Grant) -> Error {
+        let mut changed = self.shared.access.changed.subscribe();
+        let is_revocable = accounts::are_revocable(&grant.identities);
+        // The stream may already reflect a rule that was gained while it was being opened.
+        let mut ends_on_gain = false;
+        loop {
+            if let Err(error) = self.recheck(&mut grant, ends_on_gain) {
+                return error;
+            }
+            ends_on_gain = grant.dependency == Dependency::View;
+            let tick = async { self.shared.replica.ticker().next(CREDENTIAL_INTERVAL).await };
+            tokio::select! {
+                _ = changed.changed() => {}
+                () = tick, if is_revocable => {}
+            }
+        }
+    }
+
+    fn recheck(&self, grant: &mut Grant, ends_on_gain: bool) -> Result<(), Error> {
+        self.check_credentials(&grant.identities)?;
+        let now = self.access();
+        super::check_connection(now.policy().connections, &grant.caller)?;
+        let before = std::mem::replace(&mut grant.access, now.clone());
+        let role =
+            |access: &Access| match self.shared.limits.requires_roles || access.policy().requires_roles() {
+                true => access.built_in_role(&grant.identities),
+                false => Some(Role::Admin),
+            };
+        let must_end = match grant.dependency {
+            _ if Arc::ptr_eq(&before, &now) => false,
+            Dependency::None => false,
+            Dependency::Role => role(&now) < role(&before),
+            Dependency::Rules | Dependency::View => {
+                let (had, has) = (before.rules_of(&grant.identities), now.rules_of(&grant.identities));
+                // Whether the caller may access the paths that no rule covers.
+                let default =
+                    |access: &Access| !access.policy().denies_by_default || role(access) == Some(Role::Admin);
+                let has_lost = !had.is_subset(&has) || default(&before) && !default(&now);
+                has_lost || ends_on_gain && (had != has || default(&before) != default(&now))
+            }
+        };
+        match must_end {
+            true => Err(Error::new(
+                ErrorKind::Unavailable,
+                "the caller's roles have changed; send the request again",
+            )),
+            false => Ok(()),
+        }
+    }
+
+    /// Wakes [`Coordinator::until_revoked`] when roles change, and disconnects the sessions and watchers whose
+    /// credentials are no longer valid. Runs until the member stops.
+    pub async fn run_revocation(self) {
+        let notify = async {
+            let (mut applied, mut known) = (self.shared.local.progress(), Arc::<Access>::default());
+            loop {
+                let now = self.access();
+                if !Arc::ptr_eq(&known, &now) {
+                    known = now;
+                    self.shared.access.changed.send_replace(());
+                }
+                if applied.changed().await.is_err() {
+                    return;
+                }
+                sleep(ROLES_INTERVAL).await;
+            }
+        };
+        let sweep = async {
+            loop {
+                self.shared.replica.ticker().next(CREDENTIAL_INTERVAL).await;
+                if self.shared.access.has_revocable_callers.load(Ordering::Relaxed) {
+                    let now = self.cluster_time();
+                    self.shared
+                        .local
+                        .close_watchers(|state, caller| accounts::check_current(state, caller, now));
+                }
+            }
+        };
+        tokio::select! {
+            () = notify => {}
+            () = sweep => {}
+        }
+    }
+
+    /// Records that a caller has authenticated with a password or token. Until then, sessions are not rechecked.
+    pub(crate) fn note_revocable_caller(&self) {
+        self.shared.access.has_revocable_callers.store(true, Ordering::Relaxed);
+    }
+}

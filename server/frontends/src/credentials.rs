@@ -1,0 +1,100 @@
+//! Turns the connection and the headers of an HTTP or gRPC request into the caller's identities.
+//!
+//! | header | credential |
+//! |---|---|
+//! | `authorization: Bearer TOKEN`, `x-consul-token: TOKEN` | a token |
+//! | `authorization: Password BASE64` | an account's `name:password` |
+//! | `authorization: Basic BASE64` | an account's `name:password`, or else a `digest` credential |
+//!
+//! Other schemes, and tokens without Quorate's prefix, are ignored, because they may be meant for a proxy. A
+//! request that stays open must also await [`Coordinator::until_revoked`].
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use quorate_core::access::accounts::{TOKEN, TOKEN_PREFIX, USER};
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+
+use quorate_coordination::Coordinator;
+use quorate_coordination::access::revocation::{Dependency, Grant};
+use quorate_coordination::auth::{Authenticator, BASIC, check_count, merge_identities};
+use quorate_transport::security::socket::Caller;
+
+const CONSUL_TOKEN: &str = "x-consul-token";
+
+/// Returns all identities of a request's caller: its address, its certificate's names, and what the credentials
+/// in `headers` establish. Also enforces the policy's requirements on the connection, and audits failures.
+///
+/// # Errors
+/// `AuthFailed` for an invalid credential or a connection that the policy forbids; a retryable error if a
+/// credential cannot be verified now.
+pub async fn authenticate(
+    authenticator: &Authenticator,
+    coordinator: &Coordinator,
+    caller: &Caller,
+    headers: &HeaderMap,
+) -> Result<Vec<Identity>, Error> {
+    let mut identities = authenticator.connection_identities(caller);
+    if !identities.contains(&Identity::superuser()) {
+        coordinator.wait_policy_known().await?;
+    }
+    coordinator.check_connection(caller)?;
+    let credentials = credentials_in(headers)?;
+    check_count("credentials", credentials.len())?;
+    for (scheme, credential) in credentials {
+        let added = Box::pin(authenticator.log_in(coordinator, &identities, scheme, &credential)).await?;
+        merge_identities(&mut identities, &added)?;
+    }
+    Ok(identities)
+}
+
+/// Resolves when the policy forbids a connection that has no headers, such as a ZooKeeper client's.
+/// `identities` are those of the connection itself.
+pub fn until_forbidden(
+    coordinator: &Coordinator,
+    is_encrypted: bool,
+    identities: &[Identity],
+) -> impl Future<Output = Error> + use<> {
+    let certified =
+        identities.iter().filter(|identity| matches!(identity.scheme.as_str(), "x509" | "spiffe"));
+    let caller = Caller { authenticated: certified.cloned().collect(), is_encrypted, ..Caller::default() };
+    let grant =
+        Grant { caller, identities: Vec::new(), dependency: Dependency::None, access: coordinator.access() };
+    let coordinator = coordinator.clone();
+    async move { coordinator.until_revoked(grant).await }
+}
+
+/// Returns whether `headers` may contain a credential.
+pub fn has_credentials(headers: &HeaderMap) -> bool {
+    headers.contains_key(AUTHORIZATION) || headers.contains_key(CONSUL_TOKEN)
+}
+
+/// Returns the scheme and the content of each credential in `headers`.
+fn credentials_in(headers: &HeaderMap) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
+    let token = |text: &[u8]| text.starts_with(TOKEN_PREFIX.as_bytes()).then(|| (TOKEN, text.to_vec()));
+    let mut credentials: Vec<_> =
+        headers.get_all(CONSUL_TOKEN).iter().filter_map(|value| token(value.as_bytes())).collect();
+    for value in headers.get_all(AUTHORIZATION) {
+        let mut words = value.as_bytes().splitn(2, |byte| *byte == b' ');
+        let (Some(kind), Some(content)) = (words.next(), words.next().map(<[u8]>::trim_ascii)) else {
+            continue;
+        };
+        let (scheme, kind) = match &kind.to_ascii_lowercase()[..] {
+            b"basic" => (BASIC, "Basic"),
+            b"password" => (USER, "Password"),
+            b"bearer" => {
+                credentials.extend(token(content));
+                continue;
+            }
+            _ => continue,
+        };
+        let decoded = BASE64_STANDARD.decode(content).map_err(|_| {
+            let detail =
+                format!("invalid authorization header: `{kind}` must be followed by USER:PASSWORD in base64");
+            Error::new(ErrorKind::AuthFailed, detail)
+        })?;
+        credentials.push((scheme, decoded));
+    }
+    Ok(credentials)
+}

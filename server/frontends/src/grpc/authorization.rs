@@ -1,0 +1,149 @@
+//! Authenticates the headers of every call, and ends a long-lived call when its caller's access is revoked.
+//!
+//! This is a layer around all services, so new streaming methods are covered automatically.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either};
+use http::{Request, Response};
+use quorate_core::acl::Identity;
+use tokio::sync::watch;
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use super::caller::to_status;
+use super::request_metrics::methods;
+use super::stale_streams::end_when;
+use crate::credentials::{authenticate, has_credentials};
+use quorate_coordination::Coordinator;
+use quorate_coordination::access::revocation::{Dependency, Grant};
+use quorate_coordination::auth::Authenticator;
+use quorate_transport::security::socket::Caller;
+
+/// Unary methods that can wait indefinitely, and are therefore treated like streams.
+const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections/Campaign"];
+
+/// The identities of a call, in its extensions. The layer sets those from the connection and the headers. The
+/// handler adds those from the message, so that the layer rechecks them too.
+#[derive(Clone, Debug)]
+pub(super) struct CallIdentities(watch::Sender<Vec<Identity>>);
+
+impl CallIdentities {
+    pub(super) fn get(&self) -> Vec<Identity> {
+        self.0.borrow().clone()
+    }
+
+    pub(super) fn complete(&self, identities: &[Identity]) {
+        self.0.send_replace(identities.to_vec());
+    }
+}
+
+/// The layer that authenticates calls and rechecks streams.
+#[derive(Clone)]
+pub(super) struct Authorize(Arc<Shared>);
+
+struct Shared {
+    coordinator: Coordinator,
+    authenticator: Authenticator,
+    /// The methods that respond promptly, and need no recheck.
+    unary: BTreeSet<String>,
+}
+
+impl Authorize {
+    pub(super) fn new(coordinator: Coordinator, authenticator: Authenticator) -> Authorize {
+        let unary = methods().into_iter().filter(|method| !method.is_streaming).map(|method| method.path);
+        let unary = unary.filter(|path| !BLOCKING.contains(&path.as_str())).collect();
+        Authorize(Arc::new(Shared { coordinator, authenticator, unary }))
+    }
+}
+
+impl<S> Layer<S> for Authorize {
+    type Service = Authorized<S>;
+
+    fn layer(&self, inner: S) -> Authorized<S> {
+        Authorized { inner, shared: self.0.clone() }
+    }
+}
+
+/// Wraps a service so that it serves a caller only while the caller's credentials and roles last.
+#[derive(Clone)]
+pub(super) struct Authorized<S> {
+    inner: S,
+    shared: Arc<Shared>,
+}
+
+impl<S, B> Service<Request<B>> for Authorized<S>
+where
+    S: Service<Request<B>, Response = Response<Body>> + Clone + Send + 'static,
+    S::Future: Send + 'static,
+    S::Error: Send,
+    B: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let path = request.uri().path();
+        let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
+        let dependency = (!self.shared.unary.contains(path)).then(|| dependency_of(path));
+        let is_plain = dependency.is_none()
+            && !has_credentials(request.headers())
+            && self.shared.coordinator.check_connection(&caller).is_ok();
+        if is_plain || path.starts_with("/grpc.health.") {
+            return Either::Left(self.inner.call(request));
+        }
+        let is_blocking = BLOCKING.contains(&path);
+        // Take the service that has been polled for readiness, and leave a clone.
+        let clone = self.inner.clone();
+        let (mut inner, shared) = (std::mem::replace(&mut self.inner, clone), self.shared.clone());
+        Either::Right(Box::pin(async move {
+            let (mut head, body) = request.into_parts();
+            let authenticated =
+                authenticate(&shared.authenticator, &shared.coordinator, &caller, &head.headers).await;
+            let (sender, mut identities) = match authenticated {
+                Ok(identities) => watch::channel(identities),
+                Err(error) => return Ok(to_status(error).into_http()),
+            };
+            head.extensions.insert(CallIdentities(sender));
+            let access = shared.coordinator.access();
+            let response = inner.call(Request::from_parts(head, body));
+            let Some(dependency) = dependency else { return response.await };
+            let revoked = async move {
+                if is_blocking {
+                    // Wait until the handler has read the message. An error means that it adds no identities.
+                    let _ = identities.changed().await;
+                }
+                let own = identities.borrow().clone();
+                drop(identities);
+                shared.coordinator.until_revoked(Grant { caller, identities: own, dependency, access }).await
+            };
+            if !is_blocking {
+                return Ok(response.await?.map(|body| end_when(body, revoked.boxed())));
+            }
+            tokio::select! {
+                biased;
+                response = response => response,
+                error = revoked => Ok(to_status(error).into_http()),
+            }
+        }))
+    }
+}
+
+/// Returns what the long-lived method `path` depends on.
+fn dependency_of(path: &str) -> Dependency {
+    match path.split('/').nth(1).unwrap_or_default() {
+        "quorate.v1.Session" => Dependency::None,
+        "quorate.v1.Cluster" => Dependency::Role,
+        "quorate.v1.Znodes" | "quorate.v1.Locks" | "quorate.v1.Elections" => Dependency::Rules,
+        _ if path == "/quorate.v1.Registry/Keep" => Dependency::Rules,
+        _ => Dependency::View,
+    }
+}

@@ -1,0 +1,92 @@
+//! Puts a member's access control in force before it serves clients.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_admin::access::AccessAdmin;
+use quorate_admin::audit::Audit;
+use quorate_core::access::policy::Policy;
+use quorate_core::acl::Identity;
+use quorate_core::error::Error;
+use quorate_core::request::Consistency;
+use quorate_core::state::State;
+use quorate_frontends::Backend;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::tasks::TaskGuard;
+
+use crate::config::Config;
+use crate::error::ServerError;
+use crate::member::Member;
+
+/// How often a member retries to store `default_access = "deny"` in the policy.
+const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Connects the audit log, starts rechecking streams, and waits until the policy is at least as strict as the
+/// configuration.
+///
+/// # Errors
+/// The configuration denies by default, but the cluster version cannot enforce that; or the member has failed.
+pub async fn start(
+    config: &Config,
+    member: &mut Member,
+    audit: Option<&Audit>,
+    environment: &Environment,
+) -> Result<AccessAdmin, ServerError> {
+    let coordinator = member.backend.coordinator.clone();
+    if let Some(audit) = audit {
+        coordinator.with_state(|state| audit.set_access(state.access()));
+        coordinator.audit_to(Arc::new(audit.clone()));
+    }
+    if config.replica.join {
+        coordinator.await_policy();
+    }
+    member.tasks.push(TaskGuard::spawn("revocation", coordinator.clone().run_revocation()));
+    let settings = config.security_settings.as_slice().into();
+    let access = AccessAdmin::new(coordinator, environment.clone(), settings, config.denies_by_default);
+    if config.denies_by_default {
+        tokio::select! {
+            denied = deny_by_default(&member.backend, &access) => denied?,
+            reason = member.replica.failed() => return Err(ServerError::Stopped(reason)),
+        }
+    }
+    Ok(access)
+}
+
+/// Stores the default in the policy. The state machine authorizes writes, so one member cannot enforce it alone.
+async fn deny_by_default(backend: &Backend, access: &AccessAdmin) -> Result<(), ServerError> {
+    let (coordinator, mut logged) = (&backend.coordinator, String::new());
+    while !coordinator.access().policy().denies_by_default {
+        let attempt = async {
+            coordinator.wait_first_upgrade().await?;
+            coordinator.wait_fresh(Consistency::Linearizable).await?;
+            let (version, nodes) =
+                coordinator.with_state(|state| (state.cluster_version(), state.counts().znodes));
+            if !version.supports_access_policy() {
+                if nodes > State::new().counts().znodes {
+                    return Ok(false);
+                }
+                // A new cluster settles for an older version if a member starts late. It has no data that
+                // a rollback would need.
+                backend.admin.upgrade(false).await?;
+            }
+            let deny = |policy: &mut Policy| {
+                policy.denies_by_default = true;
+                Ok(())
+            };
+            access.set_policy(&[Identity::superuser()], deny).await?;
+            Ok::<bool, Error>(true)
+        };
+        match attempt.await {
+            Ok(true) => {}
+            Ok(false) => return Err(ServerError::DenyUnsupported),
+            Err(error) => {
+                if logged != error.detail {
+                    tracing::warn!(%error, "serving no clients until default_access = \"deny\" is in force");
+                    logged = error.detail;
+                }
+                tokio::time::sleep(RETRY_INTERVAL).await;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,47 @@
+//! Lists the security settings that a new member must share with this one, for `quorate cluster add`.
+
+use std::path::PathBuf;
+
+use clap::ValueEnum;
+
+use super::Settings;
+
+/// Whether clients may access a path for which no role has a rule.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DefaultAccess {
+    /// Unless the access policy denies by default, only ACLs apply.
+    Allow,
+    /// Only admins have access.
+    Deny,
+}
+
+impl Settings {
+    /// Returns the settings that protect this member, as lines of quorate.toml. Secrets are omitted.
+    pub(super) fn security_settings(&self) -> Vec<String> {
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+        let settings = [
+            ("cluster_name", self.cluster_name.clone()),
+            ("admin_access", name(self.admin_access)),
+            ("default_access", name(self.default_access)),
+            ("client_tls", name(self.client_tls)),
+            ("peer_tls", name(self.peer_tls)),
+            ("http_tls", name(self.http_tls)),
+            ("tls_client_auth", name(self.tls_client_auth)),
+            ("tls_certificate", path(&self.tls_certificate)),
+            ("tls_key", path(&self.tls_key)),
+            ("tls_client_ca", path(&self.tls_client_ca)),
+            ("tls_peer_names", self.tls_peer_names.clone()),
+        ];
+        let line = |(key, value): (&str, Option<String>)| {
+            let is_own = key.ends_with("_certificate") || key.ends_with("_key");
+            let note = if is_own { "  # replace with the new member's own" } else { "" };
+            Some(format!("{key} = {:?}{note}", value?))
+        };
+        settings.into_iter().filter_map(line).collect()
+    }
+}
+
+fn name(value: Option<impl ValueEnum>) -> Option<String> {
+    Some(value?.to_possible_value()?.get_name().to_owned())
+}
