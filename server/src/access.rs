@@ -12,7 +12,7 @@ use quorate_core::request::Consistency;
 use quorate_core::state::State;
 use quorate_frontends::Backend;
 use quorate_runtime::environment::Environment;
-use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::threads::Executor;
 
 use crate::config::Config;
 use crate::error::ServerError;
@@ -31,6 +31,7 @@ pub async fn start(
     member: &mut Member,
     audit: Option<&Audit>,
     environment: &Environment,
+    workers: &Executor,
 ) -> Result<AccessAdmin, ServerError> {
     let coordinator = member.backend.coordinator.clone();
     if let Some(audit) = audit {
@@ -40,7 +41,7 @@ pub async fn start(
     if config.replica.join {
         coordinator.await_policy();
     }
-    member.tasks.push(TaskGuard::spawn("revocation", coordinator.clone().run_revocation()));
+    member.tasks.push(workers.spawn("revocation", coordinator.clone().run_revocation()));
     let settings = config.security_settings.as_slice().into();
     let access = AccessAdmin::new(coordinator, environment.clone(), settings, config.denies_by_default);
     if config.denies_by_default {

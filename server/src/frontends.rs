@@ -2,7 +2,8 @@
 //!
 //! The ports open before bootstrap, which can last until the other members have started. In this first phase,
 //! peers and health probes are served, and clients get an error that says what the member is waiting for.
-//! [`Frontends::serve_clients`] starts the second phase.
+//! [`Frontends::serve_clients`] starts the second phase. Both phases must be started from within the workers'
+//! runtime, so that their tasks run there.
 
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};
@@ -17,6 +18,7 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::admin_socket;
+use quorate_transport::connection_limit::ConnectionLimits;
 use quorate_transport::listener::ListenerHandoff;
 use quorate_transport::security::acceptor::Acceptor;
 use tokio::net::TcpListener;
@@ -33,6 +35,7 @@ pub struct Frontends {
     clients: ListenerHandoff,
     zookeeper: Vec<(TcpListener, Option<Acceptor>)>,
     dns: Option<dns::Sockets>,
+    limits: ConnectionLimits,
     console: console::ConsoleFrontend,
     /// Gives the HTTP frontend access to the backend. Set once the member has started.
     backend: Arc<OnceLock<Backend>>,
@@ -74,7 +77,7 @@ impl Frontends {
         let mut tasks = vec![
             TaskGuard::spawn("systemd", systemd::report(probes.clone())),
             TaskGuard::spawn("http", http::serve(listeners.http, config.http_hosts.clone(), probes)),
-            TaskGuard::spawn("peers", peer_port::serve(listeners.peers, switch.clone())),
+            platform.threads.consensus.spawn("peers", peer_port::serve(listeners.peers, switch.clone())),
             TaskGuard::spawn(
                 "grpc during bootstrap",
                 grpc::startup::serve(clients.next_server(), switch.clone(), has_started),
@@ -90,14 +93,15 @@ impl Frontends {
         for (listener, _) in &listeners.zookeeper {
             rejecting.push(TaskGuard::spawn(
                 "zookeeper during bootstrap",
-                zookeeper::startup::serve(duplicate(listener)?),
+                zookeeper::startup::serve(duplicate(listener)?, listeners.limits.clients.clone()),
             ));
         }
-        let Listeners { zookeeper, dns, .. } = listeners;
+        let Listeners { zookeeper, dns, limits, .. } = listeners;
         Ok(Frontends {
             clients,
             zookeeper,
             dns,
+            limits,
             console,
             backend,
             admin_server,
@@ -123,7 +127,7 @@ impl Frontends {
             authenticator: authenticator.clone(),
             administration: administration.clone(),
         });
-        let connections = match admin_socket::open(&config.replica.data_dir) {
+        let connections = match admin_socket::open(&config.replica.data_dir, self.limits.admin) {
             Ok(local) => select(self.clients.next_server(), local).boxed(),
             Err(error) => {
                 tracing::warn!(%error, "cannot open the admin socket {}; continuing without it", admin_socket::NAME);
@@ -146,7 +150,11 @@ impl Frontends {
         );
         self.admin_server.get_or_init(|| frontend.clone());
         for (listener, acceptor) in self.zookeeper {
-            tasks.push(TaskGuard::spawn("zookeeper", zookeeper::serve(frontend.clone(), listener, acceptor)));
+            let limit = self.limits.clients.clone();
+            tasks.push(TaskGuard::spawn(
+                "zookeeper",
+                zookeeper::serve(frontend.clone(), listener, acceptor, limit),
+            ));
         }
         if let Some((sockets, settings)) = self.dns.zip(config.dns.clone()) {
             let responder =

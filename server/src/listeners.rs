@@ -4,6 +4,8 @@ use quorate_frontends::dns;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::threads::Executor;
+use quorate_transport::connection_limit::ConnectionLimits;
 use quorate_transport::listener::Listener;
 use quorate_transport::security::TlsMode;
 use quorate_transport::security::acceptor::{Acceptor, Port};
@@ -25,25 +27,34 @@ pub struct Listeners {
     /// The plaintext and TLS listeners for ZooKeeper clients, whichever are configured.
     pub zookeeper: Vec<(TcpListener, Option<Acceptor>)>,
     pub dns: Option<dns::Sockets>,
+    pub limits: ConnectionLimits,
 }
 
 impl Listeners {
-    /// Binds every configured port.
-    pub async fn bind(config: &Config, acceptors: &Acceptors) -> Result<Listeners, ServerError> {
-        let tls = &config.tls;
+    /// Binds every configured port. The peer port is polled by `consensus`, and the others by the caller's runtime.
+    pub async fn bind(
+        config: Config,
+        acceptors: Acceptors,
+        consensus: Executor,
+    ) -> Result<Listeners, ServerError> {
+        let (tls, resources, peer_listen) = (&config.tls, &config.resources, config.peer_listen.clone());
+        let limits =
+            ConnectionLimits::new(resources.client_connections, resources.client_connections_per_address);
         let clients = listen("client_listen", &config.client_listen).await?;
-        let peers = listen("peer_listen", &config.peer_listen).await?;
+        let peers = consensus.run(async move { listen("peer_listen", &peer_listen).await }).await?;
         let http = listen("http_listen", &config.http_listen).await?;
         let mut listeners = Listeners {
-            clients: Listener::for_clients(
+            clients: Listener::new(
                 clients,
                 acceptors.for_port(Port::Clients, tls.clients).closed_if(!tls.accepts_clients),
+                limits.clients.clone(),
             ),
-            peers: Listener::unlimited(peers, acceptors.for_port(Port::Members, tls.members)),
-            http: Listener::unlimited(http, acceptors.for_port(Port::Http, tls.http)),
+            peers: Listener::new(peers, acceptors.for_port(Port::Members, tls.members), limits.peers.clone()),
+            http: Listener::new(http, acceptors.for_port(Port::Http, tls.http), limits.http.clone()),
             console: None,
             zookeeper: Vec::new(),
             dns: None,
+            limits,
         };
         if let Some(address) = &config.zookeeper_listen {
             listeners.zookeeper.push((listen("zookeeper_listen", address).await?, None));
@@ -60,14 +71,15 @@ impl Listeners {
         if let Some(console) = &config.console {
             // The console exposes the same data as the client port, so it uses that port's TLS mode.
             let listener = listen("console_listen", &console.listen).await?;
-            listeners.console =
-                Some(Listener::for_clients(listener, acceptors.for_port(Port::Console, tls.clients)));
+            let acceptor = acceptors.for_port(Port::Console, tls.clients);
+            listeners.console = Some(Listener::new(listener, acceptor, listeners.limits.clients.clone()));
         }
         Ok(listeners)
     }
 }
 
 /// Creates the TLS acceptor of each port. All acceptors share the member's certificates.
+#[derive(Clone)]
 pub struct Acceptors {
     pub certificates: Option<Certificates>,
     rejections: RejectedConnections,

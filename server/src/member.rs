@@ -14,6 +14,7 @@ use quorate_frontends::Backend;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::threads::Threads;
 use quorate_state::local_state::{ApplyObserver, LocalState};
 use quorate_storage::boot_counter_file::BootCounterFile;
 use quorate_transport::peer::{PeerSwitch, PeerTransport};
@@ -21,10 +22,12 @@ use quorate_transport::peer::{PeerSwitch, PeerTransport};
 use crate::config::Config;
 use crate::error::ServerError;
 
-/// A member's clock, network and disk, either real or simulated.
+/// A member's clock, threads, network and disk, either real or simulated.
 pub struct Platform {
     /// The wall clock and randomness.
     pub environment: Environment,
+    /// The threads. The member must be started on the consensus thread.
+    pub threads: Threads,
     /// Sends messages to peers.
     pub transport: Arc<dyn PeerTransport>,
     /// Dispatches messages from peers.
@@ -63,8 +66,8 @@ impl Member {
         bootstrapped: Bootstrapped,
         metrics: Metrics,
     ) -> Result<Member, ServerError> {
-        let Config { replica: config, limits, .. } = config;
-        let Platform { environment, transport, switch, disk, observer } = platform;
+        let Config { replica: config, limits, resources, .. } = config;
+        let Platform { environment, threads, transport, switch, disk, observer } = platform;
         let boot_counter_file = BootCounterFile::new(disk.files.clone(), &config.data_dir);
         let boot_counter = bootstrap::read_boot_counter(&boot_counter_file, config.member.0, &bootstrapped)?;
         let peer_table = Arc::new(PeerTable::new(LocalMember {
@@ -78,6 +81,7 @@ impl Member {
         }));
         let opened = startup::open(config, disk, bootstrapped.is_new, &metrics, environment.random_u64())?;
         let local = LocalState::new(config.member, opened.state, opened.applied_index);
+        let local = local.written_by(threads.state.clone()).with_client_memory(resources.client_memory_bytes);
         let local = Arc::new(local.observed_by(observer.clone()));
         let deadlines = Arc::new(Deadlines::default());
         let started = startup::start_raft(
@@ -97,6 +101,7 @@ impl Member {
             transport: transport.clone(),
             touches: deadlines.clone(),
             local: local.clone(),
+            workers: threads.workers.clone(),
             snapshots: started.snapshots,
             incarnation_ids: bootstrapped.incarnation_ids,
             name_id: cluster_id::by_name(&config.cluster_name),
@@ -122,25 +127,26 @@ impl Member {
             environment.random_u64() >> 1,
         );
         let backend = Backend::new(coordinator);
-        tasks.extend(spawn_tasks(&backend, &local));
+        tasks.extend(spawn_tasks(&backend, &local, threads));
         Ok(Member { backend, replica, local, tasks })
     }
 }
 
 /// Spawns the background tasks that also run in the simulator, because they do I/O only through the
-/// [`Platform`].
-fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>) -> [TaskGuard; 10] {
+/// [`Platform`]. The tasks on which sessions depend run on the state thread, where busy clients cannot delay them.
+fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>, threads: &Threads) -> [TaskGuard; 10] {
     let Backend { coordinator, discovery, admin, .. } = backend;
+    let Threads { state, workers, .. } = threads;
     [
-        TaskGuard::spawn("wakes", local.clone().run_wakes()),
-        TaskGuard::spawn("heartbeats", coordinator.clone().run_heartbeats()),
-        TaskGuard::spawn("serving", coordinator.clone().run_serving()),
-        TaskGuard::spawn("resends", coordinator.clone().run_resends()),
-        TaskGuard::spawn("expiry", coordinator.clone().run_expiry()),
-        TaskGuard::spawn("digests", admin.clone().run_digest_comparisons()),
-        TaskGuard::spawn("directory", discovery.clone().run_directory()),
-        TaskGuard::spawn("first upgrade", admin.clone().run_first_upgrade()),
-        TaskGuard::spawn("reports", discovery.clone().run_reports()),
-        TaskGuard::spawn("published membership", admin.clone().run_membership_publisher()),
+        state.spawn("wakes", local.clone().run_wakes()),
+        state.spawn("heartbeats", coordinator.clone().run_heartbeats()),
+        state.spawn("serving", coordinator.clone().run_serving()),
+        state.spawn("resends", coordinator.clone().run_resends()),
+        state.spawn("expiry", coordinator.clone().run_expiry()),
+        workers.spawn("digests", admin.clone().run_digest_comparisons()),
+        workers.spawn("directory", discovery.clone().run_directory()),
+        workers.spawn("first upgrade", admin.clone().run_first_upgrade()),
+        workers.spawn("reports", discovery.clone().run_reports()),
+        workers.spawn("published membership", admin.clone().run_membership_publisher()),
     ]
 }

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use quorate_runtime::environment::Environment;
+use quorate_runtime::log_queue::LogQueue;
 use quorate_runtime::logging;
 use quorate_runtime::traces::Traces;
 use quorate_transport::security::AdminAccess;
@@ -37,11 +38,12 @@ pub fn run(
         settings.otlp_endpoint.as_deref().map(Traces::start).transpose().map_err(ServerError::Traces)?;
     let (traces, trace_layer) = traces.unzip();
     let filter = format!("info,{}", quorate_consensus::LOG_FILTER);
-    logging::install_with(trace_layer, settings.log_json.unwrap_or(false), &filter);
+    let log = LogQueue::start(std::io::stderr()).map_err(ServerError::Runtime)?;
+    logging::install_with(trace_layer, Some(log.clone()), settings.log_json.unwrap_or(false), &filter);
     for warning in ignored {
         tracing::warn!("zoo.cfg: {warning}");
     }
-    let config = settings.into_config()?;
+    let config = settings.into_config().inspect_err(|_| log.drain())?;
     if config.admin_access == AdminAccess::Anyone && !config.denies_by_default {
         tracing::warn!(
             "any client can change the membership and read all data; set admin_access = \"roles\" to restrict this"
@@ -57,6 +59,7 @@ pub fn run(
         outcome
     });
     runtime.shutdown_timeout(EXIT_TIMEOUT);
+    log.drain();
     outcome
 }
 

@@ -14,10 +14,12 @@ use quorate_frontends::xds::clients::Clients;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_state::local_state::ApplyObserver;
+use quorate_runtime::threads::{ThreadPool, Threads};
+use quorate_state::local_state::{ApplyObserver, LocalState};
 use quorate_storage::data_dir::lock_data_dir;
 use quorate_transport::frames::client::FrameTransport;
 use quorate_transport::peer::PeerSwitch;
+use quorate_transport::pinned::PinnedTransport;
 use quorate_transport::security::link_dialer::LinkDialer;
 use tokio::sync::{oneshot, watch};
 
@@ -35,28 +37,52 @@ const DRAIN: Duration = Duration::from_millis(300);
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Runs one member until `shutdown` resolves. Notifies `ready` when the member first serves clients.
+///
+/// The calling thread becomes the member's consensus thread, so it should run nothing else.
 pub async fn serve(
     config: Config,
     environment: Environment,
     shutdown: impl Future<Output = ()>,
     ready: oneshot::Sender<()>,
 ) -> Result<(), ServerError> {
+    let pool = ThreadPool::start(config.resources.worker_threads).map_err(ServerError::Runtime)?;
+    let outcome = run(config, environment, pool.threads(), shutdown, ready).await;
+    pool.stop().await;
+    outcome
+}
+
+async fn run(
+    config: Config,
+    environment: Environment,
+    threads: &Threads,
+    shutdown: impl Future<Output = ()>,
+    ready: oneshot::Sender<()>,
+) -> Result<(), ServerError> {
     tokio::pin!(shutdown);
     let metrics = Metrics::new();
     let acceptors = Acceptors::new(&config, &metrics, &environment)?;
-    let listeners = Listeners::bind(&config, &acceptors).await?;
+    let workers = &threads.workers;
+    let listeners =
+        workers.run(Listeners::bind(config.clone(), acceptors.clone(), threads.consensus.clone())).await?;
     check_audit_log(&config)?;
     let _lock = lock_data_dir(&config.replica.data_dir).map_err(StorageError::from)?;
-    let _renewal = acceptors.renewal();
+    let _renewal = workers.enter(|| acceptors.renewal());
+    let transport = Arc::new(FrameTransport::new(acceptors.dialer(config.tls.members)));
     let mut platform = Platform {
         environment: environment.clone(),
-        transport: Arc::new(FrameTransport::new(acceptors.dialer(config.tls.members))),
+        threads: threads.clone(),
+        transport: Arc::new(PinnedTransport::new(
+            transport,
+            threads.clone(),
+            listeners.limits.calls_per_peer,
+        )),
         switch: PeerSwitch::default(),
         disk: Disk::real(),
         observer: None,
     };
     let (stopping, is_stopping) = watch::channel(false);
-    let frontends = Frontends::open(&config, listeners, &platform, &metrics, is_stopping)?;
+    let frontends =
+        workers.enter(|| Frontends::open(&config, listeners, &platform, &metrics, is_stopping))?;
     let bootstrapped = tokio::select! {
         bootstrapped = member::bootstrap(&config, &platform) => bootstrapped?,
         () = &mut shutdown => return Ok(()),
@@ -67,7 +93,7 @@ pub async fn serve(
     let xds = Clients::new(&metrics, environment.clone());
     let mut member = Member::start(&config, &platform, bootstrapped, metrics).await?;
     let access = tokio::select! {
-        access = crate::access::start(&config, &mut member, audit.as_ref(), &environment) => access.map(Some),
+        access = crate::access::start(&config, &mut member, audit.as_ref(), &environment, workers) => access.map(Some),
         () = &mut shutdown => Ok(None),
     };
     let Ok(Some(access)) = access else {
@@ -75,8 +101,13 @@ pub async fn serve(
         return access.map(drop);
     };
     let administration = Administration { access, audit, xds };
-    member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
-    member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, ready));
+    workers.enter(|| {
+        member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
+        member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, ready));
+    });
+    member
+        .tasks
+        .push(TaskGuard::spawn("memory release", release_memory(member.local.clone(), threads.clone())));
     log_start(&config, &member);
 
     let outcome = tokio::select! {
@@ -111,14 +142,14 @@ fn open_audit_log(
     Ok(Some(if config.audit_reads { audit.with_reads() } else { audit }))
 }
 
-/// Spawns the background tasks that use the real network, disk or allocator. The simulator replaces or omits
+/// Spawns the background tasks that use the real network or disk. The simulator replaces or omits
 /// these tasks.
 fn spawn_host_tasks(
     config: &Config,
     backend: &Backend,
     acceptors: &Acceptors,
     ready: oneshot::Sender<()>,
-) -> [TaskGuard; 6] {
+) -> [TaskGuard; 5] {
     let Backend { coordinator, discovery, links, admin, monitor, .. } = backend.clone();
     let prober = Arc::new(NetworkProber::new(config.limits.check_targets.clone()));
     let data_dir = config.replica.data_dir.clone();
@@ -132,13 +163,17 @@ fn spawn_host_tasks(
             // Ignore the error: the caller of `serve` may have dropped the receiver.
             let _ = ready.send(());
         }),
-        TaskGuard::spawn("memory release", async {
-            loop {
-                tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
-                quorate_allocator::release_memory();
-            }
-        }),
     ]
+}
+
+/// Periodically returns freed memory to the operating system. Each thread must release its own.
+async fn release_memory(local: Arc<LocalState>, threads: Threads) {
+    loop {
+        tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;
+        local.on_state_thread(LocalState::clear_shared_reads).await;
+        threads.on_each(quorate_allocator::release_memory).await;
+        quorate_allocator::release_memory();
+    }
 }
 
 fn log_start(config: &Config, member: &Member) {
@@ -149,7 +184,7 @@ fn log_start(config: &Config, member: &Member) {
         http = %config.http_listen,
         cluster = %format!("{:032x}", member.replica.cluster()),
         release = env!("CARGO_PKG_VERSION"),
-        rules = %member.local.with_state(|state| state.cluster_version()),
+        rules = %member.local.cluster().cluster_version,
         rules_known = %cluster_version::NEWEST_VERSION,
         "member started"
     );
@@ -158,7 +193,8 @@ fn log_start(config: &Config, member: &Member) {
 /// Disconnects the clients, then stops the tasks and Raft.
 async fn stop(Member { replica, local, tasks, .. }: Member) {
     replica.stop_serving();
-    local.disconnect_all(&Error::new(ErrorKind::Unavailable, "this member is stopping; try another member"));
+    let reason = Error::new(ErrorKind::Unavailable, "this member is stopping; try another member");
+    local.on_state_thread(move |local| local.disconnect_all(&reason)).await;
     tokio::time::sleep(DRAIN).await;
     drop(tasks);
     replica.shut_down().await;

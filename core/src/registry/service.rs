@@ -232,6 +232,11 @@ impl Service {
         self.ring.get_or_init(|| Arc::new(self.build_ring())).clone()
     }
 
+    /// Returns whether [`Service::ring`] and [`Service::handing_over`] have nothing left to build.
+    pub fn has_built_rings(&self) -> bool {
+        self.ring.get().is_some() && self.owning.get().is_some()
+    }
+
     fn build_ring(&self) -> ServiceRing {
         let (entries, is_panicking) = self.serving();
         let policy = self.policy();

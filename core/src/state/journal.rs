@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use super::digest_scan::DigestScan;
 use super::frozen::Frozen;
 use super::records::{cluster_element, encode_node, encode_settings};
 use super::{Digest, State};
@@ -33,6 +34,7 @@ pub(super) struct Journal {
     pub mark: Mark,
     pub dirty: Dirty,
     pub frozen: Option<Box<Frozen>>,
+    pub scan: DigestScan,
     /// The nodes modified by the current command. Their hashes are added back to the digest when it ends.
     touched: Vec<Slot>,
     meta_hash: u128,
@@ -66,6 +68,7 @@ impl Default for Journal {
             mark: Mark::Even,
             dirty: Dirty::default(),
             frozen: None,
+            scan: DigestScan::default(),
             touched: Vec::new(),
             meta_hash: 0,
             settings_hash: 0,
@@ -124,7 +127,9 @@ impl State {
         if !node.is_touched() {
             self.journal.touched.push(slot);
             if exists {
-                self.journal.subtract(element_hash(&scratch));
+                let hash = element_hash(&scratch);
+                self.journal.subtract(hash);
+                self.journal.scan.correct(slot, hash.wrapping_neg());
             }
         }
         if !is_dirty {
@@ -304,7 +309,9 @@ impl State {
             scratch.clear();
             RecordId::Node(slot).put_prefix(&mut scratch);
             if encode_node(&self.tree, slot, &mut scratch) {
-                self.journal.add(element_hash(&scratch));
+                let hash = element_hash(&scratch);
+                self.journal.add(hash);
+                self.journal.scan.correct(slot, hash);
             }
             self.tree.node_mut(slot).set_touched(false);
         }

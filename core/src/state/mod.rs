@@ -14,6 +14,7 @@
 mod authorization;
 mod bulk_read;
 mod bulk_write;
+mod digest_scan;
 mod frozen;
 mod imports;
 mod internal_ops;

@@ -128,6 +128,11 @@ impl State {
 
     /// Computes the digest from scratch, from the contents of all records.
     pub fn recompute_digest(&self) -> Digest {
+        self.recompute_digest_with(self.tree.occupied())
+    }
+
+    /// Sums the hashes of `nodes` and of all records that are not nodes.
+    pub(super) fn recompute_digest_with(&self, nodes: impl Iterator<Item = Slot>) -> Digest {
         let mut digest = 0u128;
         let mut scratch = Vec::new();
         let mut add = |hash: u128| digest = digest.wrapping_add(hash);
@@ -144,7 +149,7 @@ impl State {
         for id in self.acls.ids() {
             add(self.acl_element(id));
         }
-        for slot in self.tree.occupied() {
+        for slot in nodes {
             scratch.clear();
             RecordId::Node(slot).put_prefix(&mut scratch);
             encode_node(&self.tree, slot, &mut scratch);

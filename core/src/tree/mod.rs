@@ -138,6 +138,11 @@ impl Tree {
         self.slab.get(slot)
     }
 
+    /// Returns the number of slots, occupied or vacant.
+    pub fn slots(&self) -> u32 {
+        self.slab.length()
+    }
+
     /// Returns the occupied slots in ascending order.
     pub fn occupied(&self) -> impl Iterator<Item = Slot> + '_ {
         self.slab.occupied()

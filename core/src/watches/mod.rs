@@ -14,6 +14,7 @@
 //! [`Watches::count_of`] lets the owner of a connection limit its watches.
 
 mod listing;
+mod memory;
 mod quotas;
 mod replay;
 #[cfg(test)]
@@ -46,6 +47,8 @@ pub struct Watches {
     recursive: usize,
     /// The watch count and limit of each subtree that has a watch quota.
     below: BTreeMap<String, quotas::SubtreeQuota>,
+    /// The estimated bytes of the watches, by client.
+    memory: memory::WatchMemory,
     /// A buffer for the watches that match an event, reused for each event.
     matched: Vec<trigger::MatchedWatch>,
 }
@@ -129,6 +132,7 @@ impl Watches {
             self.count += 1;
             self.recursive += usize::from(kind == WatchKind::Recursive);
             self.count_below(path, 1);
+            self.memory.charge(watcher, path);
         }
         is_new
     }
@@ -184,11 +188,17 @@ impl Watches {
             .any(|list| self.ids_on(watcher, path, list).next().is_some())
     }
 
+    /// Returns whether [`Watches::add`] would register nothing new for these arguments.
+    pub fn is_registered(&self, watcher: WatcherId, id: WatchId, path: &str, kind: WatchKind) -> bool {
+        self.paths.get(path).is_some_and(|entry| entry.list(kind).contains_key(&(watcher, id)))
+    }
+
     /// Removes all watches of a connection.
     pub fn remove_watcher(&mut self, watcher: WatcherId) {
         for watch in self.watchers.remove(&watcher).into_iter().flatten() {
             self.remove_from_path_index(watcher, &watch);
         }
+        self.memory.forget(watcher);
     }
 
     fn ids_on(&self, watcher: WatcherId, path: &str, list: WatchKind) -> impl Iterator<Item = WatchId> {
@@ -233,6 +243,7 @@ impl Watches {
         self.count -= 1;
         self.recursive -= usize::from(watch.kind == WatchKind::Recursive);
         self.count_below(&watch.path, -1);
+        self.memory.release(watcher, &watch.path);
     }
 }
 

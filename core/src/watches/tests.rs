@@ -334,3 +334,26 @@ fn removing_watches_shrinks_the_maps() {
     );
     check(&watches);
 }
+
+#[test]
+fn watch_memory_is_limited_per_client_and_in_total() {
+    let (three, own) = (WatcherId(3), WatcherId(4));
+    let mut watches = Watches::new();
+    watches.limit_memory(3_000, 2_000);
+    for (watcher, host) in [(ONE, 1), (TWO, 1), (three, 2)] {
+        watches.set_client(watcher, [10, 0, 0, host].into());
+    }
+    let path = format!("/{}", "x".repeat(1_000));
+    let rejection = |watches: &Watches, watcher| {
+        watches.check_memory(watcher, [path.as_str()]).err().map(|error| error.kind)
+    };
+    watches.add(ONE, id(1), &path, WatchKind::Exists, false);
+    assert_eq!(rejection(&watches, TWO), Some(ErrorKind::TooLarge), "connections share their client's limit");
+    assert_eq!(rejection(&watches, three), Some(ErrorKind::Overloaded));
+    assert_eq!(rejection(&watches, own), None);
+    fire(&mut watches, ChangeKind::Created, &path);
+    assert_eq!(rejection(&watches, TWO), None, "a watch that has fired is released");
+    watches.add(TWO, id(1), &path, WatchKind::Persistent, false);
+    watches.remove_watcher(TWO);
+    assert_eq!(rejection(&watches, ONE), None, "a connection's watches are released with it");
+}

@@ -15,7 +15,7 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
-use super::{Watch, WatcherId, Watches};
+use super::{Watch, WatcherId, Watches, should_shrink};
 use crate::acl::AclEntry;
 use crate::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
 use crate::injected_bugs::{InjectedBug, is_injected};
@@ -75,6 +75,9 @@ impl Watches {
                     entry.list_mut(kind).clear();
                     consume(&mut self.watchers, &path, kind, &self.matched[from..]);
                     self.count -= self.matched.len() - from;
+                    for fired in &self.matched[from..] {
+                        self.memory.release(fired.watcher, &path);
+                    }
                 }
             }
             if entry.is_empty() {
@@ -175,6 +178,8 @@ fn consume(
         watches.remove(&Watch { path: path.clone(), kind, id: matched_watch.id });
         if watches.is_empty() {
             watchers.remove(&matched_watch.watcher);
+        } else if should_shrink(watches.capacity(), watches.len()) {
+            watches.shrink_to(2 * watches.len());
         }
     }
 }

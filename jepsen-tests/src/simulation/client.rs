@@ -371,6 +371,7 @@ impl Client {
                 self.check_read(&read, &reply);
                 let _ = read.response_tx.send(Ok(reply));
             }
+            Outgoing::SharedRead { .. } => unreachable!("simulated clients do not accept shared reads"),
             Outgoing::Event(event) => {
                 let outcome = self.view.event(event.body.position);
                 self.check(outcome);

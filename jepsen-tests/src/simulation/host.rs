@@ -11,6 +11,7 @@ use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::threads::Threads;
 use quorate_server::config::{Config, Settings};
 use quorate_server::error::ServerError;
 use quorate_server::member::{Member, Platform, bootstrap};
@@ -172,6 +173,7 @@ impl Host {
         }
         let platform = Platform {
             environment: Environment::new(self.clock.clone()),
+            threads: Threads::default(),
             transport,
             switch: PeerSwitch::default(),
             disk: self.media.mount(&wire, self.segments, self.disk_slowest, self.random.fork()),

@@ -16,9 +16,12 @@ use tokio::time::Instant;
 use crate::ClusterAdmin;
 use quorate_consensus::Capacity;
 use quorate_runtime::memory::{self, Memory};
+use quorate_runtime::threads::blocking_io;
 
-/// How often free disk space and memory are checked.
+/// How often free disk space and memory are checked on an idle member.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often they are checked while entries are applied, because writes can use up a reserve within a second.
+const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum time between this member's attempts to transfer leadership, so that leadership does not flap when
 /// all members are low on space.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
@@ -32,8 +35,12 @@ impl ClusterAdmin {
         let mut handed_over: Option<Instant> = None;
         let [free_bytes, reserve] = &self.coordinator.metrics().gauges.disk;
         reserve.set(i64::try_from(reserve_bytes).unwrap_or(i64::MAX));
+        let mut applied = self.coordinator.local().progress();
         loop {
-            let free = match rustix::fs::statvfs(&directory) {
+            applied.mark_unchanged();
+            let path = directory.clone();
+            let (disk, memory) = blocking_io(move || (rustix::fs::statvfs(path), memory::available())).await;
+            let free = match disk {
                 Ok(disk) => disk.f_bavail.saturating_mul(disk.f_frsize),
                 Err(error) => {
                     tracing::warn!(%error, directory = %directory.display(), "failed to read free disk space");
@@ -42,9 +49,7 @@ impl ClusterAdmin {
             };
             free_bytes.set(i64::try_from(free).unwrap_or(i64::MAX));
             let capacity = match capacity(free, reserve_bytes) {
-                Capacity::Sufficient if memory::available().is_some_and(Memory::is_low) => {
-                    Capacity::LowMemory
-                }
+                Capacity::Sufficient if memory.is_some_and(Memory::is_low) => Capacity::LowMemory,
                 capacity => capacity,
             };
             if capacity != before {
@@ -76,7 +81,11 @@ impl ClusterAdmin {
                 self.coordinator.replica().transfer_leadership_away().await;
             }
             before = capacity;
-            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
+            let ticker = self.coordinator.replica().ticker();
+            tokio::select! {
+                () = ticker.next(POLL_INTERVAL) => {}
+                Ok(()) = applied.changed() => ticker.next(BUSY_POLL_INTERVAL).await,
+            }
         }
     }
 }

@@ -77,12 +77,7 @@ impl Inner {
                 "the member has no digest for this comparison, because it lags or has installed a snapshot since; retry".into(),
             );
         };
-        let again = recompute.then(|| {
-            self.local.with_state(|state| {
-                let drift = state.recompute_digest().0.wrapping_sub(state.digest().0);
-                digest.wrapping_add(drift)
-            })
-        });
+        let again = if recompute { Some(digest.wrapping_add(self.local.digest_drift().await)) } else { None };
         Ok((digest, again))
     }
 

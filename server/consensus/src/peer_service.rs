@@ -42,7 +42,12 @@ impl PeerHandler for PeerService {
                 PeerRequest::Hello { .. } if envelope.cluster == service.inner.name_id => {}
                 _ => service.check(&envelope)?,
             }
-            let response = service.handle(envelope.from, request).await?;
+            let response = if is_for_consensus_thread(&request) {
+                service.handle(envelope.from, request).await?
+            } else {
+                let moved = service.clone();
+                service.inner.workers.run(async move { moved.handle(envelope.from, request).await }).await?
+            };
             Ok(encode(&service.reply_to(&envelope), &response))
         }
         .boxed()
@@ -341,6 +346,14 @@ impl PeerService {
 fn is_raft_request(request: &PeerRequest) -> bool {
     use PeerRequest::{Append, Confirm, PreVote, TransferLeader, Vote};
     matches!(request, Append(_) | Vote(_) | PreVote(_) | TransferLeader(_) | Confirm(_))
+}
+
+/// Returns whether the consensus thread handles a request itself. Such a request must not lock the state. All
+/// other requests go to the workers.
+fn is_for_consensus_thread(request: &PeerRequest) -> bool {
+    use PeerRequest::{Echo, Handshake, Hello, ReadIndex, Status, Touch};
+    is_raft_request(request)
+        || matches!(request, ReadIndex | Touch(_) | Handshake(_) | Hello { .. } | Echo(_) | Status)
 }
 
 /// A drop guard that reports the end of an append stream, even if the stream's task is aborted.

@@ -282,7 +282,7 @@ impl Inner {
     /// Rejects a bootstrapping or joining member whose release does not support the cluster version, before
     /// it receives entries that it cannot decode.
     pub(super) fn check_release(&self, member: u64) -> Result<(), PeerError> {
-        let cluster_version = self.local.with_state(|state| state.cluster_version());
+        let cluster_version = self.local.cluster().cluster_version;
         if cluster_version == ClusterVersion::FIRST || self.peer_table.has_handshake(member) {
             return Ok(());
         }
@@ -294,8 +294,8 @@ impl Inner {
 
     fn handshake_message(&self) -> Greeting {
         let own = &self.peer_table.own;
-        let (cluster_version, ancestors) =
-            self.local.with_state(|state| (state.cluster_version().0, state.cluster().ancestors.clone()));
+        let cluster = self.local.cluster();
+        let (cluster_version, ancestors) = (cluster.cluster_version.0, cluster.ancestors.clone());
         Greeting {
             rules: cluster_version,
             cluster: handshake::id_bytes(self.cluster),
@@ -313,7 +313,7 @@ impl Inner {
 
     /// Returns the latest known boot of `member`.
     fn latest_boot(&self, member: u64) -> Boot {
-        let applied = self.local.with_state(|state| state.cluster().boots.get(&member).copied());
+        let applied = self.local.cluster().boots.get(&member).copied();
         applied.max(self.boots_in_log.get(&member).copied()).unwrap_or_default()
     }
 
@@ -683,12 +683,9 @@ pub(super) async fn record_boot(inner: Arc<Inner>) {
     let mut progress = inner.local.progress();
     loop {
         progress.mark_unchanged();
-        let (keeps, known) = inner.local.with_state(|state| {
-            (
-                state.cluster_version().has_cluster_record(),
-                state.cluster().boots.get(&inner.member.0).copied(),
-            )
-        });
+        let cluster = inner.local.cluster();
+        let keeps = cluster.cluster_version.has_cluster_record();
+        let known = cluster.boots.get(&inner.member.0).copied();
         if let Some(known) = known
             && known.number >= number
         {

@@ -393,7 +393,7 @@ impl Proposer {
                     self.queue.take_more(&mut taken);
                     let of_this_term = leader_only.drain(..).filter(|leader_only| leader_only.term == leadership.term);
                     taken.insert(0, of_this_term.map(|leader_only| leader_only.command).collect());
-                    self.throttle.admit_all(&mut taken);
+                    self.throttle.admit_on_state_thread(&mut taken).await;
                     if self.propose_all(leadership.term, admitted(&mut taken, capacity), &mut in_flight).await.is_none() {
                         return Exit::Stopped;
                     }
@@ -404,7 +404,7 @@ impl Proposer {
                         return Exit::Stopped;
                     }
                     self.queue.take_more(&mut taken);
-                    self.throttle.admit_all(&mut taken);
+                    self.throttle.admit_on_state_thread(&mut taken).await;
                     if self.propose_all(leadership.term, admitted(&mut taken, capacity), &mut in_flight).await.is_none() {
                         return Exit::Stopped;
                     }

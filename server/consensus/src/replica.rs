@@ -13,6 +13,7 @@ use quorate_core::id::{MemberId, Timestamp};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::threads::Executor;
 use quorate_runtime::ticker::Ticker;
 use quorate_state::local_state::LocalState;
 use quorate_storage::boot_counter_file::BootCounterFile;
@@ -60,6 +61,7 @@ pub(crate) struct Inner {
     pub(crate) transport: Arc<dyn PeerTransport>,
     pub(crate) touches: Arc<dyn SessionTouches>,
     pub(crate) local: Arc<LocalState>,
+    pub(crate) workers: Executor,
     pub(crate) snapshots: Arc<Snapshots>,
     pub(crate) queue: ProposalQueue,
     pub(crate) steps: Steps,
@@ -112,6 +114,8 @@ pub struct Wiring {
     pub touches: Arc<dyn SessionTouches>,
     /// The local state to which committed entries are applied.
     pub local: Arc<LocalState>,
+    /// The threads that serve the requests of peers that need the state lock.
+    pub workers: Executor,
     /// The manager of checkpoints and snapshot transfers.
     pub snapshots: Arc<Snapshots>,
     /// The incarnation ids of the initial members.
@@ -183,6 +187,7 @@ impl Replica {
             transport: wiring.transport,
             touches: wiring.touches,
             local: wiring.local,
+            workers: wiring.workers,
             snapshots: wiring.snapshots,
             queue,
             steps,

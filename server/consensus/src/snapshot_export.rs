@@ -60,7 +60,7 @@ impl Replica {
     /// snapshot knows its origin.
     async fn wait_for_id(&self) {
         let mut progress = self.inner.local.progress();
-        let is_stored = || self.inner.local.with_state(|state| state.cluster().id != 0);
+        let is_stored = || self.inner.local.cluster().id != 0;
         if self.has_own_id() && !is_stored() {
             let _ = tokio::time::timeout(CLUSTER_ID_TIMEOUT, progress.wait_for(|_| is_stored())).await;
         }

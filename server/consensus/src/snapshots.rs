@@ -30,6 +30,7 @@ use crate::Inner;
 use crate::config::Checkpoints;
 use crate::log_retention::{Log, LogHolds, Transfer};
 use crate::proposer::Capacity;
+use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{
     CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource,
@@ -131,9 +132,9 @@ impl Snapshots {
     /// Freezes the local state for a checkpoint at `meta`. Returns false if a checkpoint is in progress or
     /// there is nothing to write. No entry may be applied during the call.
     pub fn freeze(&self, meta: &SnapshotMeta) -> bool {
-        let mut frozen = lock(&self.frozen);
-        let Some(applied) = meta.last_log_id.filter(|_| frozen.is_none()) else { return false };
-        *frozen = Some(self.local.with_state_mut(|state| {
+        let Some(applied) = meta.last_log_id.filter(|_| lock(&self.frozen).is_none()) else { return false };
+        // Do not hold `frozen` while waiting for the state, because the consensus thread reads it.
+        let frozen = self.local.with_state_mut(|state| {
             state.freeze();
             CheckpointMeta {
                 applied,
@@ -142,7 +143,8 @@ impl Snapshots {
                 digest: state.digest(),
                 cluster_version: state.cluster_version(),
             }
-        }));
+        });
+        *lock(&self.frozen) = Some(frozen);
         true
     }
 
@@ -245,7 +247,8 @@ impl Snapshots {
         let (meta, reader) = built.await??;
         let pieces = futures_util::stream::unfold(Some(reader), |reader| async move {
             let mut reader = reader?;
-            match reader.next_piece() {
+            let (piece, reader) = blocking_io(move || (reader.next_piece(), reader)).await;
+            match piece {
                 Ok(Some(piece)) => Some((Ok(piece), Some(reader))),
                 Ok(None) => None,
                 Err(error) => {
@@ -262,7 +265,7 @@ impl Snapshots {
     /// outdated and comes from a former leader.
     pub async fn receive(&self, offered: SnapshotMeta, input: &mut Inbound) -> Result<Snapshot, String> {
         let header = next_piece(input).await?.ok_or("the snapshot stream ended before its header")?;
-        let seed = self.local.with_state(State::index_seed);
+        let seed = self.local.summary().index_seed;
         let begin =
             move |store: &dyn CheckpointStore| SnapshotReceiver::begin(store, &header, &source(), seed);
         let begun = self.checkpointer.run(begin);

@@ -281,6 +281,9 @@ fn raft_config(config: &ReplicaConfig) -> Result<openraft::Config, StorageError>
         max_in_snapshot_log_to_keep: u64::MAX,
         install_snapshot_timeout: 600_000,
         max_payload_entries: 256,
+        // Raft queues one small command for apply per commit, and stops responding while that queue is full.
+        // Make it long enough for any wait for the state lock. It takes memory only as it fills.
+        state_machine_channel_size: Some(1 << 20),
         enable_pre_vote: Some(true),
         // A leader sends entries before its own write is durable, so after a crash it may lack entries that
         // followers have. If it resumed its term, it would write different entries under the same log ids. A

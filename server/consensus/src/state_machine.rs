@@ -1,6 +1,7 @@
 //! Applies committed entries to the local state, in log order.
 //!
 //! openraft calls the state machine from one task, so applying entries and freezing a checkpoint never race.
+//! That task is on the consensus thread, and passes all work on the state to the state thread.
 //! After a restart, the state machine reports the durable checkpoint's index as applied, and later entries
 //! are replayed from the log.
 
@@ -8,7 +9,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::{Stream, StreamExt};
+use futures_util::{FutureExt, Stream, StreamExt};
 use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
@@ -19,6 +20,9 @@ use quorate_runtime::log_throttle::SlowLog;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::LocalState;
 use quorate_storage::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
+
+/// Entries that are ready are passed to the state thread together, until they have this many bytes.
+const BATCH_BYTES: usize = 1 << 20;
 
 /// The state machine that openraft drives, as an adapter for [`LocalState`].
 #[derive(Debug)]
@@ -47,26 +51,61 @@ impl StateMachine {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
 
-    fn apply_payload(&mut self, index: u64, payload: &bytes::Bytes) -> io::Result<()> {
-        let timer = self.metrics.apply.start_timer();
-        let undecodable = |error: &dyn std::fmt::Display| {
-            io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!(
-                    "log entry {index} cannot be decoded: {error}. It was written by a newer version, or the log is \
-                     damaged: upgrade this member, or replace it (quorate cluster replace)"
-                ),
-            )
-        };
-        let (header, commands) = Batch::decode_all(payload).map_err(|error| match error {
-            BatchError::Malformed(error) => undecodable(&error),
-            BatchError::ClusterVersion(error) => io::Error::other(error),
-        })?;
-        self.local.apply(index, &header, &commands);
-        let took = Duration::from_secs_f64(timer.stop_and_record());
-        self.slow.note(took, "applying one log entry was slow; check whether the machine is overloaded");
+    /// Applies entries on the state thread.
+    async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+        for (entry, _) in &batch {
+            self.applied = Some(entry.log_id());
+            if let EntryPayload::Membership(membership) = &entry.payload {
+                self.membership = StoredMembership::new(self.applied, membership.clone());
+            }
+        }
+        let durations = self.metrics.apply.clone();
+        let slowest = self.local.on_state_thread(move |local| {
+            let mut slowest = Duration::ZERO;
+            for (entry, responder) in batch {
+                let index = entry.log_id().index();
+                if let EntryPayload::Normal(payload) = &entry.payload {
+                    let timer = durations.start_timer();
+                    apply_payload(local, index, &payload.0)?;
+                    slowest = slowest.max(Duration::from_secs_f64(timer.stop_and_record()));
+                } else {
+                    local.apply_empty_entry(index);
+                }
+                if let Some(responder) = responder {
+                    responder.send(());
+                }
+            }
+            io::Result::Ok(slowest)
+        });
+        let slowest = slowest.await?;
+        self.slow.note(slowest, "applying one log entry was slow; check whether the machine is overloaded");
         Ok(())
     }
+
+    /// Freezes the state for a checkpoint. Also returns whether there is anything to write.
+    async fn freeze(&self) -> (CheckpointBuilder, bool) {
+        let (snapshots, meta) = (self.snapshots.clone(), self.meta());
+        let frozen = self.local.on_state_thread(move |_| {
+            let is_frozen = snapshots.freeze(&meta);
+            (CheckpointBuilder { snapshots, meta }, is_frozen)
+        });
+        frozen.await
+    }
+}
+
+fn apply_payload(local: &LocalState, index: u64, payload: &bytes::Bytes) -> io::Result<()> {
+    let (header, commands) = Batch::decode_all(payload).map_err(|error| match error {
+        BatchError::Malformed(error) => io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!(
+                "log entry {index} cannot be decoded: {error}. It was written by a newer version, or the log is \
+                 damaged: upgrade this member, or replace it (quorate cluster replace)"
+            ),
+        ),
+        BatchError::ClusterVersion(error) => io::Error::other(error),
+    })?;
+    local.apply(index, &header, &commands);
+    Ok(())
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -77,38 +116,32 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         Ok((self.applied, self.membership.clone()))
     }
 
-    async fn apply<Strm>(&mut self, mut entries: Strm) -> Result<(), io::Error>
+    async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + OptionalSend,
     {
-        while let Some(next) = entries.next().await {
-            let (entry, responder) = next?;
-            let log_id = entry.log_id();
-            match entry.payload {
-                EntryPayload::Blank => self.local.apply_empty_entry(log_id.index()),
-                EntryPayload::Normal(payload) => self.apply_payload(log_id.index(), &payload.0)?,
-                EntryPayload::Membership(membership) => {
-                    self.membership = StoredMembership::new(Some(log_id), membership);
-                    self.local.apply_empty_entry(log_id.index());
+        let mut entries = entries.fuse();
+        while let Some(first) = entries.next().await {
+            let (mut next, mut batch, mut bytes) = (Some(first), Vec::new(), 0);
+            while let Some((entry, responder)) = next.transpose()? {
+                if let EntryPayload::Normal(payload) = &entry.payload {
+                    bytes += payload.0.len();
                 }
+                batch.push((entry, responder));
+                next = if bytes < BATCH_BYTES { entries.next().now_or_never().flatten() } else { None };
             }
-            self.applied = Some(log_id);
-            if let Some(responder) = responder {
-                responder.send(());
-            }
+            self.apply_batch(batch).await?;
         }
         Ok(())
     }
 
     async fn try_create_snapshot_builder(&mut self, _force: bool) -> Option<CheckpointBuilder> {
-        let builder = CheckpointBuilder { snapshots: self.snapshots.clone(), meta: self.meta() };
-        self.snapshots.freeze(&builder.meta).then_some(builder)
+        let (builder, is_frozen) = self.freeze().await;
+        is_frozen.then_some(builder)
     }
 
     async fn get_snapshot_builder(&mut self) -> CheckpointBuilder {
-        let builder = CheckpointBuilder { snapshots: self.snapshots.clone(), meta: self.meta() };
-        self.snapshots.freeze(&builder.meta);
-        builder
+        self.freeze().await.0
     }
 
     async fn install_snapshot(
@@ -118,7 +151,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     ) -> Result<(), io::Error> {
         let state = self.snapshots.install(snapshot).await?;
         let index = meta.last_log_id.as_ref().map_or(0, |log_id| log_id.index());
-        self.local.install(state, index);
+        self.local.on_state_thread(move |local| local.install(state, index)).await;
         self.applied = meta.last_log_id;
         self.membership = meta.last_membership.clone();
         Ok(())

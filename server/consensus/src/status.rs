@@ -90,20 +90,18 @@ impl Inner {
             (metrics.current_term, metrics.last_log_index.unwrap_or(0))
         };
         let leadership = *self.leadership.borrow();
-        let sizes = self.local.sizes();
-        let (applied_index, zxid, digest) =
-            self.local.with_applied_state(|index, state| (index, state.zxid(), state.digest()));
+        let summary = self.local.summary();
         MemberStatus {
             member: self.member.0,
             version: env!("CARGO_PKG_VERSION").into(),
             term,
             leader: leadership.leader.map(|leader| leader.0),
-            applied_index,
+            applied_index: summary.progress.index,
             last_log_index,
-            zxid: zxid.0,
-            digest: digest.0,
-            znodes: sizes.state.znodes,
-            sessions: sizes.attached as u64,
+            zxid: summary.progress.zxid.0,
+            digest: summary.digest,
+            znodes: summary.znodes,
+            sessions: self.local.attached_count() as u64,
             checkpoint_index: self.snapshots.durable_index(),
             purged_index: self.snapshots.purged_index(),
             log_bytes: self.snapshots.log_bytes(),

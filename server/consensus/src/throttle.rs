@@ -29,6 +29,20 @@ impl Throttle {
         Throttle { tenants: local.tenants(), local, tokens: BTreeMap::new() }
     }
 
+    /// Runs [`Throttle::admit_all`] on the state thread, because the consensus thread must not lock the state.
+    pub async fn admit_on_state_thread(&mut self, groups: &mut Vec<Vec<Bytes>>) {
+        if self.now().is_none() {
+            return;
+        }
+        let mut moved = std::mem::replace(self, Throttle::new(self.local.clone()));
+        let mut commands = std::mem::take(groups);
+        let admitted = self.local.on_state_thread(move |_| {
+            moved.admit_all(&mut commands);
+            (moved, commands)
+        });
+        (*self, *groups) = admitted.await;
+    }
+
     /// Replaces commands that exceed their rate limit with rejections.
     pub fn admit_all(&mut self, groups: &mut [Vec<Bytes>]) {
         let Some(tenants) = self.now() else { return };

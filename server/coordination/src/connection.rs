@@ -28,12 +28,15 @@ use crate::auth::merge_identities;
 use crate::read::{check_paths, required_consistency};
 use quorate_consensus::serving::Serving;
 use quorate_runtime::tasks::TaskGuard;
+use quorate_state::client_memory::SHORT_QUEUE_BYTES;
 use quorate_state::local_state::AttachParams;
 use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, QueuedRequest, inbox};
-use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_REPLY_BYTES, outbox};
+use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_REPLY_BYTES, client_outbox};
 
 /// Maximum number of requests taken from an inbox in one batch.
 const BATCH_MAX: usize = 512;
+/// A session that has served reads for this long lets the other connections of its worker thread run.
+const TIME_SLICE: Duration = Duration::from_millis(1);
 /// How long a connecting client waits for this member to apply the last zxid that the client has seen.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -105,7 +108,9 @@ impl Coordinator {
             None => Operation::OpenSession { timeout_ms, member },
             Some((session, password)) => Operation::Attach { session, password, member, timeout_ms },
         };
-        let (outbox, outbox_reader) = outbox(Some(&self.shared.metrics.slow_clients_disconnected));
+        let backlog = self.shared.local.backlog();
+        let (outbox, outbox_reader) =
+            client_outbox(Some(&self.shared.metrics.slow_clients_disconnected), backlog.clone());
         let progress = Arc::new(Notify::new());
         // Count the session's timeout from now. That is safe, because the leader starts its own timer later,
         // when it applies the attach.
@@ -126,7 +131,7 @@ impl Coordinator {
                 return Err(Error::new(ErrorKind::Internal, format!("unexpected attach result {other:?}")));
             }
         };
-        let (inbox, requests) = inbox();
+        let (inbox, requests) = inbox(backlog.clone());
         let closer = outbox.clone();
         let session = SessionLoop {
             coordinator: self.clone(),
@@ -326,8 +331,9 @@ impl SessionLoop {
         }
         self.coordinator.ensure_serving().await.map_err(|error| self.end(error))?;
         let limits = self.coordinator.limits();
-        let (writes, bytes) = (limits.session_writes - 1, limits.session_write_bytes);
-        self.wait_in_flight(writes, bytes).await?;
+        let bytes =
+            if self.outbox.backlog().is_full() { SHORT_QUEUE_BYTES } else { limits.session_write_bytes };
+        self.wait_in_flight(limits.session_writes - 1, bytes).await?;
         self.submitted = number;
         let accepted = self
             .coordinator
@@ -370,6 +376,7 @@ impl SessionLoop {
         }
         let local = &self.coordinator.shared.local;
         let waiting_max = (RESERVED_REPLY_BYTES / self.coordinator.limits().znode_bytes.max(1)).max(1);
+        let mut slice_end = Instant::now() + TIME_SLICE;
         for (xid, request, consistency) in reads.drain(..) {
             if !self.outbox.has_capacity() {
                 self.wait_outbox_capacity().await?;
@@ -392,9 +399,10 @@ impl SessionLoop {
                     self.respond_to_read(xid, Err(error));
                 }
             }
-            if matches!(request, ReadRequest::AddWatch { since: Some(_), .. }) {
-                // Replaying missed events may have scanned the whole change log, so yield to other tasks.
+            // Replaying missed events may have scanned the whole change log, so it always ends the time slice.
+            if matches!(request, ReadRequest::AddWatch { since: Some(_), .. }) || Instant::now() > slice_end {
                 tokio::task::yield_now().await;
+                slice_end = Instant::now() + TIME_SLICE;
             }
         }
         Ok(())

@@ -30,6 +30,7 @@ pub mod view;
 pub mod watcher;
 pub mod write;
 
+pub use quorate_state::client_memory;
 pub use quorate_state::sessions::{inbox, outbox};
 
 use std::sync::Arc;
@@ -108,6 +109,11 @@ impl Coordinator {
     /// Returns the limits that this member checks before a request reaches the log.
     pub fn limits(&self) -> &Limits {
         &self.shared.limits
+    }
+
+    /// Returns the budget to which frontends charge the requests that they receive.
+    pub fn request_budget(&self) -> &client_memory::RequestBudget {
+        self.shared.local.request_budget()
     }
 
     /// Returns the replica. For discovery and administration; frontends do not use it.

@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
 use crate::Coordinator;
+use quorate_runtime::threads::long_work;
 use quorate_runtime::traces::TARGET;
 
 /// How long a read waits for this member to reach the zxid that the client names.
@@ -58,10 +59,12 @@ impl Coordinator {
         self.read(identities, request, Consistency::Session).await?.result
     }
 
-    /// Runs `read`. Requests that scan a whole subtree are [throttled](Self::run_long_read).
+    /// Runs `read`. Expensive requests take turns outside the worker threads, and those that scan a whole
+    /// subtree are also [throttled](Self::run_long_read).
     pub(super) async fn run_read<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
         match request {
             ReadRequest::CountDescendants { .. } => self.run_long_read(read).await,
+            _ if self.shared.local.is_expensive(request) => long_work(read).await,
             _ => read(),
         }
     }
@@ -70,9 +73,12 @@ impl Coordinator {
     /// and other reads get the state lock at least half of the time.
     pub(super) async fn run_long_read<T>(&self, read: impl FnOnce() -> T) -> T {
         let _permit = self.shared.long_read.acquire().await;
-        let began = Instant::now();
-        let found = read();
-        match began.elapsed() {
+        let (found, took) = long_work(|| {
+            let began = Instant::now();
+            (read(), began.elapsed())
+        })
+        .await;
+        match took {
             took if took < TIMER_RESOLUTION => tokio::task::yield_now().await,
             took => sleep(took).await,
         }

@@ -5,7 +5,7 @@ use quorate_core::error::Error;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::request::ReadRequest;
 use quorate_core::watches::WatcherId;
-use quorate_state::sessions::outbox::{OutboxReader, Outgoing, outbox};
+use quorate_state::sessions::outbox::{OutboxReader, Outgoing, client_outbox};
 
 use crate::Coordinator;
 
@@ -19,7 +19,8 @@ pub struct Watcher {
 impl Watcher {
     /// Creates a watcher that receives only the events that `identities` may read.
     pub fn new(coordinator: &Coordinator, identities: Vec<Identity>) -> Watcher {
-        let (sender, reader) = outbox(Some(&coordinator.metrics().slow_clients_disconnected));
+        let overflows = &coordinator.metrics().slow_clients_disconnected;
+        let (sender, reader) = client_outbox(Some(overflows), coordinator.local().backlog().clone());
         let id = coordinator.local().add_watcher(sender, identities);
         Watcher { coordinator: coordinator.clone(), id, reader }
     }

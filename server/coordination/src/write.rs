@@ -141,7 +141,7 @@ impl Coordinator {
         }
         if let Err(full) = self.shared.replica.try_propose(command.clone()) {
             if !self.shared.local.with_state(|state| state.has_role(&identities, Role::Admin)) {
-                return Err(full);
+                return Err(self.shared.local.withdraw_call(ticket, full));
             }
             // Sessions wait for room in the queue, so they can keep it full. An admin's write waits with them.
             let queued = Box::pin(timeout(CALL_TIMEOUT, self.shared.replica.propose(vec![command])));

@@ -23,6 +23,7 @@ use crate::hosts::{self, AllowedHosts};
 use crate::targets;
 use crate::zookeeper::{ZooKeeperFrontend, admin_server};
 use quorate_runtime::metrics::Metrics;
+use quorate_transport::http_server;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 
@@ -53,9 +54,7 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: HttpFronte
         .route("/v1/prometheus/targets", get(targets::targets))
         .with_state(frontend)
         .layer(middleware::from_fn_with_state(hosts, hosts::guard));
-    if let Err(error) = axum::serve(listener, router).await {
-        tracing::error!(%error, "the HTTP server failed");
-    }
+    http_server::serve(listener, router, |socket| socket.caller().clone()).await;
 }
 
 /// Mimics the `ruok` command of ZooKeeper's AdminServer, which Helm charts and probes written for ZooKeeper

@@ -33,6 +33,7 @@ impl ResponseCounters {
         let [read, write] = &self.succeeded;
         let (succeeded, method, failure) = match outgoing {
             Outgoing::Read { reply, .. } => (read, "read", reply.result.as_ref().err()),
+            Outgoing::SharedRead { .. } => (read, "read", None),
             Outgoing::Write { reply, .. } => (write, "write", reply.result.as_ref().err()),
             Outgoing::Event(_) | Outgoing::Heartbeat { .. } => return,
         };

@@ -1,10 +1,12 @@
-//! Facilities that all server crates share: clock and randomness, owned tasks, logs, metrics and traces.
+//! Facilities that all server crates share: clock and randomness, threads and owned tasks, logs, metrics and traces.
 
 pub mod environment;
+pub mod log_queue;
 pub mod log_throttle;
 pub mod logging;
 pub mod memory;
 pub mod metrics;
 pub mod tasks;
+pub mod threads;
 pub mod ticker;
 pub mod traces;

@@ -4,20 +4,24 @@
 use std::io::IsTerminal;
 
 use tracing_subscriber::filter::Targets;
+use tracing_subscriber::fmt::writer::BoxMakeWriter;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
+
+use crate::log_queue::LogQueue;
 
 /// An additional tracing layer, such as the trace exporter.
 pub type ExtraLayer = Box<dyn Layer<Registry> + Send + Sync>;
 
 /// Installs the global logger. Later calls have no effect.
 pub fn install(as_json: bool, default_filter: &str) {
-    install_with(None, as_json, default_filter);
+    install_with(None, None, as_json, default_filter);
 }
 
-/// Like [`install`], with an optional extra layer to which the log filter does not apply.
-pub fn install_with(extra: Option<ExtraLayer>, as_json: bool, default_filter: &str) {
+/// Like [`install`], with an optional extra layer to which the log filter does not apply. Lines go to
+/// `queue` if there is one, and otherwise directly to standard error.
+pub fn install_with(extra: Option<ExtraLayer>, queue: Option<LogQueue>, as_json: bool, default_filter: &str) {
     let chosen = std::env::var("RUST_LOG").ok().filter(|text| !text.trim().is_empty());
     let filter = match chosen.as_deref().map(parse) {
         Some(Ok(filter)) => with_server_crates(filter),
@@ -29,7 +33,11 @@ pub fn install_with(extra: Option<ExtraLayer>, as_json: bool, default_filter: &s
         }
         None => parse(default_filter).unwrap_or_default(),
     };
-    let lines = tracing_subscriber::fmt::layer().with_writer(std::io::stderr);
+    let writer = match queue {
+        Some(queue) => BoxMakeWriter::new(move || queue.clone()),
+        None => BoxMakeWriter::new(std::io::stderr),
+    };
+    let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let registry = tracing_subscriber::registry().with(extra);
     let installed = match as_json {
         true => registry.with(lines.json().with_filter(filter)).try_init(),

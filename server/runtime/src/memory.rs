@@ -1,4 +1,4 @@
-//! Reports the memory available to this process, considering both the machine and its cgroup.
+//! Reports the memory available to this process, considering the machine, its cgroup and `RLIMIT_DATA`.
 //!
 //! The page cache counts as free memory. On a system without procfs, the available memory is unknown, and the
 //! member then never rejects a request for lack of memory.
@@ -16,21 +16,41 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Returns whether the process is close to running out of memory: free memory is below both 128 MiB and
-    /// 5% of the total.
+    /// Returns whether the process is close to running out of memory: free memory is below both 256 MiB and
+    /// an eighth of the total. The margin leaves room for a checkpoint and for the writes in flight.
     pub fn is_low(self) -> bool {
-        self.free < (self.total / 20).min(128 << 20)
+        self.free < (self.total / 8).min(256 << 20)
     }
 }
 
-/// Returns the memory of the machine or of the cgroup, whichever has less available.
+/// Returns the lowest of the limits on this process's memory, in bytes.
+pub fn limit() -> Option<u64> {
+    bounds(Path::new("/")).map(|memory| memory.total).min()
+}
+
+/// Returns the memory under the limit that has the least available.
 pub fn available() -> Option<Memory> {
     available_under(Path::new("/"))
 }
 
 fn available_under(root: &Path) -> Option<Memory> {
-    let bounds = [machine_memory(root), cgroup_memory(root)];
-    bounds.into_iter().flatten().min_by_key(|memory| memory.free)
+    bounds(root).min_by_key(|memory| memory.free)
+}
+
+fn bounds(root: &Path) -> impl Iterator<Item = Memory> {
+    [machine_memory(root), cgroup_memory(root), data_limit(root)].into_iter().flatten()
+}
+
+/// Reads `RLIMIT_DATA`. It limits address space, which includes thread stacks and what the allocator has
+/// reserved but not used. So only two thirds of it count as available for resident memory.
+fn data_limit(root: &Path) -> Option<Memory> {
+    let number = |file: &str, name: &str| {
+        let text = fs::read_to_string(root.join(file)).ok()?;
+        text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse::<u64>().ok()
+    };
+    // Without a limit the value is "unlimited", which fails to parse and yields `None`.
+    let total = number("proc/self/limits", "Max data size")? / 3 * 2;
+    Some(Memory { free: total.saturating_sub(number("proc/self/status", "RssAnon:")? << 10), total })
 }
 
 fn machine_memory(root: &Path) -> Option<Memory> {
@@ -84,11 +104,17 @@ mod tests {
         assert_eq!(available_under(root.path()).map(|memory| memory.free), Some(10_000_000));
         write("sys/fs/cgroup/a/b/memory.stat", "anon 1\ninactive_file 30000000\n");
         assert_eq!(available_under(root.path()).map(|memory| memory.free), Some(40_000_000));
+        write("proc/self/status", "RssAnon:\t    1000 kB\n");
+        write(
+            "proc/self/limits",
+            "Max data size             3000000              unlimited            bytes\n",
+        );
+        assert_eq!(available_under(root.path()), Some(Memory { free: 976_000, total: 2_000_000 }));
     }
 
     #[test]
-    fn low_memory_threshold_is_5_percent_capped_at_128_mib() {
-        assert!(Memory { free: 4, total: 100 }.is_low() && !Memory { free: 5, total: 100 }.is_low());
-        assert!(!Memory { free: 200 << 20, total: 1 << 40 }.is_low());
+    fn low_memory_threshold_is_an_eighth_capped_at_256_mib() {
+        assert!(Memory { free: 9, total: 80 }.is_low() && !Memory { free: 10, total: 80 }.is_low());
+        assert!(!Memory { free: 300 << 20, total: 1 << 40 }.is_low());
     }
 }

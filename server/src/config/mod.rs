@@ -10,6 +10,7 @@ mod dns;
 mod error;
 mod join;
 mod paths;
+mod resources;
 mod settings;
 #[cfg(test)]
 mod tests;
@@ -30,6 +31,7 @@ use quorate_transport::security::AdminAccess;
 pub use self::error::ConfigError;
 pub use self::join::DefaultAccess;
 pub use self::paths::check_literal;
+pub use self::resources::Resources;
 pub use self::settings::Settings;
 pub use self::tls::Tls;
 
@@ -78,6 +80,8 @@ pub struct Config {
     pub zookeeper: ZooKeeperSettings,
     /// Limits on client requests and sessions, such as sizes and timeouts.
     pub limits: Limits,
+    /// The threads, connections and memory for clients.
+    pub resources: Resources,
     /// The disk space to keep free, in bytes.
     pub disk_reserve_bytes: u64,
     /// Authenticates clients and recognizes the superuser.

@@ -174,6 +174,18 @@ pub struct Settings {
     /// Maximum number of operations in a transaction.
     #[arg(long, env = "QUORATE_TRANSACTION_OPERATIONS")]
     pub transaction_operations: Option<usize>,
+    /// Number of threads that serve clients. Default: the available cores minus one, from 1 to 16.
+    #[arg(long, env = "QUORATE_WORKER_THREADS")]
+    pub worker_threads: Option<usize>,
+    /// Maximum number of client connections. Default: as many as the limit on open files allows.
+    #[arg(long, env = "QUORATE_CLIENT_CONNECTIONS")]
+    pub client_connections: Option<usize>,
+    /// Maximum number of client connections from one IP address.
+    #[arg(long, env = "QUORATE_CLIENT_CONNECTIONS_PER_ADDRESS")]
+    pub client_connections_per_address: Option<usize>,
+    /// Memory for the requests, queues and watches of all clients, in MiB. Default: half of the memory limit.
+    #[arg(long, env = "QUORATE_CLIENT_MEMORY_MB")]
+    pub client_memory_mb: Option<usize>,
     /// Networks that health checks may connect to, comma-separated, such as `10.0.0.0/8,fd00::/8`. Empty
     /// allows no checks. Default: all but loopback, link-local, multicast and broadcast addresses, and
     /// loopback too if this member serves clients on loopback only.
@@ -282,6 +294,12 @@ impl Settings {
             znode_bytes: self.znode_bytes.or(base.znode_bytes),
             request_bytes: self.request_bytes.or(base.request_bytes),
             transaction_operations: self.transaction_operations.or(base.transaction_operations),
+            worker_threads: self.worker_threads.or(base.worker_threads),
+            client_connections: self.client_connections.or(base.client_connections),
+            client_connections_per_address: self
+                .client_connections_per_address
+                .or(base.client_connections_per_address),
+            client_memory_mb: self.client_memory_mb.or(base.client_memory_mb),
             check_targets: self.check_targets.or(base.check_targets),
             checkpoint_log_mb: self.checkpoint_log_mb.or(base.checkpoint_log_mb),
             checkpoint_seconds: self.checkpoint_seconds.or(base.checkpoint_seconds),

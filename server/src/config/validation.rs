@@ -40,6 +40,7 @@ impl Settings {
         self.check_paths()?;
         let cluster_name = self.cluster_name.clone().unwrap_or_else(|| "quorate".into());
         let dns = self.dns()?;
+        let resources = self.resources()?;
         if self.super_digest.as_deref().is_some_and(|digest| !is_digest(digest)) {
             return Err(invalid("super_digest", INVALID_DIGEST));
         }
@@ -166,7 +167,10 @@ impl Settings {
             zookeeper_listen: self.zookeeper_listen,
             zookeeper_tls_listen: self.zookeeper_tls_listen,
             tls,
-            zookeeper_connections: self.zookeeper_connections.unwrap_or(60),
+            zookeeper_connections: self
+                .zookeeper_connections
+                .unwrap_or(resources.client_connections_per_address),
+            resources,
             zookeeper_reconfig: self.zookeeper_reconfig.unwrap_or(false),
             zookeeper,
             limits,

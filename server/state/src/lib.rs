@@ -2,5 +2,6 @@
 //!
 //! Consensus applies committed entries to [`local_state`]. Responses and events leave through [`sessions`].
 
+pub mod client_memory;
 pub mod local_state;
 pub mod sessions;

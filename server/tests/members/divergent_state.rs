@@ -12,6 +12,7 @@ use quorate_frontends::peer_port;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
+use quorate_runtime::threads::Threads;
 use quorate_server::config::Settings;
 use quorate_server::member::{Member, Platform, bootstrap};
 use quorate_transport::frames::client::FrameTransport;
@@ -26,7 +27,7 @@ use tokio::time::{sleep, timeout};
 /// The upper bound on any wait in these tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-fn create(path: &str) -> Operation {
+pub fn create(path: &str) -> Operation {
     Operation::Create(Create {
         path: path.into(),
         data: None,
@@ -36,7 +37,7 @@ fn create(path: &str) -> Operation {
 }
 
 /// Starts three members without client frontends. Also returns the tasks that serve their peer ports.
-async fn cluster(directory: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>) {
+pub async fn cluster(directory: &tempfile::TempDir, threads: &Threads) -> (Vec<Member>, Vec<TaskGuard>) {
     let mut listeners = Vec::new();
     for _ in 0..3 {
         listeners.push(TcpListener::bind("127.0.0.1:0").await.expect("a port"));
@@ -60,6 +61,7 @@ async fn cluster(directory: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>)
         std::fs::create_dir_all(&config.replica.data_dir).expect("a temporary directory");
         let platform = Platform {
             environment: Environment::system(),
+            threads: threads.clone(),
             transport: Arc::new(FrameTransport::default()),
             switch: PeerSwitch::default(),
             disk: Disk::real(),
@@ -83,7 +85,7 @@ async fn cluster(directory: &tempfile::TempDir) -> (Vec<Member>, Vec<TaskGuard>)
 #[tokio::test]
 async fn a_member_that_diverges_from_the_majority_stops() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let (members, _listeners) = cluster(&directory).await;
+    let (members, _listeners) = cluster(&directory, &Threads::default()).await;
     members[0].replica.read_barrier().await.expect("a quorum");
     let leading = members[0].replica.leadership().borrow().leader.expect("a quorum has a leader");
     let leads = |member: &&Member| std::ptr::eq(*member, &members[leading.0 as usize - 1]);

@@ -16,6 +16,7 @@ mod grpc_services;
 mod grpc_session;
 mod http_probes;
 mod idle_memory;
+mod isolation;
 mod linkerd;
 mod membership;
 mod new_addresses;

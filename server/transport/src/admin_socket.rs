@@ -14,6 +14,7 @@ use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
 use tokio::net::{UnixListener, UnixStream};
 
+use crate::connection_limit::ConnectionLimit;
 use crate::security::socket::Socket;
 
 /// The socket's file name in the data directory.
@@ -24,7 +25,7 @@ pub const NAME: &str = "admin.sock";
 ///
 /// # Errors
 /// A file system error, most often a socket path longer than 107 bytes.
-pub fn open(data_dir: &Path) -> io::Result<BoxStream<'static, Socket>> {
+pub fn open(data_dir: &Path, limit: ConnectionLimit) -> io::Result<BoxStream<'static, Socket>> {
     let path = data_dir.join(NAME);
     match std::fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -33,20 +34,25 @@ pub fn open(data_dir: &Path) -> io::Result<BoxStream<'static, Socket>> {
     let listener = UnixListener::bind(&path)?;
     let file = SocketFile(path);
     std::fs::set_permissions(&file.0, Permissions::from_mode(0o600))?;
-    let callers = futures_util::stream::unfold((listener, file), |(listener, file)| async move {
-        loop {
-            match listener.accept().await {
-                Ok((stream, _)) if is_own_user_or_root(&stream) => {
-                    return Some((Socket::of_superuser(stream), (listener, file)));
-                }
-                Ok(_) => tracing::warn!("rejected a connection to {NAME} from another local user"),
-                Err(error) => {
-                    tracing::debug!(%error, "failed to accept a connection to {NAME}");
-                    tokio::time::sleep(crate::connection_limit::ACCEPT_RETRY_DELAY).await;
+    let callers =
+        futures_util::stream::unfold((listener, file, limit), |(listener, file, limit)| async move {
+            loop {
+                match listener.accept().await {
+                    Ok((stream, _)) if is_own_user_or_root(&stream) => {
+                        let mut socket = Socket::of_superuser(stream);
+                        socket.permit = limit.admit(None);
+                        if socket.permit.is_some() {
+                            return Some((socket, (listener, file, limit)));
+                        }
+                    }
+                    Ok(_) => tracing::warn!("rejected a connection to {NAME} from another local user"),
+                    Err(error) => {
+                        tracing::debug!(%error, "failed to accept a connection to {NAME}");
+                        tokio::time::sleep(crate::connection_limit::ACCEPT_RETRY_DELAY).await;
+                    }
                 }
             }
-        }
-    });
+        });
     Ok(callers.boxed())
 }
 

@@ -1,86 +1,233 @@
-//! Limits the number of client connections according to the process's file descriptor limit.
+//! Divides the process's file descriptors between the kinds of listeners, and limits each client's part.
 //!
-//! Some descriptors are reserved for the log, checkpoints and peers. A connection beyond the limit is closed
-//! at once, and the client tries another member. Authentication and authorization happen elsewhere.
+//! A reserve is kept for the log, checkpoints and peers, so that no client can stop the member. The HTTP port
+//! and the admin socket have limits of their own, so that clients cannot lock out probes and operators. A
+//! client is an IP address. Authentication and authorization happen elsewhere.
 
-use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::collections::{BTreeMap, HashMap};
+use std::net::{IpAddr, SocketAddr};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::sleep;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::time::{Instant, sleep};
 
-/// The process's file descriptor limit is divided by this to get the number of descriptors that are reserved
-/// for the log, checkpoints and peers.
-const RESERVED_DIVISOR: usize = 4;
-/// The maximum number of file descriptors that are reserved for the log, checkpoints and peers.
-const RESERVED_MAX: usize = 1024;
+use crate::permit::Permit;
+
+/// The default limit on the client connections from one address.
+pub const PER_ADDRESS_DEFAULT: usize = 10_000;
 /// The pause after a failed `accept`.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+/// The minimum interval between log messages about one limit.
+const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The limit on client connections, shared by all frontends of a process.
+/// The connection limits of all of a member's listeners. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ConnectionLimit {
-    permits: Arc<Semaphore>,
+pub struct ConnectionLimits {
+    /// Shared by all client protocols and the console. A connection beyond it is closed at once, and the
+    /// client tries another member.
+    pub clients: ConnectionLimit,
+    /// Metrics and probes. A connection beyond it replaces the oldest one.
+    pub http: ConnectionLimit,
+    /// Other members. A connection beyond it replaces the oldest one that has not completed its handshake.
+    pub peers: ConnectionLimit,
+    /// The admin socket. A connection beyond it is closed at once.
+    pub admin: ConnectionLimit,
+    /// The number of descriptors that are set aside for DNS over TCP.
+    pub dns: usize,
+    /// How many calls to one peer the workers may have in flight. Each takes a connection.
+    pub calls_per_peer: usize,
+}
+
+impl ConnectionLimits {
+    /// Derives the limits from `RLIMIT_NOFILE`. `clients` and `per_address` are the configured limits on client
+    /// connections, which apply if they are lower.
+    pub fn new(clients: Option<usize>, per_address: usize) -> ConnectionLimits {
+        let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
+        ConnectionLimits::for_file_limit(files.unwrap_or(usize::MAX), clients, per_address)
+    }
+
+    fn for_file_limit(files: usize, configured: Option<usize>, per_address: usize) -> ConnectionLimits {
+        let reserve = (files / 4).clamp(64, 2048);
+        let (peers, http) = (reserve / 2, (files / 32).clamp(8, 1024));
+        let [admin, dns, closing] = [(files / 64).clamp(4, 256); 3];
+        let available = files.saturating_sub(reserve + http + admin + dns + closing).max(1);
+        let clients = configured.map_or(available, |configured| configured.min(available));
+        let closing = Arc::new(Semaphore::new(closing));
+        let limit = |name, max: usize, per_address: usize, replaces| {
+            // One address may never take the last tenth.
+            let per_address_max = per_address.min(max - max / 10);
+            let (closing, table) = (closing.clone(), Mutex::default());
+            ConnectionLimit(Arc::new(Pool { name, max, per_address_max, replaces, closing, table }))
+        };
+        ConnectionLimits {
+            clients: limit("client", clients, per_address, Replaces::None),
+            http: limit("HTTP", http, http / 2, Replaces::Any),
+            peers: limit("peer", peers, peers, Replaces::InHandshake),
+            admin: limit("admin socket", admin, admin, Replaces::None),
+            dns,
+            calls_per_peer: (peers / 16).max(4),
+        }
+    }
+}
+
+/// A limit on the connections of one or more listeners. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ConnectionLimit(Arc<Pool>);
+
+#[derive(Debug)]
+struct Pool {
+    name: &'static str,
     max: usize,
-    is_full: Arc<AtomicBool>,
+    per_address_max: usize,
+    replaces: Replaces,
+    /// Limits the connections that were rejected or replaced, but are not closed yet.
+    closing: Arc<Semaphore>,
+    table: Mutex<Table>,
+}
+
+/// Which open connections a new one may replace when the limit is reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Replaces {
+    None,
+    InHandshake,
+    Any,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    /// The open connections by id, oldest first.
+    open: BTreeMap<u64, Entry>,
+    by_address: HashMap<IpAddr, usize>,
+    last_id: u64,
+    logged_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Entry {
+    address: Option<IpAddr>,
+    /// Closes the connection. `None` if it may not be replaced.
+    close: Option<oneshot::Sender<OwnedSemaphorePermit>>,
 }
 
 impl ConnectionLimit {
-    /// Returns the process-wide limit, derived from `RLIMIT_NOFILE`.
-    pub fn of_process() -> ConnectionLimit {
-        static ADMISSION: LazyLock<ConnectionLimit> = LazyLock::new(|| {
-            let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
-            ConnectionLimit::for_file_limit(files.unwrap_or(usize::MAX))
-        });
-        ADMISSION.clone()
+    /// Returns a limit that admits every connection.
+    pub fn unlimited() -> ConnectionLimit {
+        ConnectionLimits::for_file_limit(usize::MAX, None, usize::MAX).clients
     }
 
-    fn for_file_limit(files: usize) -> ConnectionLimit {
-        let max = (files - (files / RESERVED_DIVISOR).min(RESERVED_MAX)).min(Semaphore::MAX_PERMITS);
-        ConnectionLimit { permits: Arc::new(Semaphore::new(max)), max, is_full: Arc::default() }
-    }
-
-    /// Accepts the next client connection and returns it with a permit that counts it towards the limit.
-    /// While the limit is reached, new connections are closed immediately.
+    /// Accepts the next connection that is within the limit, and closes the others.
     ///
     /// # Cancel safety
     /// No client is lost if the future is dropped.
-    pub async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr, OwnedSemaphorePermit) {
+    pub async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr, Permit) {
         loop {
-            let (stream, address) = accept(listener).await;
-            if let Ok(permit) = self.permits.clone().try_acquire_owned() {
-                if self.permits.available_permits() > self.max / 10
-                    && self.is_full.swap(false, Ordering::Relaxed)
-                {
-                    tracing::info!("client connections are below the limit again");
+            match listener.accept().await {
+                Ok((stream, address)) => {
+                    if let Some(permit) = self.admit(Some(address.ip().to_canonical())) {
+                        return (stream, address, permit);
+                    }
                 }
-                return (stream, address, permit);
-            }
-            if !self.is_full.swap(true, Ordering::Relaxed) {
-                tracing::warn!(
-                    clients = self.max,
-                    "client connections have reached the file descriptor limit, so new ones are rejected. Raise the limit of \
-                     open files (LimitNOFILE, ulimit -n)"
-                );
+                Err(error) => {
+                    // Pause, to avoid a busy loop when file descriptors run out.
+                    tracing::debug!(%error, "failed to accept a connection");
+                    sleep(ACCEPT_RETRY_DELAY).await;
+                }
             }
         }
     }
+
+    /// Counts a new connection from `address`. Returns `None` if the connection must be closed.
+    pub(crate) fn admit(&self, address: Option<IpAddr>) -> Option<Permit> {
+        let (pool, mut table) = (&self.0, self.lock());
+        let count_of = |address: &IpAddr| table.by_address.get(address).copied().unwrap_or(0);
+        let full_address = address.filter(|address| count_of(address) >= pool.per_address_max);
+        if (full_address.is_some() || table.open.len() >= pool.max)
+            && self.replace_oldest(&mut table, full_address).is_none()
+        {
+            self.log_rejection(&mut table, full_address);
+            return None;
+        }
+        let (close, replaced) = (pool.replaces != Replaces::None).then(oneshot::channel).unzip();
+        table.last_id += 1;
+        let id = table.last_id;
+        table.open.insert(id, Entry { address, close });
+        if let Some(address) = address {
+            *table.by_address.entry(address).or_default() += 1;
+        }
+        Some(Permit::new(self.clone(), id, replaced))
+    }
+
+    /// Records that a connection has completed its handshake.
+    pub(crate) fn establish(&self, id: u64) {
+        if self.0.replaces == Replaces::InHandshake
+            && let Some(entry) = self.lock().open.get_mut(&id)
+        {
+            entry.close = None;
+        }
+    }
+
+    /// Stops counting a connection. Has no effect if it was replaced or released before.
+    pub(crate) fn release(&self, id: u64) {
+        self.lock().remove(id);
+    }
+
+    /// Counts a connection as closing. Returns `None` if too many are.
+    pub(crate) fn closing(&self) -> Option<OwnedSemaphorePermit> {
+        self.0.closing.clone().try_acquire_owned().ok()
+    }
+
+    /// Closes the oldest connection that may be replaced, among those from `address` if there is one.
+    fn replace_oldest(&self, table: &mut Table, address: Option<IpAddr>) -> Option<()> {
+        if self.0.replaces == Replaces::None {
+            return None;
+        }
+        let may_go = |entry: &Entry| entry.close.is_some() && (address.is_none() || entry.address == address);
+        let id = *table.open.iter().find(|(_, entry)| may_go(entry))?.0;
+        let closing = self.closing()?;
+        // Sending fails only if the connection is being dropped anyway.
+        drop(table.remove(id)?.close?.send(closing));
+        Some(())
+    }
+
+    fn log_rejection(&self, table: &mut Table, address: Option<IpAddr>) {
+        if table.logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
+            return;
+        }
+        table.logged_at = Some(Instant::now());
+        let Pool { name, max, per_address_max, .. } = &*self.0;
+        match address {
+            Some(address) => tracing::warn!(
+                %address,
+                limit = per_address_max,
+                "too many {name} connections from one address, so new ones are rejected"
+            ),
+            None => tracing::warn!(
+                limit = max,
+                "{name} connections have reached their limit, so new ones are rejected"
+            ),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
-/// Accepts the next connection. Pauses after an error, to avoid a busy loop when file descriptors run out.
-pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
-    loop {
-        match listener.accept().await {
-            Ok(accepted) => return accepted,
-            Err(error) => {
-                tracing::debug!(%error, "failed to accept a connection");
-                sleep(ACCEPT_RETRY_DELAY).await;
+impl Table {
+    fn remove(&mut self, id: u64) -> Option<Entry> {
+        let entry = self.open.remove(&id)?;
+        if let Some(address) = entry.address
+            && let Some(count) = self.by_address.get_mut(&address)
+        {
+            *count -= 1;
+            if *count == 0 {
+                self.by_address.remove(&address);
             }
         }
+        Some(entry)
     }
 }
 
@@ -88,9 +235,38 @@ pub async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
 mod tests {
     use super::*;
 
+    fn host(number: u8) -> Option<IpAddr> {
+        Some([10, 0, 0, number].into())
+    }
+
     #[test]
-    fn some_file_descriptors_are_reserved_for_the_member() {
-        assert_eq!(ConnectionLimit::for_file_limit(256).max, 192);
-        assert_eq!(ConnectionLimit::for_file_limit(1_000_000).max, 998_976);
+    fn all_listeners_together_stay_below_the_reserve() {
+        for (files, reserve) in [(256, 64), (1024, 256), (65_536, 2048)] {
+            let limits = ConnectionLimits::for_file_limit(files, None, PER_ADDRESS_DEFAULT);
+            let listeners = [&limits.clients, &limits.http, &limits.admin].map(|limit| limit.0.max);
+            let closing = limits.clients.0.closing.available_permits();
+            assert_eq!(listeners.iter().sum::<usize>() + limits.dns + closing, files - reserve);
+        }
+    }
+
+    #[test]
+    fn one_address_leaves_connections_for_others() {
+        let clients = ConnectionLimits::for_file_limit(1024, Some(10), PER_ADDRESS_DEFAULT).clients;
+        let mut greedy: Vec<Permit> = std::iter::from_fn(|| clients.admit(host(1))).collect();
+        assert_eq!(greedy.len(), 9);
+        let _other = clients.admit(host(2)).expect("the last tenth is for other addresses");
+        assert!(clients.admit(host(3)).is_none(), "the total is reached");
+        greedy.pop();
+        assert!(clients.admit(host(3)).is_some());
+    }
+
+    #[test]
+    fn a_peer_replaces_only_connections_that_are_in_their_handshake() {
+        let peers = ConnectionLimits::for_file_limit(256, None, PER_ADDRESS_DEFAULT).peers;
+        let open: Vec<Permit> = (0..32).map(|number| peers.admit(host(number)).expect("a slot")).collect();
+        open[1..].iter().for_each(Permit::establish);
+        let member = peers.admit(host(100)).expect("it replaces the first connection");
+        member.establish();
+        assert!(peers.admit(host(101)).is_none());
     }
 }

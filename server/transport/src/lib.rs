@@ -1,7 +1,9 @@
 //! Connections: listeners, connection limits, TLS and identities, and the transport between members.
 //!
-//! - [`listener`], [`connection_limit`], [`admin_socket`]: accept connections; [`security`]: TLS and certificates;
+//! - [`listener`], [`admin_socket`]: accept connections; [`connection_limit`], [`permit`]: limit and time them out;
+//! - [`security`]: TLS and certificates; [`http_server`]: serves HTTP on a listener;
 //! - [`peer`]: the interface that consensus uses, with its typed [`rejection`]s; [`frames`] implements it over TCP;
+//! - [`pinned`]: keeps the connections to peers on the consensus thread;
 //! - [`grpc_client`], [`grpc_server`]: the same interface over gRPC, for peers of release 0.1.0.
 
 pub mod admin_socket;
@@ -9,7 +11,10 @@ pub mod connection_limit;
 pub mod frames;
 pub mod grpc_client;
 pub mod grpc_server;
+pub mod http_server;
 pub mod listener;
 pub mod peer;
+pub mod permit;
+pub mod pinned;
 pub mod rejection;
 pub mod security;

@@ -1,56 +1,49 @@
 //! The accept loop of a port. It applies the connection limit and runs TLS handshakes concurrently, so that a
 //! slow client does not block others.
 
-use std::io;
+use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
-use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendError;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
 
-use crate::connection_limit::{ConnectionLimit, accept};
+use crate::connection_limit::ConnectionLimit;
+use crate::permit::Permit;
 use crate::security::acceptor::Acceptor;
 use crate::security::socket::Socket;
 use quorate_runtime::tasks::TaskGuard;
 
-/// The timeout for writing a rejection to a client.
-const REJECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of accepted connections that are queued until the server takes them.
 const BACKLOG: usize = 16;
 /// The pause before offering a connection again, when no server is attached to receive it.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
-/// The response to plaintext HTTP clients, such as browsers, probes and scrapers, on a port that requires
-/// TLS.
-const TLS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 45\r\nconnection: close\r\n\r\n\
-this port requires TLS: write https:// first\n";
 
 /// A TCP listener that yields connections once their TLS handshake, if any, is complete.
 #[derive(Debug)]
 pub struct Listener {
     listener: TcpListener,
     acceptor: Acceptor,
-    /// The connection limit, or `None` for a port without one.
-    limit: Option<ConnectionLimit>,
+    limit: ConnectionLimit,
     handshakes: JoinSet<Option<Socket>>,
 }
 
 impl Listener {
-    /// Creates a listener that is subject to the process's limit on client connections.
-    pub fn for_clients(listener: TcpListener, acceptor: Acceptor) -> Listener {
-        Listener { limit: Some(ConnectionLimit::of_process()), ..Listener::unlimited(listener, acceptor) }
+    /// Creates a listener whose connections count towards `limit`.
+    pub fn new(listener: TcpListener, acceptor: Acceptor, limit: ConnectionLimit) -> Listener {
+        Listener { listener, acceptor, limit, handshakes: JoinSet::new() }
     }
 
-    /// Creates a listener without a connection limit, for peers and operators.
+    /// Creates a listener without a connection limit.
     pub fn unlimited(listener: TcpListener, acceptor: Acceptor) -> Listener {
-        Listener { listener, acceptor, limit: None, handshakes: JoinSet::new() }
+        Listener::new(listener, acceptor, ConnectionLimit::unlimited())
     }
 
     /// Returns the next accepted connection.
@@ -60,18 +53,13 @@ impl Listener {
     pub async fn next(&mut self) -> Socket {
         loop {
             let (stream, address, permit) = tokio::select! {
-                arrived = take(&self.listener, self.limit.as_ref()) => arrived,
+                arrived = self.limit.accept(&self.listener) => arrived,
                 Some(passed) = self.handshakes.join_next(), if !self.handshakes.is_empty() => match passed {
                     Ok(Some(arrival)) => return arrival,
                     _ => continue,
                 },
             };
-            let acceptor = self.acceptor.clone();
-            self.handshakes.spawn(async move {
-                let mut socket = acceptor.admit(stream, address).await?;
-                socket.permit = permit;
-                Some(socket)
-            });
+            self.handshakes.spawn(handshake(self.acceptor.clone(), stream, address, permit));
         }
     }
 
@@ -124,42 +112,18 @@ fn lock(to: &Mutex<mpsc::Sender<Socket>>) -> MutexGuard<'_, mpsc::Sender<Socket>
     to.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-async fn take(
-    listener: &TcpListener,
-    limit: Option<&ConnectionLimit>,
-) -> (TcpStream, SocketAddr, Option<OwnedSemaphorePermit>) {
-    match limit {
-        Some(limit) => {
-            let (stream, address, permit) = limit.accept(listener).await;
-            (stream, address, Some(permit))
-        }
-        None => {
-            let (stream, address) = accept(listener).await;
-            (stream, address, None)
-        }
-    }
-}
-
-impl axum::serve::Listener for Listener {
-    type Io = Socket;
-    type Addr = Option<SocketAddr>;
-
-    async fn accept(&mut self) -> (Socket, Option<SocketAddr>) {
-        loop {
-            let mut arrival = self.next().await;
-            if !arrival.lacks_tls {
-                let address = arrival.caller().address;
-                return (arrival, address);
-            }
-            self.handshakes.spawn(async move {
-                // The connection is rejected anyway, so a write error does not matter.
-                let _ = timeout(REJECTION_TIMEOUT, arrival.write_all(TLS_ONLY)).await;
-                None
-            });
-        }
-    }
-
-    fn local_addr(&self) -> io::Result<Option<SocketAddr>> {
-        self.listener.local_addr().map(Some)
-    }
+/// Performs a new connection's TLS handshake, if it has one. Returns `None` if the connection must be closed.
+async fn handshake(
+    acceptor: Acceptor,
+    stream: TcpStream,
+    address: SocketAddr,
+    mut permit: Permit,
+) -> Option<Socket> {
+    let mut socket = tokio::select! {
+        socket = acceptor.admit(stream, address) => socket?,
+        () = poll_fn(|context| permit.poll_replaced(context)) => return None,
+    };
+    permit.establish();
+    socket.permit = Some(if socket.lacks_tls { permit.reject()? } else { permit });
+    Some(socket)
 }

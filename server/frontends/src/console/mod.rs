@@ -35,11 +35,9 @@ pub mod writes;
 use std::sync::{Arc, OnceLock};
 
 use axum::body::to_bytes;
-use axum::extract::connect_info::Connected;
 use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
-use axum::serve::IncomingStream;
 use axum::{Router, middleware};
 
 use self::guard::Guard;
@@ -50,9 +48,10 @@ use crate::Backend;
 use crate::administration::Administration;
 use crate::hosts::AllowedHosts;
 use quorate_coordination::auth::Authenticator;
+use quorate_transport::http_server;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
-use quorate_transport::security::socket::Caller;
+use quorate_transport::security::socket::{Caller, Socket};
 
 /// The maximum size of a request body, in bytes. It is large because a subtree import sends the whole file in
 /// one request.
@@ -92,11 +91,11 @@ pub struct ConnectionInfo {
     is_secure: bool,
 }
 
-impl Connected<IncomingStream<'_, Listener>> for ConnectionInfo {
-    fn connect_info(stream: IncomingStream<'_, Listener>) -> ConnectionInfo {
-        let caller = stream.io().caller().clone();
+impl ConnectionInfo {
+    fn of(socket: &Socket) -> ConnectionInfo {
+        let caller = socket.caller().clone();
         let is_local = caller.address.is_some_and(|address| address.ip().to_canonical().is_loopback());
-        ConnectionInfo { is_secure: is_local || stream.io().is_encrypted(), caller }
+        ConnectionInfo { is_secure: is_local || socket.is_encrypted(), caller }
     }
 }
 
@@ -109,13 +108,8 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: ConsoleFro
         .with_state(frontend)
         .layer(middleware::from_fn(live::live))
         .layer(middleware::from_fn_with_state(guard, guard::guard));
-    let service = router.into_make_service_with_connect_info::<ConnectionInfo>();
     tokio::select! {
-        served = axum::serve(listener, service) => {
-            if let Err(error) = served {
-                tracing::error!(%error, "console listener failed");
-            }
-        }
+        () = http_server::serve(listener, router, ConnectionInfo::of) => {}
         () = sampling => {}
     }
 }

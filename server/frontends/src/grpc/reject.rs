@@ -3,6 +3,7 @@
 //! Such a client gets a gRPC status that explains the problem, instead of a reset connection.
 
 use std::io;
+use std::time::Duration;
 
 use axum::Router;
 use futures_util::stream::{BoxStream, Stream, StreamExt};
@@ -15,10 +16,14 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 
 use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::permit::Timeouts;
 use quorate_transport::security::socket::Socket;
 
 /// Maximum number of plaintext connections queued for rejection. Further ones are closed without a response.
 const QUEUED_MAX: usize = 64;
+/// A client must send the 24 bytes of HTTP/2's connection preface in time. After that, keepalive pings prevent
+/// the idle timeout for as long as the client responds.
+const TIMEOUTS: Timeouts = Timeouts { handshake_bytes: 24, idle: Duration::from_secs(30) };
 const TLS_ONLY: &str = "this port requires TLS: prefix the address with https:// and pass the cluster's CA certificate (--tls-ca)";
 
 /// Adds a fallback to `router` that rejects every unrouted call with the error from `make_error`.
@@ -29,13 +34,16 @@ pub fn reject_unrouted(
     router.fallback(move || std::future::ready(status_from_error(&make_error()).into_http::<Body>()))
 }
 
-/// Returns the connections that may be served. Plaintext connections to a port that requires TLS are diverted
+/// Returns the connections that may be served, and starts their timeouts. Plaintext connections to a port that requires TLS are diverted
 /// to a server that rejects every call.
 pub fn reject_plaintext(incoming: BoxStream<'static, Socket>) -> impl Stream<Item = io::Result<Socket>> {
     let (sender, rejected) = mpsc::channel(QUEUED_MAX);
     let rejecting = TaskGuard::spawn("plaintext rejection", serve_rejections(rejected));
-    incoming.filter_map(move |socket| {
+    incoming.filter_map(move |mut socket| {
         let _ = &rejecting;
+        if let Some(permit) = &mut socket.permit {
+            permit.start_timeouts(TIMEOUTS);
+        }
         let accepted = if socket.lacks_tls {
             // If the queue is full, the connection is dropped.
             let _ = sender.try_send(socket);

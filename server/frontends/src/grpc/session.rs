@@ -282,6 +282,10 @@ fn message(outgoing: Outgoing) -> v1::ServerMessage {
     match outgoing {
         Outgoing::Write { number, reply } => reply_to_write(number, reply).into(),
         Outgoing::Read { xid, reply } => reply_to_read(xid, reply).into(),
+        Outgoing::SharedRead { xid, zxid, shared } => {
+            reply_to_read(xid, quorate_core::reply::ReadReply { zxid, result: shared.reply.result.clone() })
+                .into()
+        }
         Outgoing::Event(event) => (&event).into(),
         Outgoing::Heartbeat { sequence, zxid, delivered_through } => {
             let response = v1::HeartbeatAnswer {

@@ -8,7 +8,6 @@ use futures_util::stream::BoxStream;
 use quorate_core::error::{Error, ErrorKind};
 use tokio::sync::oneshot;
 use tonic::service::Routes;
-use tonic::transport::Server;
 use tonic_health::ServingStatus;
 
 use super::reject::{reject_plaintext, reject_unrouted};
@@ -31,7 +30,7 @@ pub async fn serve(incoming: BoxStream<'static, Socket>, switch: PeerSwitch, joi
         // never finish.
         health.clear_service_status("").await;
     };
-    let server = Server::builder().add_routes(Routes::from(routes));
+    let server = super::server().add_routes(Routes::from(routes));
     if let Err(error) = server.serve_with_incoming_shutdown(clients, ended).await {
         tracing::error!(%error, "the startup gRPC server failed");
     }

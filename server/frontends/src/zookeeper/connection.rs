@@ -27,11 +27,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::ZooKeeperFrontend;
 use super::barrier::ResponseBarrier;
 use super::pending::{PendingRequest, PendingRequests};
-use super::replies::{put_read, put_write};
+use super::replies::{put_read, put_shared_read, put_write};
 use super::requests::{self, DecodedRequest, ReconfigRequest, ResponseType};
 use super::traffic::Traffic;
 use super::{four_letter, read_only, reconfig};
 use crate::requests::ResponseCounters;
+use quorate_coordination::client_memory::Charge;
 use quorate_coordination::connection::{Connect, Connection};
 use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{OutboxReader, Outgoing};
@@ -42,8 +43,8 @@ use quorate_runtime::tasks::TaskGuard;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to attach a session during a leader change.
 const ATTACH_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The read buffer grows by this many bytes at a time.
-const READ_BYTES: usize = 64 << 10;
+/// The read buffer grows by this many bytes at a time. A larger frame is charged to the request budget.
+const READ_BYTES: usize = 16 << 10;
 /// Maximum size of one write to the socket.
 const WRITE_BYTES: usize = 64 << 10;
 /// Maximum number of messages taken from the outbox at once.
@@ -67,7 +68,8 @@ pub async fn serve<R, W>(
     W: AsyncWrite + Unpin + Send,
 {
     let frame_bytes_max = frontend.settings.frame_bytes;
-    let mut frames = Frames { reader, buffer: BytesMut::with_capacity(4096), frame_bytes_max };
+    let charge = frontend.coordinator.request_budget().charge(Some(address.ip()));
+    let mut frames = Frames { reader, buffer: BytesMut::with_capacity(4096), frame_bytes_max, charge };
     match timeout(HANDSHAKE_TIMEOUT, frames.begin()).await {
         Ok(Some(FirstInput::Word(word))) => four_letter::respond(&frontend, word, &identities, writer).await,
         Ok(Some(FirstInput::Frame(frame))) => {
@@ -181,6 +183,7 @@ async fn serve_session<R, W>(
 {
     let pending = PendingRequests::default();
     let Connection { attachment, zxid, inbox, outbox, closer, guard, .. } = connection;
+    outbox.accept_shared_reads();
     let counters = [frontend.traffic.clone(), traffic];
     let (is_encrypted, responses) = (frontend.is_encrypted, frontend.responses.clone());
     let coordinator = frontend.coordinator.clone();
@@ -223,6 +226,8 @@ pub(super) struct Frames<R> {
     buffer: BytesMut,
     /// A larger frame closes the connection.
     frame_bytes_max: usize,
+    /// The memory of the most recent frame, if it is large.
+    charge: Charge,
 }
 
 impl<R: AsyncRead + Unpin> Frames<R> {
@@ -237,10 +242,25 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         self.next().await.map(FirstInput::Frame)
     }
 
-    /// Returns the next frame, or `None` at the end of the stream or on invalid framing.
+    /// Returns the next frame, or `None` at the end of the stream, on invalid framing, or if the request budget
+    /// has no room for the frame.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
+        self.charge.release();
+        while self.buffer.len() < 4 {
+            self.fill().await?;
+        }
+        let length = u32::from_be_bytes(*self.buffer.first_chunk()?) as usize;
+        let is_large = length > READ_BYTES;
+        if is_large && let Err(error) = self.charge.add(length) {
+            tracing::debug!(%error, "closing a ZooKeeper connection");
+            return None;
+        }
         loop {
             if let Some(frame) = self.buffered()? {
+                if is_large {
+                    // Leave the allocation to the frame, so that an idle connection does not retain it.
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
                 return Some(frame);
             }
             self.fill().await?;
@@ -253,7 +273,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 
     async fn fill(&mut self) -> Option<()> {
-        if self.buffer.capacity() - self.buffer.len() < 4096 {
+        if self.buffer.capacity() == self.buffer.len() {
             self.buffer.reserve(READ_BYTES);
         }
         match self.reader.read_buf(&mut self.buffer).await {
@@ -471,9 +491,9 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
             if !self.barrier.wait_open().await && !self.pending.is_closing() {
                 break;
             }
-            let mut keep_open = true;
+            let (mut keep_open, mut earlier) = (true, Vec::new());
             for outgoing in taken {
-                keep_open = self.put(&mut out, outgoing);
+                keep_open = self.put(&mut earlier, &mut out, outgoing);
                 if !keep_open {
                     break;
                 }
@@ -483,9 +503,15 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
             let write = async {
                 // Write in chunks and report progress, so that a slow client is not mistaken for a stalled
                 // one.
-                for piece in records(&out, self.is_encrypted).flat_map(|record| record.chunks(WRITE_BYTES)) {
-                    writer.write_all(piece).await?;
-                    outbox.note_progress();
+                let parts = earlier.iter().map(|(own, shared)| (&own[..], &shared[..]));
+                let parts: Vec<(&[u8], &[u8])> = parts.chain([(&out[..], &[][..])]).collect();
+                for (own, shared) in parts {
+                    for record in records(own, self.is_encrypted).chain([shared]) {
+                        for piece in record.chunks(WRITE_BYTES) {
+                            writer.write_all(piece).await?;
+                            outbox.note_progress();
+                        }
+                    }
                 }
                 writer.flush().await
             };
@@ -506,8 +532,9 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
         let _ = timeout(CLOSE_TIMEOUT, self.writer.shutdown()).await;
     }
 
-    /// Encodes one message into `out`. Returns false if the connection must close after it.
-    fn put(&mut self, out: &mut BytesMut, outgoing: Outgoing) -> bool {
+    /// Encodes one message into `out`. Returns false if the connection must close after it. For a
+    /// shared read, moves the contents of `out` to `earlier`, together with the shared bytes that follow them.
+    fn put(&mut self, earlier: &mut Vec<(Bytes, Bytes)>, out: &mut BytesMut, outgoing: Outgoing) -> bool {
         self.counters.iter().for_each(|counter| counter.send());
         self.responses.record(&outgoing);
         match outgoing {
@@ -530,6 +557,13 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
                     &reply.result,
                 );
                 !request.is_last
+            }
+            Outgoing::SharedRead { zxid, shared, .. } => {
+                let Some(request) = self.next_pending() else { return false };
+                let header = (request.xid, self.advance_zxid(zxid));
+                let body = put_shared_read(out, header, &request.response_type, &shared);
+                earlier.push((std::mem::take(out).freeze(), body));
+                true
             }
             Outgoing::Read { reply, .. } => {
                 let Some(request) = self.next_pending() else { return false };

@@ -131,8 +131,12 @@ impl ZooKeeperFrontend {
 }
 
 /// Serves clients until the future is dropped, over TLS if an acceptor is given.
-pub async fn serve(frontend: ZooKeeperFrontend, listener: TcpListener, acceptor: Option<Acceptor>) {
-    let admission = ConnectionLimit::of_process();
+pub async fn serve(
+    frontend: ZooKeeperFrontend,
+    listener: TcpListener,
+    acceptor: Option<Acceptor>,
+    admission: ConnectionLimit,
+) {
     let mut serving = JoinSet::new();
     loop {
         tokio::select! {

@@ -1,7 +1,8 @@
 //! Encodes responses in ZooKeeper's wire format. Responses leave the outbox in request order, so encoding one
 //! needs only the xid and the response type that its request expects.
 
-use bytes::{BufMut, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
+use quorate_coordination::outbox::{Encoding, SharedRead};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::reply::{ReadResult, WriteResult};
 use quorate_proto::zookeeper::jute::{put_buffer, put_string, put_vector};
@@ -54,6 +55,26 @@ pub fn put_read(
             end_frame(out, frame);
         }
     }
+}
+
+/// Encodes the start of the response to a shared read, and returns the rest. All connections share those bytes.
+pub fn put_shared_read(
+    out: &mut BytesMut,
+    (xid, zxid): (i32, u64),
+    response_type: &ResponseType,
+    shared: &SharedRead,
+) -> Bytes {
+    let with_stat = *response_type == ResponseType::ChildrenAndStat;
+    let body = shared.encoded(if with_stat { Encoding::JuteWithStat } else { Encoding::Jute }, |reply| {
+        let mut body = BytesMut::new();
+        reply.result.iter().for_each(|result| put_read_body(&mut body, response_type, result));
+        body.freeze()
+    });
+    let mut header = BytesMut::new();
+    put_reply_header(&mut header, xid, zxid, 0);
+    out.put_i32(i32::try_from(header.len() + body.len()).unwrap_or(i32::MAX));
+    out.put(header);
+    body
 }
 
 /// Encodes an error response, which is a header without a body.

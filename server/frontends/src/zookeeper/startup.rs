@@ -15,8 +15,7 @@ use quorate_transport::connection_limit::ConnectionLimit;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Responds to `ruok` with `imok` and rejects all other requests, until the future is dropped.
-pub async fn serve(listener: TcpListener) {
-    let admission = ConnectionLimit::of_process();
+pub async fn serve(listener: TcpListener, admission: ConnectionLimit) {
     let mut responding = JoinSet::new();
     loop {
         tokio::select! {

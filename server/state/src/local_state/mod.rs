@@ -1,54 +1,58 @@
 //! This member's copy of the replicated state, its watches, and the clients that wait for responses.
 //!
-//! One lock guards the state, the watches and the waiting clients. To apply a command, the member takes the
-//! lock, changes the state, queues the watch events and then queues the reply to the writer. Events and
-//! replies on a connection are therefore in zxid order, and a reply never overtakes the event for a change
-//! that it reflects. A read registers its watch under the same lock. This module never waits for a client.
+//! A read-write lock guards the state, and a mutex guards the watches and the waiting clients. To apply a
+//! command, the state thread takes both, changes the state, queues the watch events and then queues the reply
+//! to the writer. A read holds the state's read lock until it has registered its watch and queued its reply.
+//! So reads run in parallel, events and replies on a connection are in zxid order, and a reply never overtakes
+//! the event for a change that it reflects. This module never waits for a client.
 //!
 //! Invariants:
 //! - the state changes only in [`LocalState::apply`], only by committed commands, in log order;
 //! - a session is attached to this member from the time its Attach command is applied until the session ends
 //!   or attaches to another connection;
-//! - the lock is never held across an await: every method is synchronous.
+//! - the state is locked before the clients, and no lock is held across an await;
+//! - the consensus thread takes neither lock: it reads the [`summary`], or runs its work on the state thread.
 //!
 //! [`subscribers`] tracks waiting clients, and [`watches`] serves reads and fires watches.
+//! [`large_reads`] shares large results between sessions.
 //! `quorate_consensus` replicates the commands, which `quorate_coordination` builds from requests.
 
+mod large_reads;
 mod revocation;
 mod subscribers;
+mod summary;
 mod watches;
 
 use std::collections::VecDeque;
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_core::acl::Identity;
-use quorate_core::command::{Command, EntryHeader};
+use quorate_core::command::{Command, EntryHeader, Operation, Origin};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::id::{MemberId, SessionId, Timestamp, Zxid};
+use quorate_core::id::{MemberId, SessionId};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::reply::ReadReply;
 use quorate_core::request::ReadRequest;
 use quorate_core::state::{Applied, QuotaUse, State};
 use quorate_core::tenants::Tenants;
 use quorate_core::watches::{WatcherId, Watches};
+use quorate_runtime::threads::Executor;
 use rustc_hash::FxHashMap;
-use tokio::sync::{Notify, watch};
-use tokio::time::Instant;
+use tokio::sync::{Notify, Semaphore, watch};
 
+pub use self::large_reads::{Encoding, SharedRead};
 pub use self::subscribers::{AttachParams, CallResult};
-use self::subscribers::{Attached, PendingCall};
+use self::subscribers::{Attached, PendingCall, Wake};
+use self::summary::Published;
+pub use self::summary::{Progress, Summary};
 use self::watches::Watcher;
+use crate::client_memory::{Backlog, RequestBudget, client_share};
 use crate::sessions::outbox::Outbox;
 
-/// This member's applied position in the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Progress {
-    /// The last applied log index.
-    pub index: u64,
-    /// The zxid of the last applied transaction.
-    pub zxid: Zxid,
-}
+/// The number of nodes that are hashed at a time when the digest is recomputed.
+const DIGEST_STEP_NODES: u32 = 4096;
 
 /// A hook for the simulator's invariant checks. It is called for every applied command, while the state is
 /// locked and before any client is notified. It must not change anything.
@@ -73,34 +77,41 @@ pub trait ApplyObserver: Send + Sync + fmt::Debug + 'static {
 pub struct LocalState {
     member: MemberId,
     observer: Option<Arc<dyn ApplyObserver>>,
+    /// The state thread.
+    writer: Executor,
+    state: RwLock<State>,
     inner: Mutex<Inner>,
+    published: Mutex<Published>,
+    attached_count: Arc<AtomicUsize>,
+    shared_reads: Mutex<large_reads::Cache>,
     progress: watch::Sender<Progress>,
     tenants: watch::Sender<Arc<Tenants>>,
     pending_wakes: Notify,
+    /// Allows one recomputation of the digest at a time.
+    digest_scan: Semaphore,
+    request_budget: RequestBudget,
+    backlog: Backlog,
 }
 
-#[derive(Debug)]
+/// The watches and the waiting clients.
+#[derive(Debug, Default)]
 struct Inner {
-    state: State,
     watches: Watches,
     attached: FxHashMap<SessionId, Attached>,
+    /// The length of `attached`, for readers without the lock.
+    attached_count: Arc<AtomicUsize>,
     watchers: FxHashMap<WatcherId, Watcher>,
     watcher_last: u64,
     calls: FxHashMap<u64, PendingCall>,
-    applied_index: u64,
-    /// When the state's logical clock last advanced.
-    time_advanced_at: Instant,
     gap_seen: bool,
     /// The number of applied commands that were submitted at this member.
     completed_writes: u64,
-    /// For each recent `DigestMark` command: its ticket, and the state digest at the time it was applied.
-    marks: VecDeque<(u64, u128)>,
+    /// The tasks to wake once the current entry has been applied. If they were woken earlier, they would only
+    /// wait for the locks, and send the entry's replies one at a time.
+    wakes: Vec<Wake>,
     /// Outboxes with a queued event whose reader task has not been woken yet. See [`LocalState::run_wakes`].
     pending_wakes: VecDeque<Outbox>,
 }
-
-/// Number of `DigestMark` digests to keep.
-const MARKS_MAX: usize = 64;
 
 /// Current sizes, reported as gauges.
 #[derive(Clone, Copy, Debug, Default)]
@@ -127,29 +138,57 @@ impl LocalState {
     pub fn new(member: MemberId, state: State, applied_index: u64) -> LocalState {
         let progress = Progress { index: applied_index, zxid: state.zxid() };
         let tenants = state.tenants().clone();
-        let mut watches = Watches::new();
-        watches.limit(&tenants);
+        let mut inner = Inner::default();
+        inner.watches.limit(&tenants);
         LocalState {
             member,
             observer: None,
-            tenants: watch::Sender::new(tenants),
-            inner: Mutex::new(Inner {
-                state,
-                watches,
-                attached: FxHashMap::default(),
-                watchers: FxHashMap::default(),
-                watcher_last: 0,
-                calls: FxHashMap::default(),
-                applied_index,
-                time_advanced_at: Instant::now(),
-                gap_seen: false,
-                completed_writes: 0,
-                marks: VecDeque::new(),
-                pending_wakes: VecDeque::new(),
-            }),
+            writer: Executor::default(),
+            published: Mutex::new(Published::new(&state, applied_index)),
+            state: RwLock::new(state),
+            attached_count: inner.attached_count.clone(),
+            inner: Mutex::new(inner),
+            shared_reads: Mutex::default(),
             progress: watch::Sender::new(progress),
+            tenants: watch::Sender::new(tenants),
             pending_wakes: Notify::new(),
+            digest_scan: Semaphore::new(1),
+            request_budget: RequestBudget::new(usize::MAX),
+            backlog: Backlog::default(),
         }
+    }
+
+    /// Sets the state thread. By default, [`LocalState::on_state_thread`] runs on the caller's thread.
+    pub fn written_by(mut self, writer: Executor) -> LocalState {
+        self.writer = writer;
+        self
+    }
+
+    /// Limits the [memory of clients](crate::client_memory) to `bytes`. By default, it is unlimited.
+    pub fn with_client_memory(mut self, bytes: usize) -> LocalState {
+        let part = bytes / 3;
+        (self.request_budget, self.backlog) = (RequestBudget::new(part), Backlog::new(part));
+        self.lock().watches.limit_memory(part, client_share(part));
+        self
+    }
+
+    /// Returns the budget to which frontends charge the requests that they receive.
+    pub fn request_budget(&self) -> &RequestBudget {
+        &self.request_budget
+    }
+
+    /// Returns the count of the bytes in all connections' queues.
+    pub fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
+    /// Runs `work` on the state thread. The consensus thread uses this for everything that locks the state.
+    pub async fn on_state_thread<T: Send + 'static>(
+        self: &Arc<Self>,
+        work: impl FnOnce(&LocalState) -> T + Send + 'static,
+    ) -> T {
+        let local = self.clone();
+        self.writer.run(async move { work(&local) }).await
     }
 
     /// Sets the observer that is called for every apply and read.
@@ -171,8 +210,8 @@ impl LocalState {
     /// Returns the usage of each quota. Watch quotas apply to each member separately, so their usage counts
     /// only the watches on this member.
     pub fn quotas(&self) -> Vec<QuotaUse> {
+        let mut quotas = self.state().quotas();
         let inner = self.lock();
-        let mut quotas = inner.state.quotas();
         for quota in quotas.iter_mut().filter(|quota| quota.kind == "watches") {
             quota.used = inner.watches.used(&quota.path);
         }
@@ -181,9 +220,9 @@ impl LocalState {
 
     /// If the tenants have changed, updates the watch limits and notifies the subscribers of
     /// [`LocalState::tenants`].
-    fn sync_tenants(&self, inner: &mut Inner) {
-        if !Arc::ptr_eq(inner.state.tenants(), &self.tenants.borrow()) {
-            let tenants = inner.state.tenants().clone();
+    fn sync_tenants(&self, state: &State, inner: &mut Inner) {
+        if !Arc::ptr_eq(state.tenants(), &self.tenants.borrow()) {
+            let tenants = state.tenants().clone();
             inner.watches.limit(&tenants);
             self.tenants.send_replace(tenants);
         }
@@ -203,61 +242,67 @@ impl LocalState {
         }
     }
 
-    /// Returns the last applied log index and zxid.
-    pub fn progress_now(&self) -> Progress {
-        *self.progress.borrow()
-    }
-
-    /// Runs `inspect` on the state. No entries can be applied meanwhile, so `inspect` must be fast.
+    /// Runs `inspect` on the state. No entries can be applied meanwhile, so `inspect` must be fast. It must not
+    /// lock the state again.
     pub fn with_state<T>(&self, inspect: impl FnOnce(&State) -> T) -> T {
-        inspect(&self.lock().state)
-    }
-
-    /// Returns the state digest that was recorded when the `DigestMark` command with ticket `mark` was
-    /// applied. Returns `None` unless this member applied that command recently.
-    pub fn digest_at_mark(&self, mark: u64) -> Option<u128> {
-        self.lock().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
+        inspect(&self.state())
     }
 
     /// Runs `inspect` on the last applied log index and the state at that index.
     pub fn with_applied_state<T>(&self, inspect: impl FnOnce(u64, &State) -> T) -> T {
-        let inner = self.lock();
-        inspect(inner.applied_index, &inner.state)
+        let state = self.state();
+        inspect(self.progress_now().index, &state)
     }
 
     /// Runs `change` on the state. Use this only for checkpointing: to freeze the state, or to read the
     /// changed records from the frozen view.
     pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        change(&mut self.lock().state)
+        change(&mut self.state_mut())
+    }
+
+    /// Recomputes the digest from all records, and returns by how much it differs from the incrementally
+    /// maintained one: 0 unless the state is corrupt. Entries are applied and reads are served meanwhile.
+    pub async fn digest_drift(self: &Arc<Self>) -> u128 {
+        let _turn = self.digest_scan.acquire().await;
+        self.on_state_thread(|local| local.state_mut().reset_digest_scan()).await;
+        loop {
+            let step = self.on_state_thread(|local| {
+                let mut state = local.state_mut();
+                state.scan_digest(DIGEST_STEP_NODES).map(|digest| digest.0.wrapping_sub(state.digest().0))
+            });
+            if let Some(drift) = step.await {
+                return drift;
+            }
+        }
     }
 
     /// Applies one log entry's commands.
     pub fn apply(&self, index: u64, header: &EntryHeader, commands: &[Command]) {
-        let mut inner = self.lock();
-        inner.state.prefetch(commands);
+        let (mut state, mut inner) = (self.state_mut(), self.lock());
+        state.prefetch(commands);
         let mut header = *header;
         if is_injected(InjectedBug::TimeByMember) {
             header.time.0 += self.member.0 as i64;
         }
-        let before = inner.state.time();
         for command in commands {
-            let applied = inner.state.apply(&header, command);
+            let applied = state.apply(&header, command);
             if let Some(observer) = &self.observer {
-                observer.command(self.member, index, &inner.state, command, &applied);
+                observer.command(self.member, index, &state, command, &applied);
             }
-            if let Some(session) = inner.publish(self.member, command, applied) {
-                self.run_deferred_reads(&mut inner, session);
+            if let (Operation::DigestMark, Origin::Call { ticket, .. }) =
+                (&command.operation, &command.origin)
+            {
+                self.published().add_mark(*ticket, state.digest().0);
+            }
+            if let Some(session) = inner.publish(&state, self.member, command, applied) {
+                self.run_deferred_reads(&state, &mut inner, session);
             }
         }
-        self.sync_tenants(&mut inner);
-        inner.applied_index = index;
-        if inner.state.time() > before {
-            inner.time_advanced_at = Instant::now();
-        }
-        self.observe_entry(&inner);
-        let progress = Progress { index, zxid: inner.state.zxid() };
-        let has_pending_wakes = !inner.pending_wakes.is_empty();
-        drop(inner);
+        self.sync_tenants(&state, &mut inner);
+        let progress = self.finish_entry(&state, index);
+        let (wakes, has_pending_wakes) = (std::mem::take(&mut inner.wakes), !inner.pending_wakes.is_empty());
+        drop((inner, state));
+        wakes.into_iter().for_each(|wake| self.wake(wake));
         if has_pending_wakes {
             self.pending_wakes.notify_one();
         }
@@ -266,29 +311,25 @@ impl LocalState {
 
     /// Advances the applied index past an entry that has no commands.
     pub fn apply_empty_entry(&self, index: u64) {
-        let mut inner = self.lock();
-        inner.applied_index = index;
-        self.observe_entry(&inner);
-        drop(inner);
-        self.progress.send_modify(|progress| progress.index = index);
+        let progress = self.finish_entry(&self.state_mut(), index);
+        self.progress.send_replace(progress);
     }
 
     /// Replaces the state with that of an installed snapshot. First closes all connections with a retryable
     /// error.
-    pub fn install(&self, state: State, applied_index: u64) {
-        let mut inner = self.lock();
+    pub fn install(&self, installed: State, applied_index: u64) {
+        let (mut state, mut inner) = (self.state_mut(), self.lock());
         inner.disconnect_all(&Error::new(
             ErrorKind::Unavailable,
             "this member installed a snapshot; reconnect and resume",
         ));
-        inner.state = state;
-        self.sync_tenants(&mut inner);
-        inner.time_advanced_at = Instant::now();
-        inner.applied_index = applied_index;
-        self.observe_entry(&inner);
-        let progress = Progress { index: applied_index, zxid: inner.state.zxid() };
-        drop(inner);
+        let replaced = std::mem::replace(&mut *state, installed);
+        self.sync_tenants(&state, &mut inner);
+        let progress = self.finish_entry(&state, applied_index);
+        drop((inner, state));
         self.progress.send_replace(progress);
+        // Freeing a large tree takes a while, so do it without the locks.
+        drop(replaced);
     }
 
     /// Closes all connections and fails all pending calls with `reason`. Used at shutdown.
@@ -296,17 +337,12 @@ impl LocalState {
         self.lock().disconnect_all(reason);
     }
 
-    /// Returns the state's logical time and the instant at which it last advanced.
-    pub fn time(&self) -> (Timestamp, Instant) {
-        let inner = self.lock();
-        (inner.state.time(), inner.time_advanced_at)
-    }
-
     /// Returns the current sizes, for gauges.
     pub fn sizes(&self) -> Sizes {
+        let state = self.state().counts();
         let inner = self.lock();
         Sizes {
-            state: inner.state.counts(),
+            state,
             watches: inner.watches.counts(),
             attached: inner.attached.len(),
             in_flight: inner.attached.values().map(|attached| attached.in_flight.len()).sum(),
@@ -316,10 +352,23 @@ impl LocalState {
         }
     }
 
-    fn observe_entry(&self, inner: &Inner) {
+    /// Publishes the summary of the entry at `index`. The state is still locked, so no read can return
+    /// anything newer than the summary.
+    fn finish_entry(&self, state: &State, index: u64) -> Progress {
         if let Some(observer) = &self.observer {
-            observer.entry(self.member, &inner.state, inner.applied_index);
+            observer.entry(self.member, state, index);
         }
+        self.published().update(state, index)
+    }
+
+    /// Locks the state for reading. On Linux, the standard library's lock admits no new readers while a writer
+    /// waits, so reads cannot starve apply.
+    fn state(&self) -> RwLockReadGuard<'_, State> {
+        self.state.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn state_mut(&self) -> RwLockWriteGuard<'_, State> {
+        self.state.write().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
@@ -330,15 +379,21 @@ impl LocalState {
 impl Inner {
     /// Fires the watches for an applied command, then responds to its client if that client is connected to
     /// this member. Returns the client's session if it has deferred reads that can now run.
-    fn publish(&mut self, member: MemberId, command: &Command, mut applied: Applied) -> Option<SessionId> {
+    fn publish(
+        &mut self,
+        state: &State,
+        member: MemberId,
+        command: &Command,
+        mut applied: Applied,
+    ) -> Option<SessionId> {
         let changes = std::mem::take(&mut applied.changes);
         if is_injected(InjectedBug::WatchesAfterReplies) {
-            let reader = self.respond(member, command, applied);
-            self.fire(&changes);
+            let reader = self.respond(state, member, command, applied);
+            self.fire(state, &changes);
             reader
         } else {
-            self.fire(&changes);
-            self.respond(member, command, applied)
+            self.fire(state, &changes);
+            self.respond(state, member, command, applied)
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use quorate_core::acl::Identity;
@@ -14,14 +15,14 @@ use quorate_core::id::{AttachEpoch, MemberId, Position, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::request::ReadRequest;
-use quorate_core::state::{Applied, CommandOutcome};
+use quorate_core::state::{Applied, CommandOutcome, State};
 use quorate_core::watches::WatcherId;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
-use super::{Inner, LocalState, MARKS_MAX};
+use super::{Inner, LocalState};
 use crate::sessions::in_flight::InFlight;
-use crate::sessions::outbox::{Outbox, Outgoing};
+use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 
 /// The result of a unary call, or of attaching a session.
 pub type CallResult = Result<WriteReply, Error>;
@@ -74,6 +75,17 @@ pub(super) struct PendingCall {
     pub(super) was_resent: bool,
 }
 
+/// A task that has something to do because of an applied command.
+#[derive(Debug)]
+pub(super) enum Wake {
+    /// The reader of an outbox.
+    Outbox(Outbox),
+    /// A session's task, which may be waiting for its writes.
+    Session(Arc<Notify>),
+    /// The caller of a unary call, with its result and the session that the call has attached.
+    Call(oneshot::Sender<CallResult>, CallResult, Option<(SessionId, AttachEpoch)>),
+}
+
 /// When a client resumes its session, it gets an error for each unacknowledged write whose reply was evicted
 /// from the reply cache. At most this many errors are sent, for the newest of those writes.
 const EVICTED_REPORTED_MAX: u64 = 64 << 10;
@@ -99,14 +111,41 @@ impl LocalState {
         self.lock().calls.remove(&ticket);
     }
 
+    /// Unregisters a call that could not be proposed, and returns the error for its caller. That is `rejection`,
+    /// unless another thread has meanwhile resent the call, which may then take effect.
+    pub fn withdraw_call(&self, ticket: u64, rejection: Error) -> Error {
+        match self.lock().calls.remove(&ticket) {
+            Some(call) if !call.was_resent => rejection,
+            _ => Error::new(
+                ErrorKind::OutcomeUnknown,
+                format!("{}; retry with the same request_id", rejection.detail),
+            ),
+        }
+    }
+
+    /// Wakes a task after an apply. The locks must not be held.
+    pub(super) fn wake(&self, wake: Wake) {
+        match wake {
+            Wake::Outbox(outbox) => outbox.wake(),
+            Wake::Session(progress) => progress.notify_one(),
+            Wake::Call(responder, result, attached) => {
+                if let (Err(_), Some((session, epoch))) = (responder.send(result), attached) {
+                    // The caller was cancelled, so nothing else would detach the session.
+                    self.detach(session, epoch);
+                }
+            }
+        }
+    }
+
     /// Registers a session's next write before it is proposed. Returns false if the connection no longer owns
     /// the session. If the session's reply cache is full, closes the connection and returns false.
     pub fn expect_write(&self, write: &Command, encoded: Bytes) -> bool {
         let Origin::Session { session, epoch, number, acknowledged } = write.origin else { return false };
-        let inner = &mut *self.lock();
+        let is_reply_cache_full = self.state().is_reply_cache_full(session, acknowledged);
+        let mut inner = self.lock();
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return false };
-        if inner.state.is_reply_cache_full(session, acknowledged) {
+        if is_reply_cache_full {
             // Close the connection instead of waiting: the acknowledgement that would free the cache may be
             // queued behind this write. After reconnecting, the client sends its acknowledgement first.
             let detail =
@@ -195,9 +234,9 @@ impl LocalState {
 
     /// Queues a heartbeat response after all events queued so far.
     pub fn queue_heartbeat_response(&self, session: SessionId, epoch: AttachEpoch, sequence: u64) {
-        let inner = self.lock();
+        let (state, inner) = (self.state(), self.lock());
         if let Some(attached) = inner.attached.get(&session).filter(|attached| attached.epoch == epoch) {
-            let zxid = inner.state.zxid();
+            let zxid = state.zxid();
             let delivered_through = Position::after(zxid);
             attached.outbox.push(Outgoing::Heartbeat { sequence, zxid, delivered_through });
         }
@@ -217,16 +256,11 @@ impl Inner {
     /// client's session if it has deferred reads that can now run.
     pub(super) fn respond(
         &mut self,
+        state: &State,
         member: MemberId,
         command: &Command,
         applied: Applied,
     ) -> Option<SessionId> {
-        if let (Operation::DigestMark, Origin::Call { ticket, .. }) = (&command.operation, &command.origin) {
-            self.marks.push_back((*ticket, self.state.digest().0));
-            if self.marks.len() > MARKS_MAX {
-                self.marks.pop_front();
-            }
-        }
         let reader = match &command.origin {
             Origin::Session { session, epoch, number, .. } => {
                 self.complete_write(*session, *epoch, *number, applied.outcome).then_some(*session)
@@ -235,7 +269,7 @@ impl Inner {
                 self.detach_if_moved(&applied.outcome);
                 if *origin == member {
                     self.completed_writes += 1;
-                    self.complete_call(*ticket, applied.outcome);
+                    self.complete_call(state, *ticket, applied.outcome);
                 }
                 None
             }
@@ -262,8 +296,10 @@ impl Inner {
         self.completed_writes += 1;
         match outcome {
             CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => {
-                if attached.in_flight.applied(number) {
-                    attached.outbox.push(Outgoing::Write { number, reply });
+                if attached.in_flight.applied(number)
+                    && attached.outbox.push_quietly(Outgoing::Write { number, reply }) == Pushed::First
+                {
+                    self.wakes.push(Wake::Outbox(attached.outbox.clone()));
                 }
             }
             CommandOutcome::Forgotten => {
@@ -272,11 +308,11 @@ impl Inner {
             CommandOutcome::Gap { .. } => self.gap_seen = true,
             CommandOutcome::Stale(error) => attached.outbox.close(error),
         }
-        attached.progress.notify_one();
+        self.wakes.push(Wake::Session(attached.progress.clone()));
         attached.reads.front().is_some_and(|read| read.after_write <= number)
     }
 
-    fn complete_call(&mut self, ticket: u64, outcome: CommandOutcome) {
+    fn complete_call(&mut self, state: &State, ticket: u64, outcome: CommandOutcome) {
         let Some(call) = self.calls.remove(&ticket) else { return };
         let result = match outcome {
             CommandOutcome::Reply(reply) | CommandOutcome::Repeat(reply) => Ok(reply),
@@ -296,25 +332,21 @@ impl Inner {
                 "the write's outcome is unknown: its original reply is no longer cached",
             )),
         };
+        let mut attached = None;
         if let (Some(attaching), Ok(WriteReply { result: Ok(done), .. })) = (call.attaching, &result)
             && let WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) = done
         {
-            let attachment = *attachment;
-            self.attach(&attachment, attaching);
-            if call.responder.send(result).is_err() {
-                // The caller was cancelled, so nothing else would detach the session.
-                self.detach(attachment.session, None);
-            }
-            return;
+            self.attach(state, attachment, attaching);
+            attached = Some((attachment.session, attachment.epoch));
         }
-        let _ = call.responder.send(result);
+        self.wakes.push(Wake::Call(call.responder, result, attached));
     }
 
-    fn attach(&mut self, attachment: &Attachment, attaching: AttachParams) {
+    fn attach(&mut self, state: &State, attachment: &Attachment, attaching: AttachParams) {
         let AttachParams { outbox, identities, acknowledged, progress, confirmed_at } = attaching;
         self.detach(attachment.session, Some(moved()));
         let watcher = self.add_watcher(outbox.clone(), identities);
-        let mut replies = self.state.replies_after(attachment.session, acknowledged);
+        let mut replies = state.replies_after(attachment.session, acknowledged);
         // Notify the client of unacknowledged writes whose replies were evicted from the cache.
         let kept_from = replies.first().map_or(attachment.last_applied.0 + 1, |(number, _)| number.0);
         let forgotten_from =
@@ -322,7 +354,7 @@ impl Inner {
         for number in (forgotten_from..kept_from).map(WriteNumber) {
             let detail = "the write has taken effect; its reply is no longer cached";
             let result = Err(Error::new(ErrorKind::OutcomeUnknown, detail));
-            outbox.push(Outgoing::Write { number, reply: WriteReply { zxid: self.state.zxid(), result } });
+            outbox.push(Outgoing::Write { number, reply: WriteReply { zxid: state.zxid(), result } });
         }
         if is_injected(InjectedBug::MissedResponsesNotResent) {
             replies.clear();
@@ -333,9 +365,10 @@ impl Inner {
             outbox.push(Outgoing::Write { number, reply });
         }
         let epoch = attachment.epoch;
-        let (in_flight, reads) = (InFlight::default(), VecDeque::new());
+        let (in_flight, reads) = (InFlight::new(outbox.backlog()), VecDeque::new());
         let attached = Attached { epoch, watcher, outbox, in_flight, reads, progress, confirmed_at };
         self.attached.insert(attachment.session, attached);
+        self.attached_count.store(self.attached.len(), Ordering::Relaxed);
     }
 
     /// Closes a session's old connection to this member when the session attaches again, on any member. The
@@ -351,6 +384,7 @@ impl Inner {
 
     pub(super) fn detach(&mut self, session: SessionId, reason: Option<Error>) {
         if let Some(attached) = self.attached.remove(&session) {
+            self.attached_count.store(self.attached.len(), Ordering::Relaxed);
             if let Some(reason) = reason {
                 attached.outbox.close(reason);
             }

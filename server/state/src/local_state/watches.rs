@@ -16,7 +16,8 @@ use quorate_core::state::{Caller, State};
 use quorate_core::watches::{WatcherId, Watches, rearm};
 use quorate_core::znode::Stat;
 
-use super::subscribers::{Attached, DeferredRead};
+use super::large_reads::Found;
+use super::subscribers::{DeferredRead, Wake};
 use super::{Inner, LocalState};
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 
@@ -38,14 +39,26 @@ pub(super) struct Watcher {
     pub(super) identities: Arc<[Identity]>,
 }
 
+/// The connection for which a read is served.
+struct Reader {
+    watcher: WatcherId,
+    session: Option<SessionId>,
+    outbox: Outbox,
+    identities: Arc<[Identity]>,
+}
+
+impl Reader {
+    fn caller(&self) -> Caller<'_> {
+        Caller { identities: &self.identities, session: self.session }
+    }
+}
+
 impl LocalState {
     /// Serves a read that has no session and registers no watch.
     pub fn read(&self, identities: &[Identity], request: &ReadRequest) -> ReadReply {
-        let inner = self.lock();
         let caller = Caller { identities, session: None };
-        let result = inner.state.read(request, &caller);
-        let reply = ReadReply { zxid: inner.state.zxid(), result };
-        drop(inner);
+        let reply =
+            self.with_state(|state| ReadReply { zxid: state.zxid(), result: state.read(request, &caller) });
         self.note_read(None, identities, request, &reply);
         reply
     }
@@ -74,7 +87,7 @@ impl LocalState {
         request: &ReadRequest,
         waiting_max: usize,
     ) -> bool {
-        let mut inner = self.lock();
+        let (state, mut inner) = (self.state(), self.lock());
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return true };
         match attached.in_flight.ends() {
@@ -82,40 +95,64 @@ impl LocalState {
             Some((_, after_write)) => {
                 attached.reads.push_back(DeferredRead { after_write, xid, request: request.clone() });
             }
-            None => self.read_all(&mut inner, session, [(xid, request)]),
+            None => {
+                let watcher = attached.watcher;
+                let Some(reader) = inner.reader(watcher, Some(session)) else { return true };
+                // Let other reads run. The read lock on the state still excludes apply.
+                drop(inner);
+                self.serve(&state, &reader, xid, request, |result| {
+                    self.lock().update_watches(&state, &reader, request, result)
+                });
+            }
         }
         true
     }
 
     /// Runs the reads deferred by [`LocalState::read_for_session`] whose preceding writes have been applied.
-    pub(super) fn run_deferred_reads(&self, inner: &mut Inner, session: SessionId) {
+    pub(super) fn run_deferred_reads(&self, state: &State, inner: &mut Inner, session: SessionId) {
         let Some(attached) = inner.attached.get_mut(&session) else { return };
         let due = match attached.in_flight.ends() {
             Some((first, _)) => attached.reads.partition_point(|read| read.after_write < first),
             None => attached.reads.len(),
         };
         let due: Vec<DeferredRead> = attached.reads.drain(..due).collect();
-        self.read_all(inner, session, due.iter().map(|read| (read.xid, &read.request)));
+        let watcher = attached.watcher;
+        let Some(reader) = inner.reader(watcher, Some(session)) else { return };
+        for DeferredRead { xid, request, .. } in &due {
+            self.serve(state, &reader, *xid, request, |result| {
+                inner.update_watches(state, &reader, request, result)
+            });
+        }
     }
 
-    fn read_all<'a>(
+    /// Serves a session's read and queues the reply. Calls `update_watches` if the request involves a watch.
+    fn serve(
         &self,
-        inner: &mut Inner,
-        session: SessionId,
-        requests: impl IntoIterator<Item = (u64, &'a ReadRequest)>,
+        state: &State,
+        reader: &Reader,
+        xid: u64,
+        request: &ReadRequest,
+        update_watches: impl FnOnce(&Result<ReadResult, Error>) -> Result<(), Error>,
     ) {
-        let Some(Attached { watcher, outbox, .. }) = inner.attached.get(&session) else { return };
-        let (watcher, outbox) = (*watcher, outbox.clone());
-        let Some(identities) = inner.watchers.get(&watcher).map(|known| known.identities.clone()) else {
-            return;
+        let zxid = state.zxid();
+        let mut found = if is_watch_request(request) {
+            Found::Own(ReadReply { zxid, result: Ok(ReadResult::Watch) })
+        } else if reader.outbox.accepts_shared_reads() {
+            self.read_shared(state, request, &reader.caller())
+        } else {
+            Found::Own(ReadReply { zxid, result: state.read(request, &reader.caller()) })
         };
-        let caller = Caller { identities: &identities, session: Some(session) };
-        for (xid, request) in requests {
-            let result = inner.read(watcher, &outbox, &caller, request);
-            let reply = ReadReply { zxid: inner.state.zxid(), result };
-            self.note_read(Some(session), &identities, request, &reply);
-            outbox.push(Outgoing::Read { xid, reply });
+        let result = &found.reply().result;
+        if (is_watch_request(request) || watch_to_register(request, result).is_some())
+            && let Err(error) = update_watches(result)
+        {
+            found = Found::Own(ReadReply { zxid, result: Err(error) });
         }
+        self.note_read(reader.session, &reader.identities, request, found.reply());
+        reader.outbox.push(match found {
+            Found::Shared(shared) => Outgoing::SharedRead { xid, zxid, shared },
+            Found::Own(reply) => Outgoing::Read { xid, reply },
+        });
     }
 
     /// Restores the watches that a session had on its previous connection. A watch that missed a change after
@@ -128,21 +165,22 @@ impl LocalState {
         since: Zxid,
         watches: &[(WatchKind, String)],
     ) {
-        let mut inner = self.lock();
+        let (state, mut inner) = (self.state(), self.lock());
         let Some(attached) = inner.attached.get(&session).filter(|attached| attached.epoch == epoch) else {
             return;
         };
         let (watcher, outbox) = (attached.watcher, attached.outbox.clone());
-        if let Err(error) = inner.watches.check_watch_limit(watcher, watches.len()) {
+        let memory = inner.watches.check_memory(watcher, watches.iter().map(|(_, path)| path.as_str()));
+        if let Err(error) = inner.watches.check_watch_limit(watcher, watches.len()).and(memory) {
             return outbox.close(error);
         }
         let caller = Caller { identities, session: Some(session) };
         for (kind, path) in watches {
-            if inner.state.authorize_watch(path, identities).is_err() {
+            if state.authorize_watch(path, identities).is_err() {
                 continue;
             }
             let exists = ReadRequest::Exists { path: path.clone(), watch: None };
-            let stat = match inner.state.read(&exists, &caller) {
+            let stat = match state.read(&exists, &caller) {
                 Ok(ReadResult::Exists(stat)) => Ok(Some(stat)),
                 // If the caller may not read the node, report no missed event. The watch is still registered.
                 Err(error) if matches!(error.kind, ErrorKind::NoAuth | ErrorKind::Unavailable) => Err(()),
@@ -199,28 +237,31 @@ impl LocalState {
     /// Registers a watch for a watcher without a session. If the request has a `since` position, the events
     /// after that position are replayed first.
     pub fn watch(&self, watcher: WatcherId, request: &ReadRequest) -> Result<Zxid, Error> {
-        let mut inner = self.lock();
-        let Some(known) = inner.watchers.get(&watcher) else {
+        let (state, mut inner) = (self.state(), self.lock());
+        let Some(reader) = inner.reader(watcher, None) else {
             return Err(Error::new(
                 ErrorKind::Unavailable,
                 "cannot add the watch: the watch's connection has ended",
             ));
         };
-        let (outbox, identities) = (known.outbox.clone(), known.identities.clone());
-        let result =
-            inner.read(watcher, &outbox, &Caller { identities: &identities, session: None }, request);
-        let reply = ReadReply { zxid: inner.state.zxid(), result };
-        drop(inner);
-        self.note_read(None, &identities, request, &reply);
+        let result = if is_watch_request(request) {
+            Ok(ReadResult::Watch)
+        } else {
+            state.read(request, &reader.caller())
+        };
+        let result = inner.update_watches(&state, &reader, request, &result).and(result);
+        let reply = ReadReply { zxid: state.zxid(), result };
+        drop((inner, state));
+        self.note_read(None, &reader.identities, request, &reply);
         reply.result.map(|_| reply.zxid)
     }
 
     /// Returns the position up to which a watcher without a session has received all events. Returns `None`
     /// if events are still queued for it.
     pub fn delivered_through(&self, watcher: WatcherId) -> Option<Position> {
-        let inner = self.lock();
+        let (state, inner) = (self.state(), self.lock());
         let known = inner.watchers.get(&watcher)?;
-        (known.outbox.depth() == 0).then(|| Position::after(inner.state.zxid()))
+        (known.outbox.depth() == 0).then(|| Position::after(state.zxid()))
     }
 
     /// Removes a watcher and its watches.
@@ -274,8 +315,8 @@ impl LocalState {
 }
 
 impl Inner {
-    pub(super) fn fire(&mut self, changes: &[Change]) {
-        let Inner { state, watches, watchers, pending_wakes, .. } = self;
+    pub(super) fn fire(&mut self, state: &State, changes: &[Change]) {
+        let Inner { watches, watchers, wakes, pending_wakes, .. } = self;
         let mut notified_count = 0;
         for change in changes {
             watches.trigger(change, &mut |watcher, event, list| {
@@ -285,10 +326,10 @@ impl Inner {
                     return;
                 }
                 notified_count += 1;
-                if notified_count <= WAKE_BATCH {
-                    outbox.push(Outgoing::Event(event));
-                } else if outbox.push_quietly(Outgoing::Event(event)) == Pushed::First {
-                    pending_wakes.push_back(outbox.clone());
+                match outbox.push_quietly(Outgoing::Event(event)) {
+                    Pushed::First if notified_count <= WAKE_BATCH => wakes.push(Wake::Outbox(outbox.clone())),
+                    Pushed::First => pending_wakes.push_back(outbox.clone()),
+                    Pushed::Queued | Pushed::Closed => {}
                 }
             });
         }
@@ -297,71 +338,84 @@ impl Inner {
     pub(super) fn add_watcher(&mut self, outbox: Outbox, identities: Vec<Identity>) -> WatcherId {
         self.watcher_last += 1;
         let watcher = WatcherId(self.watcher_last);
+        let address = identities.iter().find(|identity| identity.scheme == "ip");
+        if let Some(client) = address.and_then(|identity| identity.id.parse().ok()) {
+            self.watches.set_client(watcher, client);
+        }
         self.watchers.insert(watcher, Watcher { outbox, identities: identities.into() });
         watcher
     }
 
-    /// Serves a read, and adds or removes the connection's watches as requested.
-    fn read(
+    fn reader(&self, watcher: WatcherId, session: Option<SessionId>) -> Option<Reader> {
+        let Watcher { outbox, identities } = self.watchers.get(&watcher)?;
+        Some(Reader { watcher, session, outbox: outbox.clone(), identities: identities.clone() })
+    }
+
+    /// Adds, removes or checks the connection's watches as requested, given the `result` of the read itself.
+    fn update_watches(
         &mut self,
-        watcher: WatcherId,
-        outbox: &Outbox,
-        caller: &Caller<'_>,
+        state: &State,
+        reader: &Reader,
         request: &ReadRequest,
-    ) -> Result<ReadResult, Error> {
+        result: &Result<ReadResult, Error>,
+    ) -> Result<(), Error> {
+        let watcher = reader.watcher;
+        // The connection may have ended during the read. Nothing would remove a watch that is added now.
+        if !self.watchers.contains_key(&watcher) {
+            return Err(Error::new(ErrorKind::Unavailable, "the connection has ended"));
+        }
         match request {
             ReadRequest::AddWatch { id, path, kind, since, with_value } => {
                 quorate_core::path::validate(path)?;
-                self.state.authorize_watch(path, caller.identities)?;
-                self.check_new_watch(watcher, path, *kind)?;
+                state.authorize_watch(path, &reader.identities)?;
+                self.check_new_watch(watcher, *id, path, *kind)?;
                 if let Some(since) = since
-                    && self.replay(outbox, caller, *id, path, *kind, *since, *with_value)?
+                    && Inner::replay(state, reader, *id, path, *kind, *since, *with_value)?
                 {
-                    return Ok(ReadResult::Watch);
+                    return Ok(());
                 }
                 self.watches.add(watcher, *id, path, *kind, *with_value);
-                Ok(ReadResult::Watch)
             }
-            ReadRequest::RemoveWatch { id, path, kind } => {
-                self.watches.remove(watcher, *id, path, *kind)?;
-                Ok(ReadResult::Watch)
-            }
+            ReadRequest::RemoveWatch { id, path, kind } => self.watches.remove(watcher, *id, path, *kind)?,
             ReadRequest::CheckWatch { path, kind } => {
-                if self.watches.contains(watcher, path, *kind) {
-                    Ok(ReadResult::Watch)
-                } else {
-                    Err(Error::new(ErrorKind::NoWatcher, path.clone()))
+                if !self.watches.contains(watcher, path, *kind) {
+                    return Err(Error::new(ErrorKind::NoWatcher, path.clone()));
                 }
             }
             _ => {
-                let result = self.state.read(request, caller);
-                if let Some((id, path, kind)) = watch_to_register(request, &result) {
-                    self.state.authorize_watch(path, caller.identities)?;
-                    self.check_new_watch(watcher, path, kind)?;
+                if let Some((id, path, kind)) = watch_to_register(request, result) {
+                    state.authorize_watch(path, &reader.identities)?;
+                    self.check_new_watch(watcher, id, path, kind)?;
                     self.watches.add(watcher, id, path, kind, false);
                 }
-                result
             }
         }
+        Ok(())
     }
 
     /// Rejects a watch that would exceed a limit or quota. A watch that is already registered is not counted
     /// again.
-    fn check_new_watch(&self, watcher: WatcherId, path: &str, kind: WatchKind) -> Result<(), Error> {
-        match self.watches.contains(watcher, path, Some(kind)) {
-            true => Ok(()),
-            false => self.watches.check_watch_limit(watcher, 1).and_then(|()| self.watches.check_quota(path)),
+    fn check_new_watch(
+        &self,
+        watcher: WatcherId,
+        id: WatchId,
+        path: &str,
+        kind: WatchKind,
+    ) -> Result<(), Error> {
+        if self.watches.is_registered(watcher, id, path, kind) {
+            return Ok(());
         }
+        self.watches.check_watch_limit(watcher, 1)?;
+        self.watches.check_memory(watcher, [path])?;
+        self.watches.check_quota(path)
     }
 
     /// Queues the events that a resumed watch has missed. Returns true if the watch is one-shot and has now
     /// fired. Fails with `WatchGap` if the events would fill half of the outbox. The client must then read
     /// the current state again.
-    #[allow(clippy::too_many_arguments)] // the destructured fields of an AddWatch request
     fn replay(
-        &self,
-        outbox: &Outbox,
-        caller: &Caller<'_>,
+        state: &State,
+        reader: &Reader,
         id: WatchId,
         path: &str,
         kind: WatchKind,
@@ -369,9 +423,10 @@ impl Inner {
         with_value: bool,
     ) -> Result<bool, Error> {
         let once = !matches!(kind, WatchKind::Persistent | WatchKind::Recursive);
-        for change in self.state.changes_since(since)? {
+        let (outbox, caller) = (&reader.outbox, reader.caller());
+        for change in state.changes_since(since)? {
             for (event, list) in Watches::replay(id, path, kind, with_value, &change) {
-                let event = filter_by_roles(&self.state, &change, event, caller.identities);
+                let event = filter_by_roles(state, &change, event, caller.identities);
                 if let Some(event) = event
                     && acl::permits(&list, Permissions::READ, caller.identities)
                 {
@@ -410,6 +465,14 @@ fn filter_by_roles(
     }
     let body = EventBody { stat: Stat::default(), value: Value::NotKept, ..(*event.body).clone() };
     Some(WatchEvent { body: Arc::new(body), ..event })
+}
+
+/// Returns whether a request only concerns the connection's watches, and reads nothing.
+fn is_watch_request(request: &ReadRequest) -> bool {
+    matches!(
+        request,
+        ReadRequest::AddWatch { .. } | ReadRequest::RemoveWatch { .. } | ReadRequest::CheckWatch { .. }
+    )
 }
 
 /// Returns the watch that a read registers. Data and child watches are registered only if the read succeeds.

@@ -9,11 +9,14 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_core::id::WriteNumber;
 
+use crate::client_memory::{Backlog, BacklogShare};
+
 /// The writes of one attached session that this member has not applied yet.
 #[derive(Debug, Default)]
 pub struct InFlight {
     writes: VecDeque<Write>,
     weight: usize,
+    share: BacklogShare,
 }
 
 /// A write's number, its encoded command, and the estimated bytes of command and reply.
@@ -23,11 +26,17 @@ type Write = (WriteNumber, Bytes, usize);
 const REPLY_OVERHEAD: usize = 256;
 
 impl InFlight {
+    /// Creates an empty list whose writes count towards `backlog`.
+    pub fn new(backlog: &Backlog) -> InFlight {
+        InFlight { writes: VecDeque::new(), weight: 0, share: backlog.share(0) }
+    }
+
     /// Adds the next write, which contains `operations` operations. Write numbers must be consecutive.
     pub fn push(&mut self, number: WriteNumber, command: Bytes, operations: usize) {
         debug_assert!(self.writes.back().is_none_or(|(last, _, _)| last.next() == number));
         let weight = command.len() + REPLY_OVERHEAD * operations;
         self.weight += weight;
+        self.share.set(self.weight);
         self.writes.push_back((number, command, weight));
     }
 
@@ -42,6 +51,7 @@ impl InFlight {
             self.weight -= weight;
             self.writes.pop_front();
         }
+        self.share.set(self.weight);
         found
     }
 

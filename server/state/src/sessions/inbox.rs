@@ -13,6 +13,8 @@ use quorate_core::id::{WriteNumber, Zxid};
 use quorate_core::request::{Consistency, ReadRequest, WatchKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
+use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};
+
 /// Maximum number of queued requests. At this limit the frontend stops reading.
 const REQUESTS_MAX: usize = 4096;
 /// Maximum total bytes of queued large requests. At this limit the frontend stops reading.
@@ -80,8 +82,8 @@ pub enum Incoming {
 pub struct QueuedRequest {
     /// The request.
     pub incoming: Incoming,
-    /// The permit for the request's bytes. Only large requests have one.
-    _permit: Option<OwnedSemaphorePermit>,
+    /// The request's bytes in this queue and in the member's backlog. Only large requests are counted.
+    _permit: Option<(OwnedSemaphorePermit, BacklogShare)>,
 }
 
 /// The frontend's end of the queue.
@@ -89,6 +91,7 @@ pub struct QueuedRequest {
 pub struct InboxSender {
     requests: mpsc::Sender<QueuedRequest>,
     capacity: Arc<Semaphore>,
+    backlog: Backlog,
 }
 
 /// The coordinator's end of the queue.
@@ -99,10 +102,10 @@ pub type InboxReceiver = mpsc::Receiver<QueuedRequest>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InboxClosed;
 
-/// Creates a connection's inbox.
-pub fn inbox() -> (InboxSender, InboxReceiver) {
+/// Creates a connection's inbox, whose requests count towards `backlog`.
+pub fn inbox(backlog: Backlog) -> (InboxSender, InboxReceiver) {
     let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
-    (InboxSender { requests, capacity: Arc::new(Semaphore::new(BYTES_MAX as usize)) }, receiver)
+    (InboxSender { requests, capacity: Arc::new(Semaphore::new(BYTES_MAX as usize)), backlog }, receiver)
 }
 
 impl InboxSender {
@@ -118,11 +121,15 @@ impl InboxSender {
         let capacity = if bytes < LARGE {
             None
         } else {
+            // While the backlog is full, requests count for more, which keeps the queue short.
+            let factor = if self.backlog.is_full() { BYTES_MAX as usize / SHORT_QUEUE_BYTES } else { 1 };
             // Cap the permits at the byte limit. Otherwise a request larger than the limit would wait
             // forever.
-            let bytes = u32::try_from(bytes).unwrap_or(u32::MAX).min(BYTES_MAX);
+            let permits = u32::try_from(bytes.saturating_mul(factor)).unwrap_or(u32::MAX).min(BYTES_MAX);
             tokio::select! {
-                capacity = self.capacity.clone().acquire_many_owned(bytes) => Some(capacity.map_err(|_| InboxClosed)?),
+                capacity = self.capacity.clone().acquire_many_owned(permits) => {
+                    Some((capacity.map_err(|_| InboxClosed)?, self.backlog.share(bytes)))
+                }
                 () = self.requests.closed() => return Err(InboxClosed),
             }
         };
@@ -233,7 +240,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn large_requests_wait_until_capacity_is_released() {
-        let (sender, mut receiver) = inbox();
+        let (sender, mut receiver) = inbox(Backlog::default());
         for _ in 0..7 {
             sender.send(write(1 << 20)).await.expect("the queue has capacity");
         }
@@ -249,7 +256,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_blocked_sender_fails_when_the_receiver_is_dropped() {
-        let (sender, receiver) = inbox();
+        let (sender, receiver) = inbox(Backlog::default());
         sender.send(write(100 << 20)).await.expect("an empty queue accepts a request of any size");
         let waits = sender.send(write(1 << 20));
         let ends = async { drop(receiver) };

@@ -3,9 +3,11 @@
 //! [`crate::local_state`] pushes under its lock and never waits. The frontend's writer takes messages in
 //! batches. If a client reads too slowly, its queue overflows and closes with `Overloaded`. The frontend then
 //! closes the connection, and the client can resume its session. A frontend that is blocked writing to such a
-//! client detects the overflow with [`OutboxSignal::closed`].
+//! client detects the overflow with [`OutboxSignal::closed`]. While the member's [`Backlog`] is full, much
+//! lower limits apply.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus::IntCounter;
@@ -15,10 +17,16 @@ use quorate_core::id::{Position, WriteNumber, Zxid};
 use quorate_core::reply::{Child, ReadReply, ReadResult, WriteReply, WriteResult};
 use tokio::sync::Notify;
 
+use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};
+pub use crate::local_state::{Encoding, SharedRead};
+
 /// Maximum number of queued messages. Beyond this, the connection is closed.
 const MESSAGES_MAX: usize = 256 * 1024;
 /// Maximum estimated bytes of queued messages. Beyond this, the connection is closed.
 const BYTES_MAX: usize = 64 << 20;
+
+/// While the backlog is full, an event closes a connection that has more queued messages than this.
+const SHORT_MESSAGES_MAX: usize = 1024;
 
 /// A client's reads are served only while its outbox holds fewer bytes than this. Events and replies to
 /// writes are not subject to this limit.
@@ -50,6 +58,16 @@ pub enum Outgoing {
         xid: u64,
         /// The read's result.
         reply: ReadReply,
+    },
+    /// The reply to a read whose result other connections send too. Queued only after
+    /// [`OutboxReader::accept_shared_reads`].
+    SharedRead {
+        /// The request id chosen by the client.
+        xid: u64,
+        /// The zxid at which the read was served.
+        zxid: Zxid,
+        /// The read's result.
+        shared: Arc<SharedRead>,
     },
     /// A watch fired.
     Event(WatchEvent),
@@ -99,6 +117,8 @@ struct Shared {
     queue: Mutex<Queue>,
     /// The metric that counts outbox overflows.
     overflows: Option<IntCounter>,
+    backlog: Backlog,
+    accepts_shared_reads: AtomicBool,
     ready: Notify,
     /// Notified when the queue is closed.
     closed: Notify,
@@ -110,9 +130,17 @@ struct Shared {
 struct Queue {
     messages: VecDeque<Outgoing>,
     bytes: usize,
+    share: BacklogShare,
     /// A caller of [`Outbox::push_quietly`] still has to wake the reader.
     wake_is_due: bool,
     closed: Option<End>,
+}
+
+impl Queue {
+    fn clear(&mut self) {
+        (self.messages, self.bytes) = (VecDeque::new(), 0);
+        self.share.set(0);
+    }
 }
 
 /// How a connection ends after its queued messages have been taken.
@@ -124,11 +152,18 @@ enum End {
     Failed(Error),
 }
 
-/// Creates a connection's outbox. `overflows` is incremented if it overflows.
+/// Creates an outbox for the member's own use. `overflows` is incremented if it overflows.
 pub fn outbox(overflows: Option<&IntCounter>) -> (Outbox, OutboxReader) {
+    client_outbox(overflows, Backlog::default())
+}
+
+/// Creates a connection's outbox, whose messages count towards `backlog`.
+pub fn client_outbox(overflows: Option<&IntCounter>, backlog: Backlog) -> (Outbox, OutboxReader) {
     let shared = Arc::new(Shared {
         overflows: overflows.cloned(),
-        queue: Mutex::default(),
+        queue: Mutex::new(Queue { share: backlog.share(0), ..Queue::default() }),
+        backlog,
+        accepts_shared_reads: AtomicBool::new(false),
         ready: Notify::new(),
         closed: Notify::new(),
         taken: Notify::new(),
@@ -159,15 +194,21 @@ impl Outbox {
         let is_first = queue.messages.is_empty() && !queue.wake_is_due;
         queue.wake_is_due |= is_first && quietly;
         queue.bytes += weight(&message);
+        let is_event = matches!(message, Outgoing::Event(_));
         queue.messages.push_back(message);
-        if queue.messages.len() > MESSAGES_MAX || queue.bytes > BYTES_MAX {
-            queue.messages.clear();
-            queue.closed = Some(End::Failed(Error::new(
-                ErrorKind::Overloaded,
-                format!(
-                    "client reads too slowly: over {MESSAGES_MAX} messages or {BYTES_MAX} bytes are queued"
-                ),
-            )));
+        let (messages, bytes) = (queue.messages.len(), queue.bytes);
+        queue.share.set(bytes);
+        let excess = if messages > MESSAGES_MAX || bytes > BYTES_MAX {
+            Some(format!("over {MESSAGES_MAX} messages or {BYTES_MAX} bytes are queued"))
+        } else if is_event && messages > SHORT_MESSAGES_MAX && self.shared.backlog.is_full() {
+            Some(format!("over {SHORT_MESSAGES_MAX} messages are queued, and client_memory_mb is used up"))
+        } else {
+            None
+        };
+        if let Some(excess) = excess {
+            queue.clear();
+            let detail = format!("client reads too slowly: {excess}");
+            queue.closed = Some(End::Failed(Error::new(ErrorKind::Overloaded, detail)));
             drop(queue);
             self.shared.overflows.iter().for_each(IntCounter::inc);
             self.end();
@@ -210,13 +251,28 @@ impl Outbox {
     /// writes are queued even if this returns false.
     pub fn has_capacity(&self) -> bool {
         let queue = self.shared.lock();
-        queue.closed.is_some() || (queue.bytes < READ_BYTES_MAX && queue.messages.len() < READ_MESSAGES_MAX)
+        queue.closed.is_some()
+            || queue.bytes < SHORT_QUEUE_BYTES
+            || (queue.bytes < READ_BYTES_MAX
+                && queue.messages.len() < READ_MESSAGES_MAX
+                && !self.shared.backlog.is_full())
+    }
+
+    /// Returns the backlog towards which this connection's queues count.
+    pub fn backlog(&self) -> &Backlog {
+        &self.shared.backlog
+    }
+
+    /// Returns whether the reader can send [`Outgoing::SharedRead`].
+    pub fn accepts_shared_reads(&self) -> bool {
+        self.shared.accepts_shared_reads.load(Ordering::Relaxed)
     }
 
     /// Returns whether the queue has exceeded half of its message or byte limit.
     pub fn is_half_full(&self) -> bool {
         let queue = self.shared.lock();
-        queue.messages.len() > MESSAGES_MAX / 2 || queue.bytes > BYTES_MAX / 2
+        let messages_max = if self.shared.backlog.is_full() { SHORT_MESSAGES_MAX } else { MESSAGES_MAX };
+        queue.messages.len() > messages_max / 2 || queue.bytes > BYTES_MAX / 2
     }
 
     /// Waits until the reader has taken messages since the last call, or the queue is closed. Only one task
@@ -235,6 +291,11 @@ impl Outbox {
 }
 
 impl OutboxReader {
+    /// Requests that large results are queued as [`Outgoing::SharedRead`].
+    pub fn accept_shared_reads(&self) {
+        self.shared.accepts_shared_reads.store(true, Ordering::Relaxed);
+    }
+
     /// Waits for messages and returns up to `max` of them. Returns an empty batch after a graceful close.
     ///
     /// # Errors
@@ -305,7 +366,7 @@ impl OutboxSignal {
 impl Drop for OutboxReader {
     fn drop(&mut self) {
         let mut queue = self.shared.lock();
-        queue.messages.clear();
+        queue.clear();
         queue.closed.get_or_insert(End::Finished);
         drop(queue);
         self.shared.taken.notify_one();
@@ -325,6 +386,11 @@ impl Shared {
             let count = fitting.count();
             let taken: Vec<Outgoing> = queue.messages.drain(..count).collect();
             queue.bytes -= taken.iter().map(weight).sum::<usize>();
+            let bytes = queue.bytes;
+            queue.share.set(bytes);
+            if queue.messages.is_empty() {
+                queue.messages.shrink_to(SHORT_MESSAGES_MAX);
+            }
             self.taken.notify_one();
             return Some(Ok(taken));
         }
@@ -352,6 +418,7 @@ fn weight(message: &Outgoing) -> usize {
             };
             event.body.path.len() + value
         }
+        Outgoing::SharedRead { shared, .. } => shared.weight,
         Outgoing::Heartbeat { .. } => 0,
     }
 }
@@ -370,7 +437,7 @@ fn weight_of_write(result: &WriteResult) -> usize {
 }
 
 /// Estimates a read result's memory use in bytes.
-fn weight_of_read(result: &ReadResult) -> usize {
+pub fn weight_of_read(result: &ReadResult) -> usize {
     match result {
         ReadResult::Data { data, .. } => data.as_ref().map_or(0, |data| data.len()),
         ReadResult::Children { children, .. } => {

@@ -1,9 +1,9 @@
 //! Reads log entries for replication, apply and openraft's startup.
 //!
 //! Readers can run concurrently. Recent entries come from the cache. Older entries are read from the
-//! segments, about a megabyte at a time, and each is verified against its checksum. Such reads block the
-//! calling thread. They occur only at startup and when a lagging peer needs entries that are no longer
-//! cached.
+//! segments, about a megabyte at a time, and each is verified against its checksum. Such reads occur at
+//! startup and when a lagging peer needs entries that are no longer cached. Raft's reads of segments run on a
+//! background thread, so that a slow disk does not delay heartbeats.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -16,12 +16,13 @@ use futures_util::Stream;
 use futures_util::stream;
 use openraft::errors::LeaderChanged;
 use openraft::storage::{LeaderBoundedStreamError, LeaderBoundedStreamResult, RaftLogReader};
+use quorate_runtime::threads::blocking_io;
 
 use super::error::LogError;
 use super::format::{self, Malformed};
 use super::locations::Location;
 use super::segment::Segment;
-use super::view::View;
+use super::view::{Found, View};
 use super::writer::lock;
 use crate::files;
 use crate::types::{Entry, LeaderId, LogId, TypeConfig, Vote};
@@ -77,23 +78,13 @@ impl LogReader {
     /// least one entry if any is available.
     pub fn read(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let found = lock(&self.view).find(range, bytes_max)?;
-        let mut entries = Vec::with_capacity(found.on_disk.len() + found.cached.len());
-        let mut rest = found.on_disk.as_slice();
-        while let Some((segment, first)) = rest.first() {
-            let together = rest
-                .iter()
-                .take_while(|(other, location)| {
-                    other.number == segment.number
-                        && location.offset >= first.offset
-                        && (location.offset + location.length - first.offset) as usize
-                            <= CHUNK.max(first.length as usize)
-                })
-                .count();
-            read_from_segment(segment, &rest[..together], &mut entries)?;
-            rest = &rest[together..];
-        }
-        entries.extend(found.cached);
-        Ok(entries)
+        load(found)
+    }
+
+    /// Like [`LogReader::read`], but does not block the calling thread.
+    pub async fn fetch(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
+        let found = lock(&self.view).find(range, bytes_max)?;
+        if found.on_disk.is_empty() { load(found) } else { blocking_io(|| load(found)).await }
     }
 
     fn vote(&self) -> Option<Vote> {
@@ -107,6 +98,26 @@ impl LogReader {
             vote => Err(LeaderChanged::new(leader, vote).into()),
         }
     }
+}
+
+fn load(found: Found) -> io::Result<Vec<Entry>> {
+    let mut entries = Vec::with_capacity(found.on_disk.len() + found.cached.len());
+    let mut rest = found.on_disk.as_slice();
+    while let Some((segment, first)) = rest.first() {
+        let together = rest
+            .iter()
+            .take_while(|(other, location)| {
+                other.number == segment.number
+                    && location.offset >= first.offset
+                    && (location.offset + location.length - first.offset) as usize
+                        <= CHUNK.max(first.length as usize)
+            })
+            .count();
+        read_from_segment(segment, &rest[..together], &mut entries)?;
+        rest = &rest[together..];
+    }
+    entries.extend(found.cached);
+    Ok(entries)
 }
 
 fn read_from_segment(
@@ -134,11 +145,11 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        self.read(half_open(&range), usize::MAX)
+        self.fetch(half_open(&range), usize::MAX).await
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
-        self.read(start..end, CHUNK)
+        self.fetch(start..end, CHUNK).await
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<Vote>> {
@@ -153,10 +164,9 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let reader = self.clone();
-        chunks(half_open(&range), move |range| {
+        chunks(self.clone(), half_open(&range), move |reader, range| async move {
             reader.check_leader(leader)?;
-            let entries = reader.read(range, CHUNK)?;
+            let entries = reader.fetch(range, CHUNK).await?;
             // Check again: if the vote changed during the read, the entries may be from another leader.
             reader.check_leader(leader)?;
             Ok(entries)
@@ -167,34 +177,38 @@ impl RaftLogReader<TypeConfig> for LogReader {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let reader = self.clone();
-        chunks(half_open(&range), move |range| reader.read(range, CHUNK))
+        chunks(
+            self.clone(),
+            half_open(&range),
+            |reader, range| async move { reader.fetch(range, CHUNK).await },
+        )
     }
 }
 
 /// Returns a stream that lazily reads `range` in chunks. It ends at the end of the range or the log, or after
 /// an error.
-fn chunks<E>(
+fn chunks<E, F>(
+    reader: LogReader,
     range: Range<u64>,
-    read: impl Fn(Range<u64>) -> Result<Vec<Entry>, E> + Send,
+    read: impl Fn(LogReader, Range<u64>) -> F + Copy + Send + 'static,
 ) -> impl Stream<Item = Result<Entry, E>> + Send
 where
     E: Send,
+    F: Future<Output = Result<Vec<Entry>, E>> + Send,
 {
-    let start = (range, VecDeque::new());
-    let next = move |(mut range, mut ready): (Range<u64>, VecDeque<Entry>)| {
+    let next = move |(reader, mut range, mut ready): (LogReader, Range<u64>, VecDeque<Entry>)| async move {
         if ready.is_empty() && !range.is_empty() {
-            match read(range.clone()) {
+            let reading = read(reader.clone(), range.clone());
+            match reading.await {
                 Ok(entries) => ready.extend(entries),
-                Err(error) => return std::future::ready(Some((Err(error), (0..0, VecDeque::new())))),
+                Err(error) => return Some((Err(error), (reader, 0..0, ready))),
             }
         }
-        std::future::ready(ready.pop_front().map(|entry| {
-            range.start = entry.log_id.index + 1;
-            (Ok(entry), (range, ready))
-        }))
+        let entry = ready.pop_front()?;
+        range.start = entry.log_id.index + 1;
+        Some((Ok(entry), (reader, range, ready)))
     };
-    stream::unfold(start, next)
+    stream::unfold((reader, range, VecDeque::new()), next)
 }
 
 fn half_open(range: &impl RangeBounds<u64>) -> Range<u64> {

@@ -10,12 +10,13 @@ use bytes::Bytes;
 use quorate_core::acl::Identity;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio_rustls::TlsStream;
 
 use super::names::Names;
 use super::trust::{Remote, Trust};
 use super::validity::Validity;
+use crate::permit::Permit;
 
 /// The remote end of a connection. It is attached to every request on that connection.
 #[derive(Clone, Debug, Default)]
@@ -44,7 +45,7 @@ pub struct Socket {
     /// error.
     pub lacks_tls: bool,
     /// The client's permit from the connection limit, released on drop.
-    pub permit: Option<OwnedSemaphorePermit>,
+    pub permit: Option<Permit>,
     /// Fails every read and write once the remote end's certificate is no longer trusted.
     validity: Option<Box<Validity>>,
     /// Bytes that were already read and are returned again by the next read.
@@ -123,6 +124,19 @@ impl Socket {
         self.put_back = Bytes::copy_from_slice(bytes);
     }
 
+    /// Lets the permit turn a pending read or write into an error, if the connection must end.
+    fn supervise<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        outcome: Poll<io::Result<T>>,
+        bytes_read: usize,
+    ) -> Poll<io::Result<T>> {
+        match &mut self.permit {
+            Some(permit) => permit.supervise(context, outcome, bytes_read),
+            None => outcome,
+        }
+    }
+
     /// Returns the remote end's address and identities.
     pub fn caller(&self) -> &Caller {
         &self.caller
@@ -151,11 +165,13 @@ impl AsyncRead for Socket {
             buffer.put_slice(&self.put_back.split_to(length));
             return Poll::Ready(Ok(()));
         }
-        match &mut self.stream {
+        let filled = buffer.filled().len();
+        let outcome = match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Tls(stream) => Pin::new(stream).poll_read(context, buffer),
             Stream::Local(stream) => Pin::new(stream).poll_read(context, buffer),
-        }
+        };
+        self.supervise(context, outcome, buffer.filled().len() - filled)
     }
 }
 
@@ -166,11 +182,12 @@ impl AsyncWrite for Socket {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.validity.as_deref_mut().map_or(Ok(()), Validity::check)?;
-        match &mut self.stream {
+        let outcome = match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write(context, bytes),
             Stream::Local(stream) => Pin::new(stream).poll_write(context, bytes),
-        }
+        };
+        self.supervise(context, outcome, 0)
     }
 
     fn poll_write_vectored(
@@ -179,11 +196,12 @@ impl AsyncWrite for Socket {
         bytes: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.validity.as_deref_mut().map_or(Ok(()), Validity::check)?;
-        match &mut self.stream {
+        let outcome = match &mut self.stream {
             Stream::Plain(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
             Stream::Tls(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
             Stream::Local(stream) => Pin::new(stream).poll_write_vectored(context, bytes),
-        }
+        };
+        self.supervise(context, outcome, 0)
     }
 
     fn is_write_vectored(&self) -> bool {

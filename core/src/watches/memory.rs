@@ -1,0 +1,89 @@
+//! Estimates the memory that watches take, and limits it for each client and in total.
+//!
+//! A client is an IP address, because it could otherwise get around the limit by opening more connections.
+//! Watchers without a client, such as the member's own, are not counted.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use super::{WatcherId, Watches};
+use crate::error::{Error, ErrorKind};
+
+/// The approximate bytes that a watch takes in both indexes, excluding its path.
+const WATCH_OVERHEAD: usize = 512;
+
+/// The bytes in use, and their limits.
+#[derive(Debug, Default)]
+pub(super) struct WatchMemory {
+    /// The limits for all clients together and for one client.
+    limits: Option<(usize, usize)>,
+    clients: BTreeMap<WatcherId, IpAddr>,
+    by_client: BTreeMap<IpAddr, usize>,
+    total: usize,
+}
+
+impl WatchMemory {
+    pub(super) fn charge(&mut self, watcher: WatcherId, path: &str) {
+        let Some(client) = self.clients.get(&watcher) else { return };
+        *self.by_client.entry(*client).or_default() += cost(path);
+        self.total += cost(path);
+    }
+
+    pub(super) fn release(&mut self, watcher: WatcherId, path: &str) {
+        let Some(client) = self.clients.get(&watcher) else { return };
+        let used = self.by_client.get_mut(client).expect("the watch was charged when it was added");
+        *used -= cost(path);
+        if *used == 0 {
+            self.by_client.remove(client);
+        }
+        self.total -= cost(path);
+    }
+
+    pub(super) fn forget(&mut self, watcher: WatcherId) {
+        self.clients.remove(&watcher);
+    }
+}
+
+impl Watches {
+    /// Limits the bytes of the watches of all clients together, and of each client.
+    pub fn limit_memory(&mut self, total: usize, per_client: usize) {
+        self.memory.limits = Some((total, per_client));
+    }
+
+    /// Charges a connection's watches to `client`. Must be called before the connection has a watch.
+    pub fn set_client(&mut self, watcher: WatcherId, client: IpAddr) {
+        self.memory.clients.insert(watcher, client);
+    }
+
+    /// Checks that there is memory for a connection's new watches on `paths`.
+    ///
+    /// # Errors
+    /// [`ErrorKind::TooLarge`] beyond the client's limit; [`ErrorKind::Overloaded`] beyond the total.
+    pub fn check_memory<'a>(
+        &self,
+        watcher: WatcherId,
+        paths: impl IntoIterator<Item = &'a str>,
+    ) -> Result<(), Error> {
+        let memory = &self.memory;
+        let Some(((total, per_client), client)) = memory.limits.zip(memory.clients.get(&watcher)) else {
+            return Ok(());
+        };
+        let more: usize = paths.into_iter().map(cost).sum();
+        let (kind, owner, limit) = if memory.by_client.get(client).unwrap_or(&0) + more > per_client {
+            (ErrorKind::TooLarge, client.to_string(), per_client)
+        } else if memory.total + more > total {
+            (ErrorKind::Overloaded, "all clients".to_owned(), total)
+        } else {
+            return Ok(());
+        };
+        let detail = format!(
+            "cannot add the watch: the watches of {owner} would exceed {limit} bytes on this member; \
+             remove watches or raise client_memory_mb"
+        );
+        Err(Error::new(kind, detail))
+    }
+}
+
+fn cost(path: &str) -> usize {
+    WATCH_OVERHEAD + path.len()
+}

@@ -1,0 +1,220 @@
+//! A member's threads, and the ways in which work moves between them.
+//!
+//! | thread | runs | may wait for |
+//! |---|---|---|
+//! | consensus | Raft and peer traffic | nothing: no state lock and no file |
+//! | state | apply, session heartbeats and expiry | the state lock |
+//! | workers | client connections, discovery and administration | the state lock |
+//!
+//! The default [`Threads`] starts no thread and runs everything on the caller's runtime, which the simulator
+//! relies on. docs/decisions/0027-threads.md gives the reasons for this design.
+
+use std::cell::Cell;
+use std::io;
+use std::num::NonZero;
+use std::sync::{Arc, Condvar, LazyLock, Mutex, PoisonError};
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Handle, Runtime, RuntimeFlavor};
+use tokio::sync::{Semaphore, oneshot};
+
+use crate::tasks::TaskGuard;
+
+/// The largest default number of worker threads. More workers would mostly contend for the state lock.
+const DEFAULT_WORKERS_MAX: usize = 16;
+/// How long shutdown waits for a runtime's threads. A thread that is stuck in a DNS lookup could otherwise
+/// delay it indefinitely.
+const STOP_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a worker in [`Threads::on_each`] waits for the other workers.
+const RENDEZVOUS_TIMEOUT: Duration = Duration::from_millis(2);
+
+thread_local! {
+    static IS_CONSENSUS_THREAD: Cell<bool> = const { Cell::new(false) };
+}
+
+/// A runtime on which tasks can be run. The default is the caller's own runtime. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Executor(Option<Handle>);
+
+impl Executor {
+    /// Returns whether the caller is running on this executor.
+    pub fn is_current(&self) -> bool {
+        self.0.as_ref().is_none_or(|own| Handle::try_current().is_ok_and(|current| current.id() == own.id()))
+    }
+
+    /// Calls `start` on this thread. The tasks and sockets that it creates belong to this executor.
+    pub fn enter<T>(&self, start: impl FnOnce() -> T) -> T {
+        let _entered = self.0.as_ref().map(Handle::enter);
+        start()
+    }
+
+    /// Spawns a task on this executor.
+    pub fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) -> TaskGuard {
+        self.enter(|| TaskGuard::spawn(name, task))
+    }
+
+    /// Runs `work` on this executor and returns its result. Never completes if the executor has stopped.
+    ///
+    /// # Cancel safety
+    /// Dropping the future cancels `work` at its next await point.
+    pub async fn run<T: Send + 'static>(&self, work: impl Future<Output = T> + Send + 'static) -> T {
+        if self.is_current() {
+            return work.await;
+        }
+        let (sender, result) = oneshot::channel();
+        // Sending fails only if the caller was cancelled.
+        let _task = self.spawn("call from another thread", async move { drop(sender.send(work.await)) });
+        match result.await {
+            Ok(result) => result,
+            Err(_) => std::future::pending().await,
+        }
+    }
+}
+
+/// The executors of one member. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Threads {
+    /// Runs Raft and peer traffic.
+    pub consensus: Executor,
+    /// Applies log entries, and runs the tasks that keep sessions alive.
+    pub state: Executor,
+    /// Serves clients.
+    pub workers: Executor,
+}
+
+impl Threads {
+    /// Calls `action` on the state thread and on the workers, for upkeep of per-thread data. A worker that is
+    /// busy may be skipped.
+    pub async fn on_each(&self, action: fn()) {
+        self.state.run(async move { action() }).await;
+        let count = self.workers.0.as_ref().map_or(0, |workers| workers.metrics().num_workers());
+        let missing = Arc::new((Mutex::new(count), Condvar::new()));
+        let visits = (0..count).map(|_| {
+            let missing = missing.clone();
+            self.workers.run(async move {
+                action();
+                // tokio cannot address a worker. Occupy this one, so that the other calls go to the others.
+                let (missing, arrived) = &*missing;
+                let mut missing = missing.lock().unwrap_or_else(PoisonError::into_inner);
+                *missing -= 1;
+                arrived.notify_all();
+                drop(arrived.wait_timeout_while(missing, RENDEZVOUS_TIMEOUT, |missing| *missing > 0));
+            })
+        });
+        futures_util::future::join_all(visits).await;
+    }
+}
+
+/// Owns the state thread and the worker threads. Dropping it stops them without waiting.
+#[derive(Debug)]
+pub struct ThreadPool {
+    runtimes: Vec<Runtime>,
+    threads: Threads,
+}
+
+impl ThreadPool {
+    /// Starts the state thread and `workers` worker threads. The calling thread, which must be running a tokio
+    /// runtime, becomes the consensus thread.
+    ///
+    /// # Errors
+    /// The operating system refused a thread or a file descriptor.
+    pub fn start(workers: usize) -> io::Result<ThreadPool> {
+        IS_CONSENSUS_THREAD.set(true);
+        let mut pool = ThreadPool { runtimes: Vec::new(), threads: Threads::default() };
+        pool.threads = Threads {
+            consensus: Executor(Some(Handle::current())),
+            state: pool.add(Builder::new_multi_thread().worker_threads(1).thread_name("quorate-state"))?,
+            workers: pool
+                .add(Builder::new_multi_thread().worker_threads(workers).thread_name("quorate-worker"))?,
+        };
+        Ok(pool)
+    }
+
+    /// Returns the executors.
+    pub fn threads(&self) -> &Threads {
+        &self.threads
+    }
+
+    /// Drops all tasks of the pool's threads, and waits until the threads have exited.
+    pub async fn stop(mut self) {
+        let runtimes = std::mem::take(&mut self.runtimes);
+        let stop = || runtimes.into_iter().rev().for_each(|runtime| runtime.shutdown_timeout(STOP_TIMEOUT));
+        if let Err(error) = tokio::task::spawn_blocking(stop).await {
+            tracing::warn!(%error, "the worker threads did not stop cleanly");
+        }
+    }
+
+    fn add(&mut self, builder: &mut Builder) -> io::Result<Executor> {
+        let runtime = builder.enable_all().build()?;
+        let executor = Executor(Some(runtime.handle().clone()));
+        self.runtimes.push(runtime);
+        Ok(executor)
+    }
+}
+
+impl Drop for ThreadPool {
+    fn drop(&mut self) {
+        self.runtimes.drain(..).for_each(Runtime::shutdown_background);
+    }
+}
+
+/// Returns the default number of worker threads: the available cores, less one for consensus and apply.
+pub fn default_workers() -> usize {
+    (cores() - 1).clamp(1, DEFAULT_WORKERS_MAX)
+}
+
+/// Returns the number of cores that this process may use, given its CPU affinity and its cgroup's quota.
+fn cores() -> usize {
+    std::thread::available_parallelism().map_or(1, NonZero::get)
+}
+
+/// Runs a computation that takes a millisecond or more, while another thread serves this worker's other
+/// connections. At most one computation per core runs at a time, and callers take turns in arrival order.
+///
+/// On a single-threaded runtime, this simply calls `work`.
+pub async fn long_work<T>(work: impl FnOnce() -> T) -> T {
+    // At least two, so that one very long computation does not hold up all others.
+    static RUNNING: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(2)));
+    if Handle::current().runtime_flavor() != RuntimeFlavor::MultiThread {
+        return work();
+    }
+    let _turn = RUNNING.acquire().await;
+    tokio::task::block_in_place(work)
+}
+
+/// Runs blocking file I/O on a background thread. In the simulator, whose files are in memory, this simply
+/// calls `io`.
+pub async fn blocking_io<T: Send + 'static>(io: impl FnOnce() -> T + Send + 'static) -> T {
+    let is_pooled = |handle: Handle| handle.runtime_flavor() == RuntimeFlavor::MultiThread;
+    if !IS_CONSENSUS_THREAD.get() && !Handle::try_current().is_ok_and(is_pooled) {
+        return io();
+    }
+    match tokio::task::spawn_blocking(io).await.map_err(tokio::task::JoinError::try_into_panic) {
+        Ok(result) => result,
+        Err(Ok(panic)) => std::panic::resume_unwind(panic),
+        // The runtime is shutting down, and is about to drop the caller too.
+        Err(Err(_)) => std::future::pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn long_work_leaves_the_only_worker_to_other_tasks() {
+        let pool = ThreadPool::start(1).expect("the threads start");
+        let workers = &pool.threads().workers;
+        let ((started, has_started), (finish, may_finish)) = (oneshot::channel(), std::sync::mpsc::channel());
+        let long = workers.run(long_work(move || {
+            started.send(()).expect("the test is waiting");
+            may_finish.recv_timeout(Duration::from_secs(60))
+        }));
+        let short = async {
+            has_started.await.expect("the long work starts");
+            workers.run(async move { finish.send(()) }).await
+        };
+        assert_eq!(tokio::join!(long, short), (Ok(()), Ok(())));
+        pool.stop().await;
+    }
+}

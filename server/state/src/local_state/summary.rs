@@ -1,0 +1,131 @@
+//! The facts about the state that consensus needs, in a copy that can be read without the state lock.
+//!
+//! The consensus thread must never wait for a read or an apply. So each apply copies these facts before it
+//! releases the state, and the methods in this file take only the lock of that copy.
+
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, MutexGuard, PoisonError};
+
+use quorate_core::cluster::ClusterRecord;
+use quorate_core::id::{Timestamp, Zxid};
+use quorate_core::state::State;
+use tokio::time::Instant;
+
+use super::LocalState;
+
+/// Number of `DigestMark` digests to keep.
+const MARKS_MAX: usize = 64;
+
+/// This member's applied position in the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Progress {
+    /// The last applied log index.
+    pub index: u64,
+    /// The zxid of the last applied transaction.
+    pub zxid: Zxid,
+}
+
+/// A description of the state at one log index.
+#[derive(Clone, Copy, Debug)]
+pub struct Summary {
+    /// The log index and zxid.
+    pub progress: Progress,
+    /// The state's digest.
+    pub digest: u128,
+    /// The number of nodes.
+    pub znodes: u64,
+    /// The seed of the tree's hash index.
+    pub index_seed: u64,
+    time: Timestamp,
+}
+
+#[derive(Debug)]
+pub(super) struct Published {
+    summary: Summary,
+    /// When the state's logical clock last advanced.
+    time_advanced_at: Instant,
+    cluster: Arc<ClusterRecord>,
+    /// For each recent `DigestMark` command: its ticket, and the state digest at the time it was applied.
+    marks: VecDeque<(u64, u128)>,
+}
+
+impl Summary {
+    fn of(state: &State, index: u64) -> Summary {
+        Summary {
+            progress: Progress { index, zxid: state.zxid() },
+            digest: state.digest().0,
+            znodes: state.counts().znodes,
+            index_seed: state.index_seed(),
+            time: state.time(),
+        }
+    }
+}
+
+impl Published {
+    pub(super) fn new(state: &State, index: u64) -> Published {
+        Published {
+            summary: Summary::of(state, index),
+            time_advanced_at: Instant::now(),
+            cluster: Arc::new(state.cluster().clone()),
+            marks: VecDeque::new(),
+        }
+    }
+
+    /// Copies the facts from the state at `index`.
+    pub(super) fn update(&mut self, state: &State, index: u64) -> Progress {
+        if state.time() != self.summary.time {
+            self.time_advanced_at = Instant::now();
+        }
+        if *self.cluster != *state.cluster() {
+            self.cluster = Arc::new(state.cluster().clone());
+        }
+        self.summary = Summary::of(state, index);
+        self.summary.progress
+    }
+
+    pub(super) fn add_mark(&mut self, ticket: u64, digest: u128) {
+        self.marks.push_back((ticket, digest));
+        if self.marks.len() > MARKS_MAX {
+            self.marks.pop_front();
+        }
+    }
+}
+
+impl LocalState {
+    /// Describes the state after the last applied entry.
+    pub fn summary(&self) -> Summary {
+        self.published().summary
+    }
+
+    /// Returns the last applied log index and zxid.
+    pub fn progress_now(&self) -> Progress {
+        self.summary().progress
+    }
+
+    /// Returns the cluster's version, id and boot records.
+    pub fn cluster(&self) -> Arc<ClusterRecord> {
+        self.published().cluster.clone()
+    }
+
+    /// Returns the state's logical time and the instant at which it last advanced.
+    pub fn time(&self) -> (Timestamp, Instant) {
+        let published = self.published();
+        (published.summary.time, published.time_advanced_at)
+    }
+
+    /// Returns the state digest that was recorded when the `DigestMark` command with ticket `mark` was
+    /// applied. Returns `None` unless this member applied that command recently.
+    pub fn digest_at_mark(&self, mark: u64) -> Option<u128> {
+        self.published().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
+    }
+
+    /// Returns the number of sessions that are attached to this member.
+    pub fn attached_count(&self) -> usize {
+        self.attached_count.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn published(&self) -> MutexGuard<'_, Published> {
+        self.published.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

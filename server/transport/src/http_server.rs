@@ -1,0 +1,63 @@
+//! Serves HTTP/1.1 on a [`Listener`], with the timeouts that `axum::serve` lacks.
+
+use std::time::Duration;
+
+use axum::extract::ConnectInfo;
+use axum::{Extension, Router};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::server::conn::auto::Builder;
+use hyper_util::service::TowerToHyperService;
+use tokio::io::AsyncWriteExt;
+use tokio::task::JoinSet;
+use tower::Layer;
+
+use crate::listener::Listener;
+use crate::permit::Timeouts;
+use crate::security::socket::Socket;
+
+/// How long a client may take to send a request's headers. The time starts when the connection opens or the
+/// previous response ends, so this also closes idle connections.
+const HEADERS_TIMEOUT: Duration = Duration::from_secs(20);
+/// Ends a connection that stalls during a request. The idle timeout leaves time for long polling.
+const TIMEOUTS: Timeouts = Timeouts { handshake_bytes: 1, idle: Duration::from_secs(15 * 60) };
+/// The maximum size of a connection's buffers, and therefore of a request's headers.
+const BUFFER_BYTES_MAX: usize = 64 << 10;
+/// The response to plaintext HTTP clients, such as browsers, probes and scrapers, on a port that requires
+/// TLS.
+const TLS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 45\r\nconnection: close\r\n\r\n\
+this port requires TLS: write https:// first\n";
+
+/// Serves requests until the future is dropped. Handlers can extract the result of `describe` for their
+/// connection as a [`ConnectInfo`].
+pub async fn serve<I>(mut listener: Listener, router: Router, describe: fn(&Socket) -> I)
+where
+    I: Clone + Send + Sync + 'static,
+{
+    let mut builder = Builder::new(TokioExecutor::new()).http1_only();
+    builder
+        .http1()
+        .timer(TokioTimer::new())
+        .header_read_timeout(HEADERS_TIMEOUT)
+        .max_buf_size(BUFFER_BYTES_MAX);
+    let mut connections = JoinSet::new();
+    loop {
+        let mut socket = tokio::select! {
+            socket = listener.next() => socket,
+            Some(_) = connections.join_next(), if !connections.is_empty() => continue,
+        };
+        if let Some(permit) = &mut socket.permit {
+            permit.start_timeouts(TIMEOUTS);
+        }
+        let service =
+            TowerToHyperService::new(Extension(ConnectInfo(describe(&socket))).layer(router.clone()));
+        let builder = builder.clone();
+        connections.spawn(async move {
+            if socket.lacks_tls {
+                // The connection is rejected anyway, so a write error does not matter.
+                let _ = socket.write_all(TLS_ONLY).await;
+            } else if let Err(error) = builder.serve_connection(TokioIo::new(socket), service).await {
+                tracing::debug!(%error, "an HTTP connection failed");
+            }
+        });
+    }
+}

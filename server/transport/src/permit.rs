@@ -1,0 +1,172 @@
+//! A connection's place within its [limit](crate::connection_limit), and the timeouts by which it loses it.
+//!
+//! The permit lives in the connection's socket. It ends the connection by failing a pending read or write, so
+//! it works with any protocol library.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
+use tokio::time::{Instant, Sleep, sleep};
+
+use crate::connection_limit::ConnectionLimit;
+
+/// How long a client may take to send the first bytes of its protocol.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a rejected client has to read the reason.
+const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A protocol's timeouts.
+#[derive(Clone, Copy, Debug)]
+pub struct Timeouts {
+    /// The client must send this many bytes within 10 s.
+    pub handshake_bytes: usize,
+    /// Afterwards, the connection is closed once nothing has been read or written for this long.
+    pub idle: Duration,
+}
+
+/// Counts a connection towards its limit until dropped.
+#[derive(Debug)]
+pub struct Permit {
+    limit: ConnectionLimit,
+    id: u64,
+    /// Signals that a newer connection has replaced this one.
+    replaced: Option<oneshot::Receiver<OwnedSemaphorePermit>>,
+    /// Set once the connection was rejected or replaced. It then ends when `timer` fires.
+    closing: Option<OwnedSemaphorePermit>,
+    /// The protocol's timeouts, with the handshake bytes that are still missing.
+    timeouts: Option<Timeouts>,
+    timer: Option<Pin<Box<Sleep>>>,
+    last_active: Instant,
+}
+
+impl Permit {
+    pub(crate) fn new(
+        limit: ConnectionLimit,
+        id: u64,
+        replaced: Option<oneshot::Receiver<OwnedSemaphorePermit>>,
+    ) -> Permit {
+        Permit {
+            limit,
+            id,
+            replaced,
+            closing: None,
+            timeouts: None,
+            timer: None,
+            last_active: Instant::now(),
+        }
+    }
+
+    /// Starts the timeouts of the protocol that the connection is served with.
+    pub fn start_timeouts(&mut self, timeouts: Timeouts) {
+        if self.closing.is_none() {
+            self.timeouts = Some(timeouts);
+            self.timer = Some(Box::pin(sleep(HANDSHAKE_TIMEOUT)));
+        }
+    }
+
+    /// Records that the connection has completed its TLS handshake, or needs none.
+    pub(crate) fn establish(&self) {
+        self.limit.establish(self.id);
+    }
+
+    /// Gives up the connection's place, and leaves it a short time to receive an error. Returns `None` if the
+    /// connection must be closed at once, because too many are closing.
+    pub(crate) fn reject(mut self) -> Option<Permit> {
+        self.close_after(self.limit.closing()?, REJECTION_TIMEOUT);
+        Some(self)
+    }
+
+    /// Resolves when a newer connection has replaced this one.
+    pub(crate) fn poll_replaced(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(Poll::Ready(signal)) = self.replaced.as_mut().map(|replaced| replaced.poll_unpin(context))
+        else {
+            return Poll::Pending;
+        };
+        self.replaced = None;
+        let Ok(closing) = signal else { return Poll::Pending };
+        self.close_after(closing, Duration::ZERO);
+        Poll::Ready(())
+    }
+
+    /// Passes on the outcome of a read or write, of which `bytes_read` were received. Turns it into an error if
+    /// it is pending and the connection must end.
+    pub(crate) fn supervise<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        outcome: Poll<io::Result<T>>,
+        bytes_read: usize,
+    ) -> Poll<io::Result<T>> {
+        if outcome.is_ready() {
+            if let Some(timeouts) = &mut self.timeouts {
+                timeouts.handshake_bytes = timeouts.handshake_bytes.saturating_sub(bytes_read);
+                self.last_active = Instant::now();
+            }
+            return outcome;
+        }
+        if self.poll_replaced(context).is_pending() && self.poll_timeout(context).is_pending() {
+            return Poll::Pending;
+        }
+        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the connection timed out or was replaced")))
+    }
+
+    fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        let Some(timer) = &mut self.timer else { return Poll::Pending };
+        // Move the timer only when it fires, which is much cheaper than moving it on every read and write.
+        while timer.poll_unpin(context).is_ready() {
+            match self.timeouts {
+                Some(Timeouts { handshake_bytes: 0, idle }) if self.last_active.elapsed() < idle => {
+                    timer.as_mut().reset(self.last_active + idle);
+                }
+                _ => return Poll::Ready(()),
+            }
+        }
+        Poll::Pending
+    }
+
+    fn close_after(&mut self, closing: OwnedSemaphorePermit, timeout: Duration) {
+        self.limit.release(self.id);
+        (self.closing, self.timeouts, self.timer) = (Some(closing), None, Some(Box::pin(sleep(timeout))));
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        self.limit.release(self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use super::*;
+
+    const IDLE: Duration = Duration::from_secs(30);
+
+    /// Returns when a connection ends whose client sends one byte at each of the given seconds.
+    async fn lifetime(bytes_at: &[u64]) -> Duration {
+        let (started, mut permit) =
+            (Instant::now(), ConnectionLimit::unlimited().admit(None).expect("no limit"));
+        permit.start_timeouts(Timeouts { handshake_bytes: 2, idle: IDLE });
+        for at in bytes_at.iter().map(|at| started + Duration::from_secs(*at)).chain([started + 100 * IDLE]) {
+            let waiting = poll_fn(|context| permit.supervise::<()>(context, Poll::Pending, 0));
+            if tokio::time::timeout_at(at, waiting).await.is_ok() {
+                break;
+            }
+            poll_fn(|context| permit.supervise(context, Poll::Ready(Ok(())), 1))
+                .await
+                .expect("a byte is read");
+        }
+        started.elapsed()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_ends_after_an_incomplete_handshake_or_when_idle() {
+        assert_eq!(lifetime(&[9, 11]).await, HANDSHAKE_TIMEOUT);
+        assert_eq!(lifetime(&[1, 2, 25, 50]).await, Duration::from_secs(50) + IDLE);
+    }
+}

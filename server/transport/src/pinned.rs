@@ -1,0 +1,81 @@
+//! Keeps all connections to peers on the consensus thread.
+//!
+//! A socket is polled by the runtime that opened it, and calls share a pool of connections. If a worker opened
+//! one, a heartbeat that reused it later would wait for that worker.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
+use quorate_runtime::threads::Threads;
+use tokio::sync::Semaphore;
+
+use crate::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
+
+/// A transport that makes the calls of other threads on the consensus thread.
+#[derive(Debug)]
+pub struct PinnedTransport {
+    inner: Arc<dyn PeerTransport>,
+    threads: Threads,
+    calls_per_peer: usize,
+    /// Limits the workers' calls to each address. Clients can cause any number of them, and each takes a
+    /// connection on both members.
+    worker_calls: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+}
+
+impl PinnedTransport {
+    /// Wraps `inner`. Beyond `calls_per_peer` calls from workers to one peer, further ones wait.
+    pub fn new(inner: Arc<dyn PeerTransport>, threads: Threads, calls_per_peer: usize) -> PinnedTransport {
+        PinnedTransport { inner, threads, calls_per_peer, worker_calls: Mutex::default() }
+    }
+
+    fn worker_calls(&self, address: &str) -> Arc<Semaphore> {
+        let mut known = self.worker_calls.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|_, calls| calls.strong_count() > 0);
+        known.get(address).and_then(Weak::upgrade).unwrap_or_else(|| {
+            let calls = Arc::new(Semaphore::new(self.calls_per_peer));
+            known.insert(address.to_owned(), Arc::downgrade(&calls));
+            calls
+        })
+    }
+}
+
+impl PeerTransport for PinnedTransport {
+    fn call(
+        &self,
+        address: &str,
+        request: Bytes,
+        timeout: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        if self.threads.consensus.is_current() {
+            return self.inner.call(address, request, timeout);
+        }
+        let calls = self.threads.workers.is_current().then(|| self.worker_calls(address));
+        let (inner, consensus, address) =
+            (self.inner.clone(), self.threads.consensus.clone(), address.to_owned());
+        Box::pin(async move {
+            let turn = match calls {
+                Some(calls) => Some(tokio::time::timeout(timeout, calls.acquire_owned()).await),
+                None => None,
+            };
+            let _turn = turn.transpose().map_err(|_| PeerError::Timeout(timeout))?;
+            consensus.run(async move { inner.call(&address, request, timeout).await }).await
+        })
+    }
+
+    /// Only the consensus thread opens streams, and they are not pooled.
+    fn stream(
+        &self,
+        address: &str,
+        kind: StreamKind,
+        input: Outbound,
+    ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
+        self.inner.stream(address, kind, input)
+    }
+
+    fn progress(&self, address: &str, kind: StreamKind) -> StreamProgress {
+        self.inner.progress(address, kind)
+    }
+}
