@@ -1,17 +1,52 @@
 //! Splits a shell or transaction line into words, handling quotes, escapes and comments.
 
+use std::str::Chars;
+
+use serde::de::IgnoredAny;
+
 /// Splits a line at whitespace.
 ///
 /// Single quotes preserve all characters, and double quotes all except the escapes `\"` and `\\`. Outside
 /// quotes, `\` escapes the next character, and `#` at the start of a word begins a comment.
+///
+/// Unlike a shell, this does not silently drop parts of common values. A JSON object or array is one word, with
+/// its quotes, and a `\` before a letter or digit is kept. A comment such as `#ff0000` in the place of a value is
+/// an error.
 pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
-    let mut characters = line.chars().peekable();
-    while let Some(c) = characters.next() {
+    let mut characters = line.chars();
+    let peek = |characters: &Chars<'_>| characters.clone().next();
+    loop {
+        let rest = characters.as_str();
+        if word.is_none()
+            && let Some(json) = leading_json(rest)
+        {
+            words.push(json.to_owned());
+            characters = rest[json.len()..].chars();
+            continue;
+        }
+        let Some(c) = characters.next() else { break };
         match c {
             c if c.is_whitespace() => words.extend(word.take()),
-            '#' if word.is_none() => break,
+            '#' if word.is_none() => {
+                let text = rest.split_whitespace().next().unwrap_or_default();
+                if text.contains(char::is_alphanumeric) && lacks_value(&words) {
+                    return Err(format!(
+                        "{text} would begin a comment: write '{text}' for a value, or put a space after # for a comment"
+                    ));
+                }
+                break;
+            }
+            '"' if word.as_ref().is_some_and(|word| word.starts_with(['{', '[', '<'])) => {
+                return Err(
+                    "the value is not valid JSON and would lose its double quotes: put it in single quotes"
+                        .into(),
+                );
+            }
+            '\\' if peek(&characters).is_some_and(char::is_alphanumeric) => {
+                word.get_or_insert_default().push(c)
+            }
             '\'' => {
                 let word = word.get_or_insert_default();
                 loop {
@@ -27,7 +62,7 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
                 loop {
                     match characters.next() {
                         Some('"') => break,
-                        Some('\\') if matches!(characters.peek(), Some('"' | '\\')) => {
+                        Some('\\') if matches!(peek(&characters), Some('"' | '\\')) => {
                             word.extend(characters.next());
                         }
                         Some(c) => word.push(c),
@@ -44,6 +79,30 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
     }
     words.extend(word);
     Ok(words)
+}
+
+/// Returns the JSON object or array at the start of `text`, if whitespace or the end of the text follows it.
+fn leading_json(text: &str) -> Option<&str> {
+    if !text.starts_with(['{', '[']) {
+        return None;
+    }
+    let mut values = serde_json::Deserializer::from_str(text).into_iter::<IgnoredAny>();
+    values.next()?.ok()?;
+    let (json, rest) = text.split_at_checked(values.byte_offset())?;
+    rest.chars().next().is_none_or(char::is_whitespace).then_some(json)
+}
+
+/// Returns whether `words` are a command that stores a value, up to but without that value.
+fn lacks_value(words: &[String]) -> bool {
+    let is_option_value =
+        |index: usize| index > 0 && ["--ttl", "--acl", "--version"].contains(&words[index - 1].as_str());
+    let is_option = |word: &str| {
+        word.strip_prefix('-').is_some_and(|name| name.starts_with(|c: char| !c.is_ascii_digit()))
+    };
+    let positional =
+        words.iter().enumerate().filter(|(index, word)| !is_option(word) && !is_option_value(*index));
+    let positional: Vec<&str> = positional.map(|(_, word)| word.as_str()).collect();
+    matches!(positional[..], ["create" | "set", _] | ["config", "put" | "set", _])
 }
 
 #[cfg(test)]
@@ -65,6 +124,38 @@ mod tests {
             ("# all of it", &[]),
         ] {
             assert_eq!(split(line).expect(line), words, "{line}");
+        }
+    }
+
+    #[test]
+    fn values_are_kept_whole_or_rejected() {
+        for value in [
+            r#"{"a":1}"#,
+            r#"{"a": "it's #1\n", "b": [1, 2]}"#,
+            r#"["x", "y"]"#,
+            r"C:\temp\new",
+            "{a:1}",
+            "[::1]:80",
+        ] {
+            assert_eq!(
+                split(&format!("set /a {value} --version 2")).expect(value),
+                ["set", "/a", value, "--version", "2"]
+            );
+        }
+        for line in [r#"set /a '{"a":1}'"#, r#"set /a {\"a\":1}"#, r#"set /a "{\"a\":1}""#] {
+            assert_eq!(split(line).expect(line)[2], r#"{"a":1}"#);
+        }
+        for (line, mentions) in [
+            ("create /a #ff0000", "'#ff0000'"),
+            ("create -s /a --ttl 5s #1", "'#1'"),
+            ("config put colour #f00", "'#f00'"),
+            (r#"set /a {"a":1,}"#, "single quotes"),
+            (r#"set /a <a="b"/>"#, "single quotes"),
+        ] {
+            assert!(split(line).expect_err(line).contains(mentions), "{line}");
+        }
+        for line in ["create /a # empty", "create /a x #why", "delete /a #why", "#create /a"] {
+            assert!(split(line).is_ok(), "{line}");
         }
     }
 

@@ -64,7 +64,7 @@ struct SimulateArguments {
     /// Service, as NAME or NAMESPACE/NAME.
     #[arg(value_parser = parse_service)]
     service: ServiceName,
-    /// File with the keys, one per line.
+    /// File with the keys, one per line. Whitespace around a key is ignored.
     #[arg(long, value_name = "FILE")]
     keys: PathBuf,
     /// Add an instance: ID=ADDRESS:PORT or ID=ADDRESS:PORT*WEIGHT.
@@ -299,7 +299,7 @@ async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcom
         return Err(Failure::usage("nothing to simulate: specify --add or --remove"));
     }
     let text = read_text(&keys)?;
-    let hashes: Vec<u64> = text.lines().filter(|key| !key.is_empty()).map(hash_key).collect();
+    let hashes: Vec<u64> = text.lines().map(str::trim).filter(|key| !key.is_empty()).map(hash_key).collect();
     let response = read(context, &service, 0).await?;
     let ring = build(&response);
     let mut after: BTreeMap<_, Member> =

@@ -22,7 +22,7 @@ use crate::values::DataArgument;
 ///   delete PATH [--version N]
 ///   check PATH [--version N]
 ///   guard lock PATH TOKEN | modified PATH ZXID | created PATH ZXID | absent PATH
-/// # starts a comment. Quote with '…' or "…". DATA may be @FILE.
+/// # starts a comment. Quote with '…' or "…". DATA may be @FILE, or JSON without further quotes.
 #[derive(Args, Debug)]
 #[command(verbatim_doc_comment)]
 pub struct TxnArguments {
