@@ -52,7 +52,7 @@ pub(super) struct SetArguments {
     /// Maximum number of nodes.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
     pub nodes: Option<Amount>,
-    /// Maximum total size of node data, such as 64MiB.
+    /// Maximum total size of node data and ACLs, such as 64MiB.
     #[arg(long, value_name = "SIZE", value_parser = amount)]
     pub bytes: Option<Amount>,
     /// Maximum number of sessions with ephemeral nodes in the subtree.
@@ -141,10 +141,11 @@ pub(super) async fn limit(context: &mut Context, requested: &SetArguments) -> Ou
         let node_path = format!("{quota_path}/{ZOOKEEPER_LIMITS}");
         let known = read(context, &node_path).await?;
         let known = known.map(|(data, ..)| String::from_utf8_lossy(&data).into_owned()).unwrap_or_default();
-        let hard = |name: &str, requested: Option<Amount>| match requested {
+        let amount_of = |name: &str, requested: Option<Amount>| match requested {
             Some(Amount(most)) => most.map_or(-1, |most| most as i64),
             None => {
-                let pairs = known.split([',', ';']).filter_map(|pair| pair.split_once('='));
+                let pairs =
+                    known.split([',', ';']).filter_map(|pair| pair.trim_end_matches('=').split_once('='));
                 pairs
                     .filter(|(key, _)| *key == name)
                     .find_map(|(_, amount)| amount.parse().ok())
@@ -152,8 +153,11 @@ pub(super) async fn limit(context: &mut Context, requested: &SetArguments) -> Ou
             }
         };
         let (nodes, bytes) =
-            (hard("countHardLimit", requested.nodes), hard("byteHardLimit", requested.bytes));
-        let text = format!("count=-1,bytes=-1=;byteHardLimit={bytes};countHardLimit={nodes}");
+            (amount_of("countHardLimit", requested.nodes), amount_of("byteHardLimit", requested.bytes));
+        // Keep the soft limits that ZooKeeper's tools have set.
+        let (soft_nodes, soft_bytes) = (amount_of("count", None), amount_of("bytes", None));
+        let text =
+            format!("count={soft_nodes},bytes={soft_bytes}=;byteHardLimit={bytes};countHardLimit={nodes}");
         put(context, &node_path, text).await?;
         // Create ZooKeeper's quota statistics node with empty data. The cluster fills in the current usage.
         if read(context, &format!("{quota_path}/{ZOOKEEPER_STATS}")).await?.is_none() {
@@ -194,6 +198,15 @@ async fn list(context: &mut Context) -> Outcome {
         .cluster(Call::Read, async |client| client.list_quotas(v1::ListQuotasRequest {}).await)
         .await?
         .into_inner();
+    // A cluster that enforces a quota on `/` counts at least the root itself.
+    let is_uncounted =
+        |quota: &v1::QuotaUse| quota.path == "/" && quota.kind == "nodes" && quota.used == Some(0);
+    let is_limited = |quota: &v1::QuotaUse| {
+        quota.path == "/" && ["nodes", "bytes"].contains(&&*quota.kind) && quota.most.is_some()
+    };
+    if response.quotas.iter().any(is_uncounted) && response.quotas.iter().any(is_limited) {
+        context.output.warn("limits on the nodes and bytes of / are not enforced before cluster version 3: run `quorate cluster upgrade`");
+    }
     let quotas = response.quotas.into_iter().filter(|quota| quota.most.is_some());
     let document = QuotasJson {
         quotas: quotas
