@@ -15,8 +15,8 @@ pub struct ConnectString {
 }
 
 impl ConnectString {
-    /// Parses a connect string. Servers with the `tcp+tls://` scheme are skipped.
-    pub fn parse(text: &str) -> Result<ConnectString, Error> {
+    /// Parses a connect string. Servers with the `tcp+tls://` scheme are skipped unless `with_tls` is set.
+    pub fn parse(text: &str, with_tls: bool) -> Result<ConnectString, Error> {
         if text.is_empty() {
             return Err(Error::BadArguments("the ZooKeeper connect string is empty"));
         }
@@ -35,13 +35,14 @@ impl ConnectString {
         }
         let mut servers = Vec::new();
         for server in hosts.split(',') {
-            let parsed = parse_server(server.strip_prefix("tcp://").unwrap_or(server));
-            match server.strip_prefix("tcp+tls://") {
-                Some(_) => {}
-                None => servers.push(parsed.ok_or(Error::BadArguments(
-                    "the connect string has an invalid address; expected HOST:PORT",
-                ))?),
-            }
+            let address = match server.strip_prefix("tcp+tls://") {
+                Some(_) if !with_tls => continue,
+                Some(address) => address,
+                None => server.strip_prefix("tcp://").unwrap_or(server),
+            };
+            let invalid =
+                Error::BadArguments("the connect string has an invalid address; expected HOST:PORT");
+            servers.push(parse_server(address).ok_or(invalid)?);
         }
         Ok(ConnectString { servers, root: root.to_owned() })
     }
@@ -70,13 +71,14 @@ mod tests {
             let servers = servers.iter().map(|(host, port)| ((*host).to_owned(), *port)).collect();
             Ok(ConnectString { servers, root: root.into() })
         };
-        assert_eq!(ConnectString::parse("a"), known(&[("a", 2181)], ""));
-        assert_eq!(ConnectString::parse("a,b:2222/"), known(&[("a", 2181), ("b", 2222)], ""));
-        assert_eq!(ConnectString::parse("a:1,tcp://b:2/c/d"), known(&[("a", 1), ("b", 2)], "/c/d"));
-        assert_eq!(ConnectString::parse("[::1]:5,[::2]"), known(&[("::1", 5), ("::2", 2181)], ""));
-        assert_eq!(ConnectString::parse("tcp+tls://a,b"), known(&[("b", 2181)], ""));
+        assert_eq!(ConnectString::parse("a", false), known(&[("a", 2181)], ""));
+        assert_eq!(ConnectString::parse("a,b:2222/", false), known(&[("a", 2181), ("b", 2222)], ""));
+        assert_eq!(ConnectString::parse("a:1,tcp://b:2/c/d", false), known(&[("a", 1), ("b", 2)], "/c/d"));
+        assert_eq!(ConnectString::parse("[::1]:5,[::2]", false), known(&[("::1", 5), ("::2", 2181)], ""));
+        assert_eq!(ConnectString::parse("tcp+tls://a,b", false), known(&[("b", 2181)], ""));
+        assert_eq!(ConnectString::parse("tcp+tls://a,b", true), known(&[("a", 2181), ("b", 2181)], ""));
         for wrong in ["", "a,", ",a", ":1", "a:x", "a:0", "a:70000", "[a", "[]:1", "a/b/", "a/b,c"] {
-            assert!(ConnectString::parse(wrong).is_err(), "{wrong}");
+            assert!(ConnectString::parse(wrong, false).is_err(), "{wrong}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A TCP connection to a ZooKeeper server: performs the handshake, sends requests, and receives replies and
+//! A TCP or TLS connection to a ZooKeeper server: performs the handshake, sends requests, and receives replies and
 //! events.
 
 use std::time::Duration;
@@ -10,13 +10,13 @@ use quorate_proto::zookeeper::records::{
     ConnectRequest, ConnectResponse, ReplyHeader, XID_EVENT, XID_PING, begin_frame, end_frame, opcode,
     read_event,
 };
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::net::TcpStream;
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::time::{Instant, timeout};
 
 use super::error::Error;
 use super::request::Request;
+use super::security::Tls;
 
 /// The maximum size of a received frame, in bytes; a larger frame closes the connection. The limit is high
 /// because a server sends all child names of a node in one frame.
@@ -24,13 +24,20 @@ const FRAME_BYTES_MAX: usize = 256 << 20;
 /// The buffer space reserved for each socket read.
 const READ_BYTES: usize = 64 << 10;
 
+/// A socket, with or without TLS.
+trait Stream: AsyncRead + AsyncWrite + Send + Sync + Unpin + std::fmt::Debug {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Sync + Unpin + std::fmt::Debug> Stream for T {}
+
 /// A buffered connection to one ZooKeeper server.
 #[derive(Debug)]
 pub struct Connection {
-    reader: OwnedReadHalf,
-    writer: OwnedWriteHalf,
+    reader: ReadHalf<Box<dyn Stream>>,
+    writer: WriteHalf<Box<dyn Stream>>,
     input: BytesMut,
     output: BytesMut,
+    /// Whether the TLS layer may still hold bytes that were taken from `output`.
+    needs_flush: bool,
     last_xid: i32,
     /// When data was last received.
     pub last_received: Instant,
@@ -48,19 +55,34 @@ pub enum Message {
 }
 
 impl Connection {
-    /// Connects and performs the handshake. Each of the two steps times out after `read_timeout`.
+    /// Connects and performs the handshake. Each step times out after `read_timeout`.
     pub async fn open(
         (host, port): &(String, u16),
+        tls: Option<&Tls>,
         connect_request: &ConnectRequest,
         read_timeout: Duration,
     ) -> Result<(Connection, ConnectResponse), Error> {
         let connecting = timeout(read_timeout, TcpStream::connect((host.as_str(), *port)));
         let stream = connecting.await.map_err(|_| Error::Timeout)??;
         stream.set_nodelay(true)?;
-        let (reader, writer) = stream.into_split();
+        let stream: Box<dyn Stream> = match tls {
+            Some(tls) => {
+                Box::new(timeout(read_timeout, tls.connect(host, stream)).await.map_err(|_| Error::Timeout)??)
+            }
+            None => Box::new(stream),
+        };
+        let (reader, writer) = tokio::io::split(stream);
         let (input, output, now) = (BytesMut::new(), BytesMut::new(), Instant::now());
-        let mut connection =
-            Connection { reader, writer, input, output, last_xid: 0, last_received: now, sent: now };
+        let mut connection = Connection {
+            reader,
+            writer,
+            input,
+            output,
+            needs_flush: false,
+            last_xid: 0,
+            last_received: now,
+            sent: now,
+        };
         connect_request.put(&mut connection.output);
         let mut frame = timeout(read_timeout, connection.frame()).await.map_err(|_| Error::Timeout)??;
         Ok((connection, ConnectResponse::read(&mut frame)?))
@@ -108,6 +130,14 @@ impl Connection {
                 return Ok(Reader::new(frame));
             }
             self.input.reserve(READ_BYTES);
+            let has_output = !self.output.is_empty() || self.needs_flush;
+            let write = async {
+                self.needs_flush = true;
+                self.writer.write_all_buf(&mut self.output).await?;
+                self.writer.flush().await?;
+                self.needs_flush = false;
+                std::io::Result::Ok(())
+            };
             tokio::select! {
                 read = self.reader.read_buf(&mut self.input) => {
                     if read? == 0 {
@@ -115,9 +145,7 @@ impl Connection {
                     }
                     self.last_received = Instant::now();
                 }
-                written = self.writer.write_buf(&mut self.output), if !self.output.is_empty() => {
-                    written?;
-                }
+                written = write, if has_output => written?,
             }
         }
     }

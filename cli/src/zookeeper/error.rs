@@ -19,6 +19,9 @@ pub enum Error {
     /// The connection broke: a request may or may not have taken effect.
     #[error("{0}")]
     Connection(String),
+    /// The TLS handshake failed, or the server rejected this client's certificate.
+    #[error("TLS: {0}")]
+    Tls(String),
     /// The session has expired, or will expire before the ensemble can be reached.
     #[error("session expired")]
     Expired,
@@ -58,7 +61,7 @@ const ERROR_MESSAGES: [(ErrorKind, &str); 15] = [
     (ErrorKind::BadArguments, "the server rejected the arguments"),
 ];
 
-/// The error code of a server that requires SASL, which this client does not support.
+/// The error code of a server that requires SASL from a client that has not used it.
 const SASL_REQUIRED: i32 = -124;
 
 impl Error {
@@ -88,7 +91,10 @@ impl From<Malformed> for Error {
 
 impl From<std::io::Error> for Error {
     fn from(error: std::io::Error) -> Error {
-        Error::Connection(error.to_string())
+        match error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()) {
+            true => Error::Tls(error.to_string()),
+            false => Error::Connection(error.to_string()),
+        }
     }
 }
 

@@ -3,43 +3,42 @@
 //! - [`Client`] is a session with an ensemble and offers the node operations.
 //! - [`address`] parses connect strings, [`connection`] handles one socket, and [`session`] keeps the session
 //!   alive across connections.
+//! - [`security`] holds the credentials and TLS settings, and [`digest_md5`] answers SASL challenges.
 //! - [`request`] encodes requests, [`watch`] delivers events, and [`error`] defines the errors.
 //!
-//! One-shot watches, ephemeral and sequential nodes, transactions, TLS and SASL are not supported. The
+//! One-shot watches, ephemeral and sequential nodes, transactions and Kerberos are not supported. The
 //! encoding is in [`quorate_proto::zookeeper`], which the server's ZooKeeper frontend also uses.
 
 mod address;
 mod connection;
+mod digest_md5;
 mod error;
 mod request;
+mod security;
 mod session;
 mod watch;
 
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use quorate::AclEntry;
+use quorate::{AclEntry, Stat, Zxid};
+use quorate_core::path::is_within;
+use quorate_core::tenants::QUOTA_ROOT;
 use quorate_proto::zookeeper::jute::Reader;
 use quorate_proto::zookeeper::records::{read_acl, read_stat};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::values::AuthArgument;
 use address::ConnectString;
 pub use error::Error;
 use request::Request;
+pub use security::{Security, SecurityArguments};
 use session::{QueuedRequest, Session};
 use watch::Watch;
 pub use watch::{Changes, Event};
 
 /// The capacity of the request queue. Callers wait when it is full.
 const REQUESTS_MAX: usize = 256;
-
-/// A node's data.
-#[derive(Clone, Debug)]
-pub struct Data {
-    pub bytes: Bytes,
-    pub is_ephemeral: bool,
-}
 
 /// A session with an ensemble. Dropping it closes the session.
 ///
@@ -50,6 +49,8 @@ pub struct Client {
     requests: mpsc::Sender<QueuedRequest>,
     /// The error that ended the session. Empty while the session is alive.
     ended: Arc<OnceLock<Error>>,
+    /// The highest zxid in any reply.
+    last_zxid: Arc<AtomicI64>,
     /// The chroot that is prepended to every path, or empty if there is none.
     root: String,
 }
@@ -60,22 +61,27 @@ impl Client {
     /// # Errors
     /// Returns [`Error::NoHosts`] or [`Error::Timeout`] if no server accepts the session, and
     /// [`Error::AuthFailed`] if a credential is rejected.
-    pub async fn connect(servers: &str, identities: &[AuthArgument]) -> Result<Client, Error> {
-        let ConnectString { servers, root } = ConnectString::parse(servers)?;
-        let identities = identities.iter().map(|auth| Request::auth(&auth.scheme, &auth.credential));
-        let mut session = Session::new(servers, identities.collect());
+    pub async fn connect(servers: &str, security: Security) -> Result<Client, Error> {
+        let ConnectString { servers, root } = ConnectString::parse(servers, security.tls.is_some())?;
+        let mut session = Session::new(servers, security);
         let connection = session.open().await?;
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
-        let ended = session.ended();
+        let (ended, last_zxid) = (session.ended(), session.last_zxid());
         tokio::spawn(session.run(connection, queue));
-        Ok(Client { requests, ended, root })
+        Ok(Client { requests, ended, last_zxid, root })
     }
 
-    /// Returns a node's data.
-    pub async fn data(&self, path: &str) -> Result<Data, Error> {
+    /// Waits until the server has caught up with its leader. Returns the last zxid that the session has seen.
+    pub async fn sync(&self) -> Result<Zxid, Error> {
+        self.call(Request::sync(), None).await?;
+        Ok(Zxid(self.last_zxid.load(Ordering::Relaxed).unsigned_abs()))
+    }
+
+    /// Returns a node's data, which is `None` if it is null, and its Stat.
+    pub async fn data(&self, path: &str) -> Result<(Option<Bytes>, Stat), Error> {
         let mut reply = self.call(Request::data(&self.full(path)), None).await?;
-        let bytes = reply.buffer()?.unwrap_or_default();
-        Ok(Data { bytes, is_ephemeral: read_stat(&mut reply)?.ephemeral_owner.0 != 0 })
+        // Copy the data, which would otherwise keep the connection's much larger read buffer in memory.
+        Ok((reply.buffer()?.map(|data| Bytes::copy_from_slice(&data)), read_stat(&mut reply)?))
     }
 
     /// Returns the names of a node's children.
@@ -84,10 +90,10 @@ impl Client {
         Ok(reply.vector(4, Reader::string)?)
     }
 
-    /// Returns a node's ACL.
-    pub async fn acl(&self, path: &str) -> Result<Vec<AclEntry>, Error> {
+    /// Returns a node's ACL and its Stat.
+    pub async fn acl(&self, path: &str) -> Result<(Vec<AclEntry>, Stat), Error> {
         let mut reply = self.call(Request::acl(&self.full(path)), None).await?;
-        Ok(read_acl(&mut reply)?)
+        Ok((read_acl(&mut reply)?, read_stat(&mut reply)?))
     }
 
     /// Creates a persistent node.
@@ -129,10 +135,13 @@ impl Client {
         self.ended.get().cloned().unwrap_or(Error::Closed)
     }
 
-    /// Prepends the chroot to `path`.
+    /// Prepends the chroot to `path`. The quotas of the nodes below a chroot are stored outside it.
     fn full(&self, path: &str) -> String {
         match (self.root.as_str(), path) {
             ("", path) => path.to_owned(),
+            (root, path) if is_within(path, QUOTA_ROOT) => {
+                format!("{QUOTA_ROOT}{root}{}", &path[QUOTA_ROOT.len()..])
+            }
             (root, "/") => root.to_owned(),
             (root, path) => format!("{root}{path}"),
         }

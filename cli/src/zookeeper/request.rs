@@ -10,6 +10,9 @@ const ANY_VERSION: i32 = -1;
 /// The `addWatch` mode for a persistent watch on a node and all its descendants.
 const PERSISTENT_RECURSIVE: i32 = 1;
 
+/// The opcode of a step of SASL authentication.
+const SASL: i32 = 102;
+
 /// An encoded request, without its xid.
 #[derive(Clone, Debug)]
 pub struct Request {
@@ -36,6 +39,17 @@ impl Request {
         put_string(&mut request.body, scheme);
         put_string(&mut request.body, credential);
         request
+    }
+
+    /// Creates one step of a SASL exchange.
+    pub fn sasl(token: &[u8]) -> Request {
+        let mut request = Request::bare(SASL);
+        put_buffer(&mut request.body, Some(token));
+        request
+    }
+
+    pub fn sync() -> Request {
+        Request::about(opcode::SYNC, "/")
     }
 
     pub fn data(path: &str) -> Request {

@@ -4,6 +4,7 @@
 //! - After each handshake, the task authenticates and restores its watches before it sends any other request.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -14,8 +15,10 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::connection::{Connection, Message};
+use super::digest_md5::{self, ZOOKEEPER_URI};
 use super::error::Error;
 use super::request::Request;
+use super::security::Security;
 use super::watch::{Event, Watch};
 
 /// The session timeout to request. The server may negotiate a different one.
@@ -38,12 +41,14 @@ pub struct QueuedRequest {
 #[derive(Debug)]
 pub struct Session {
     servers: Vec<(String, u16)>,
-    identities: Vec<Request>,
+    security: Security,
     /// The session id, or 0 before the first handshake.
     id: i64,
     password: [u8; 16],
     timeout: Duration,
-    last_zxid: i64,
+    last_zxid: Arc<AtomicI64>,
+    /// The last TLS error, which explains better than any other error why no server accepts the session.
+    tls_error: Option<Error>,
     /// When data was last received from any server.
     last_received: Instant,
     watches: Vec<Watch>,
@@ -55,14 +60,15 @@ type InFlight = VecDeque<(i32, Option<Watch>, oneshot::Sender<Result<Reader, Err
 
 impl Session {
     /// Creates a session without connecting.
-    pub fn new(servers: Vec<(String, u16)>, identities: Vec<Request>) -> Session {
+    pub fn new(servers: Vec<(String, u16)>, security: Security) -> Session {
         Session {
             servers,
-            identities,
+            security,
             id: 0,
             password: [0; 16],
             timeout: TIMEOUT,
-            last_zxid: 0,
+            last_zxid: Arc::default(),
+            tls_error: None,
             last_received: Instant::now(),
             watches: Vec::new(),
             ended: Arc::default(),
@@ -74,10 +80,16 @@ impl Session {
         self.ended.clone()
     }
 
+    /// Returns the shared cell in which the session task stores the highest zxid in any reply.
+    pub fn last_zxid(&self) -> Arc<AtomicI64> {
+        self.last_zxid.clone()
+    }
+
     /// Opens the session; each server is tried once.
     pub async fn open(&mut self) -> Result<Connection, Error> {
         let deadline = Instant::now() + self.timeout;
-        self.try_each(deadline).await?.ok_or(Error::NoHosts)
+        let connection = self.try_each(deadline).await?;
+        connection.ok_or_else(|| self.tls_error.take().unwrap_or(Error::NoHosts))
     }
 
     /// Tries each server once, starting at a random one. Returns `None` if none accepts, and an error if
@@ -92,6 +104,7 @@ impl Session {
             match self.handshake(&server).await {
                 Ok(connection) => return Ok(Some(connection)),
                 Err(error) if error.is_fatal() => return Err(error),
+                Err(error @ Error::Tls(_)) => self.tls_error = Some(error),
                 Err(_) => {}
             }
         }
@@ -101,21 +114,28 @@ impl Session {
     /// Opens or resumes the session on one server, authenticates, and restores the watches.
     async fn handshake(&mut self, server: &(String, u16)) -> Result<Connection, Error> {
         let connect_request = ConnectRequest {
-            last_zxid_seen: self.last_zxid,
+            last_zxid_seen: self.last_zxid.load(Ordering::Relaxed),
             timeout_ms: i32::try_from(self.timeout.as_millis()).unwrap_or(i32::MAX),
             session: self.id,
             password: Bytes::copy_from_slice(&self.password),
             read_only: Some(false),
         };
         let (mut connection, connect_response) =
-            Connection::open(server, &connect_request, self.read_timeout()).await?;
+            Connection::open(server, self.security.tls.as_ref(), &connect_request, self.read_timeout())
+                .await?;
         if connect_response.session == 0 {
             return Err(Error::Expired);
         }
         (self.id, self.password) = (connect_response.session, connect_response.password);
         self.timeout = Duration::from_millis(u64::try_from(connect_response.timeout_ms).unwrap_or(0).max(1));
+        let mut requests = Vec::new();
+        for auth in self.security.credentials.clone() {
+            match auth.credential.split_once(':').filter(|_| auth.scheme == "sasl") {
+                Some(login) => self.authenticate_with_sasl(&mut connection, login).await?,
+                None => requests.push(Request::auth(&auth.scheme, &auth.credential)),
+            }
+        }
         let watches = self.watches.iter().filter(|watch| watch.has_receiver());
-        let mut requests = self.identities.clone();
         requests.extend(watches.map(|watch| Request::watch(watch.path())));
         for request in &requests {
             let xid = connection.send(request);
@@ -127,13 +147,36 @@ impl Session {
         Ok(connection)
     }
 
-    async fn await_reply(&mut self, connection: &mut Connection, awaited: i32) -> Result<(), Error> {
+    /// Authenticates with DIGEST-MD5, and checks that the server knows the password too.
+    async fn authenticate_with_sasl(
+        &mut self,
+        connection: &mut Connection,
+        login: (&str, &str),
+    ) -> Result<(), Error> {
+        let challenge = self.exchange_token(connection, "").await?;
+        let random =
+            || getrandom::u64().map_err(|error| Error::Connection(format!("no random numbers: {error}")));
+        let cnonce = format!("{:016x}{:016x}", random()?, random()?);
+        // A server without SASL sends no challenge.
+        let answer =
+            digest_md5::answer(&challenge, login, ZOOKEEPER_URI, &cnonce).ok_or(Error::AuthFailed)?;
+        let proof = self.exchange_token(connection, &answer.response).await?;
+        if proof == answer.proof { Ok(()) } else { Err(Error::AuthFailed) }
+    }
+
+    async fn exchange_token(&mut self, connection: &mut Connection, token: &str) -> Result<String, Error> {
+        let xid = connection.send(&Request::sasl(token.as_bytes()));
+        let token = self.await_reply(connection, xid).await?.buffer()?.unwrap_or_default();
+        Ok(String::from_utf8_lossy(&token).into_owned())
+    }
+
+    async fn await_reply(&mut self, connection: &mut Connection, awaited: i32) -> Result<Reader, Error> {
         loop {
             let received = timeout(self.read_timeout(), connection.receive()).await;
             match received.map_err(|_| Error::Timeout)?? {
                 Message::Event(kind, path) => self.notify(&Event::Node { kind, path }),
                 Message::Reply(header, _) if header.error != 0 => return Err(Error::of_code(header.error)),
-                Message::Reply(header, _) if header.xid == awaited => return Ok(()),
+                Message::Reply(header, body) if header.xid == awaited => return Ok(body),
                 Message::Reply(..) => return Err(Error::Malformed),
             }
         }
@@ -205,7 +248,7 @@ impl Session {
                 message = connection.receive() => match message? {
                     Message::Event(kind, path) => self.notify(&Event::Node { kind, path }),
                     Message::Reply(header, body) => {
-                        self.last_zxid = self.last_zxid.max(header.zxid);
+                        self.last_zxid.fetch_max(header.zxid, Ordering::Relaxed);
                         let error = (header.error != 0).then(|| Error::of_code(header.error));
                         if let Some(error) = error.clone().filter(Error::is_fatal) {
                             return Err(error);
@@ -335,7 +378,9 @@ mod tests {
         };
         let client_side = async {
             let identity: AuthArgument = "digest:ann:secret".parse().expect("an identity");
-            let client = Client::connect(&address, &[identity]).await.expect("connected");
+            let client = Client::connect(&address, Security { credentials: vec![identity], tls: None })
+                .await
+                .expect("connected");
             let mut changes = client.watch("/a").await.expect("watched");
             let missing = client.children("/a").await.expect_err("the node does not exist");
             assert_eq!(missing.to_string(), "no such node");
@@ -356,8 +401,8 @@ mod tests {
             server.respond(opcode::AUTH, -115).await;
         };
         let identity: AuthArgument = "nope:ann".parse().expect("an identity");
-        let identities = [identity];
-        let (connected, ()) = tokio::join!(Client::connect(&address, &identities), server_side);
+        let security = Security { credentials: vec![identity], tls: None };
+        let (connected, ()) = tokio::join!(Client::connect(&address, security), server_side);
         assert_eq!(connected.expect_err("the credential is rejected"), Error::AuthFailed);
     }
 }

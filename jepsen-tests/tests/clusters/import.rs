@@ -5,13 +5,34 @@ use std::process::{Command, Output};
 use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
-use quorate::Client;
+use quorate::{AclEntry, Client, CreateMode, ErrorKind, Permissions};
+use quorate_proto::v1;
+use quorate_proto::v1::bulk_client::BulkClient;
+use tonic::transport::{Channel, Endpoint};
 
 /// Runs `quorate` against a cluster.
-fn quorate(cluster: &Cluster, arguments: &[&str]) -> Result<Output, Failure> {
+pub fn quorate(cluster: &Cluster, arguments: &[&str]) -> Result<Output, Failure> {
     let mut command = Command::new(Binaries::find()?.quorate);
     command.args(["--output", "json", "--endpoints", &cluster.endpoints().join(",")]).args(arguments);
     Ok(command.output()?)
+}
+
+/// Returns everything that a command has printed.
+pub fn printed(output: &Output) -> String {
+    String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
+}
+
+/// Returns a client of the first member's `Bulk` service.
+pub fn bulk_client(cluster: &Cluster) -> BulkClient<Channel> {
+    let endpoint =
+        Endpoint::from_shared(format!("http://{}", cluster.endpoints()[0])).expect("a valid address");
+    BulkClient::new(endpoint.connect_lazy())
+}
+
+/// Returns an ACL that lets everyone read, and only an identity that no test has do more.
+pub fn foreign_acl() -> Vec<AclEntry> {
+    let owner = AclEntry { permissions: Permissions::ALL, scheme: "sasl".into(), id: "kafka".into() };
+    [vec![owner], AclEntry::readable()].concat()
 }
 
 #[test]
@@ -38,6 +59,104 @@ fn a_tree_moves_from_one_cluster_to_another_and_back() -> Result<(), Failure> {
         let printed = String::from_utf8_lossy(&exported.stdout);
         assert!(printed.contains("\"created\":1,") && printed.contains("\"equal\":true"), "{printed}");
         assert_eq!(client.get("/moved/7").await?.data.as_deref(), Some(&b"number 7"[..]));
+        Ok(())
+    })
+}
+
+#[test]
+fn an_import_keeps_stats_counters_acls_and_quotas() -> Result<(), Failure> {
+    run_local(async {
+        let source = Cluster::start(Options::members(1).zookeeper()).await?;
+        let target = Cluster::start(Options::members(1)).await?;
+        let old = Client::builder().endpoints(source.endpoints()).connect().await?;
+        old.ensure_path("/app/queue").await?;
+        old.ensure_path("/app/closed/child").await?;
+        old.set_acl("/app/closed", foreign_acl()).await?;
+        for number in 0..5 {
+            let item = old.transaction().create_with(
+                "/app/queue/item-",
+                "",
+                CreateMode::PersistentSequential,
+                AclEntry::open(),
+            );
+            item.set("/app", number.to_string()).send().await?;
+        }
+        old.delete("/app/queue/item-0000000004").await?;
+        old.transaction().create_with("/leader", "", CreateMode::Ephemeral, AclEntry::open()).send().await?;
+        assert!(quorate(&source, &["quota", "set", "/app", "--nodes", "9"])?.status.success());
+        let import = ["import", "zookeeper", "--from", &source.zookeeper_endpoints().join(",")];
+
+        let first = printed(&quorate(&target, &import)?);
+        assert!(first.contains("\"equal\":true") && first.contains("/leader"), "{first}");
+        let new = Client::builder().endpoints(target.endpoints()).connect().await?;
+        for path in ["/app", "/app/closed", "/app/closed/child", "/app/queue", "/app/queue/item-0000000003"] {
+            assert_eq!(new.acl(path).await?, old.acl(path).await?, "{path}");
+        }
+
+        // A node that the source has created again gets its new, lower version.
+        old.set("/app/queue/item-0000000000", "x").await?;
+        assert!(quorate(&target, &import)?.status.success());
+        old.transaction()
+            .delete("/app/queue/item-0000000000")
+            .create("/app/queue/item-0000000000", "y")
+            .send()
+            .await?;
+        assert!(quorate(&target, &import)?.status.success());
+        assert_eq!(
+            new.acl("/app/queue/item-0000000000").await?,
+            old.acl("/app/queue/item-0000000000").await?
+        );
+
+        let next = printed(&quorate(&target, &["create", "--sequential", "/app/queue/item-"])?);
+        assert!(next.contains("item-0000000006"), "{next}");
+        assert!(new.get("/app/queue/item-0000000006").await?.stat.czxid > old.last_zxid());
+        assert_eq!(
+            new.create("/app/tenth", "").await.err().map(|error| error.kind()),
+            Some(ErrorKind::QuotaExceeded)
+        );
+
+        // The same data under a higher version is not equal.
+        new.set("/app", "4").await?;
+        let again = printed(&quorate(&target, &import)?);
+        assert!(again.contains("\"equal\":false") && again.contains("\"raised\":1"), "{again}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_tree_is_served_only_when_it_is_complete() -> Result<(), Failure> {
+    run_local(async {
+        let source = Cluster::start(Options::members(1).zookeeper()).await?;
+        let target = Cluster::start(Options::members(1).flag("--znode-bytes", 1024)).await?;
+        let old = Client::builder().endpoints(source.endpoints()).connect().await?;
+        old.transaction()
+            .create("/a", "")
+            .create("/a/large", vec![0; 2000])
+            .create("/z", vec![0; 2000])
+            .send()
+            .await?;
+        let import = ["import", "zookeeper", "--from", &source.zookeeper_endpoints().join(",")];
+
+        let refused = quorate(&target, &import)?;
+        let text = printed(&refused);
+        assert!(
+            !refused.status.success() && text.contains("/a/large: bytes of data") && text.contains("/z: "),
+            "{text}"
+        );
+        assert_eq!(quorate(&target, &["get", "/a"])?.status.code(), Some(3), "nothing was written");
+
+        // An interrupted import leaves this mark.
+        let operation = Some(v1::bulk_operation::Operation::BeginImport("/".into()));
+        let operations = vec![v1::BulkOperation { operation, updates_parent: false }];
+        let request = v1::BulkWriteRequest { operations, ..Default::default() };
+        bulk_client(&target).write(request).await.expect("the mark is set");
+        let closed = printed(&quorate(&target, &["--timeout", "1s", "get", "/a"])?);
+        assert!(closed.contains("the import of / is not complete"), "{closed}");
+
+        old.transaction().delete("/a/large").delete("/z").send().await?;
+        let resumed = quorate(&target, &import)?;
+        assert!(resumed.status.success(), "{}", printed(&resumed));
+        Client::builder().endpoints(target.endpoints()).connect().await?.get("/a").await?;
         Ok(())
     })
 }

@@ -34,4 +34,5 @@ mod session_move;
 mod stale_member;
 mod stalled_links;
 mod stalled_member;
+mod subtree_restore;
 mod without_quorum;

@@ -15,7 +15,8 @@ use super::recording::{replay, run};
 use super::{RELEASES, read, released};
 
 /// Released flags that are now hidden aliases, with the flags that `--help` shows instead.
-const ALIASES: [(&str, &str); 6] = [
+const ALIASES: [(&str, &str); 7] = [
+    ("--from", "--to"),
     ("--lasting", "--persistent"),
     ("--panic", "--panic-threshold"),
     ("--healthy", "--allow-healthy"),

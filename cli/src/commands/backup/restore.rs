@@ -42,13 +42,16 @@ pub struct RestoreArguments {
     /// With --subtree, delete nodes that did not exist at the restore point.
     #[arg(long, requires = "subtree")]
     delete: bool,
+    /// With --subtree, check permissions and list what would be written, without writing anything.
+    #[arg(long, requires = "subtree")]
+    dry_run: bool,
     /// Additional options for `quorated restore`, such as --member-id 1 --config quorate.toml.
     #[arg(last = true, requires = "data_dir")]
     options: Vec<String>,
 }
 
 pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome {
-    let RestoreArguments { from, at, data_dir, snapshot, subtree, delete, options } = arguments;
+    let RestoreArguments { from, at, data_dir, snapshot, subtree, delete, dry_run, options } = arguments;
     if let Some(file) = snapshot.as_ref().filter(|file| file.exists()) {
         return Err(Failure::conflict(format!("{} already exists", file.display())));
     }
@@ -62,7 +65,7 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     let (restored_time, zxid) = (instant(state.time()), state.zxid());
     context.output.note(&format!("restoring the state as of {restored_time} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
-        return mirror::write_subtree(context, state, path, delete).await;
+        return mirror::write_subtree(context, state, path, delete, dry_run).await;
     }
     if let Some(file) = snapshot {
         let mut partial = PartialFile::create(&file)?;

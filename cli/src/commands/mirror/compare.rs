@@ -74,6 +74,22 @@ pub(super) async fn paths_of(side: &TreeHandle, top: &str) -> Outcome<BTreeSet<S
 
 async fn digests(side: &TreeHandle, top: &str) -> Outcome<BTreeMap<String, u128>> {
     let mut seen = BTreeMap::new();
+    read_tree(side, top, true, |path, node| {
+        let digest = digest_of(&path, &node);
+        seen.insert(path, digest);
+    })
+    .await?;
+    Ok(seen)
+}
+
+/// Passes each persistent node in the subtree at `top` to `visit`. With `needs_digests`, fails at an ACL whose
+/// digests are masked.
+pub(super) async fn read_tree(
+    side: &TreeHandle,
+    top: &str,
+    needs_digests: bool,
+    mut visit: impl FnMut(String, Node),
+) -> Outcome {
     let mut waiting = VecDeque::from([top.to_owned()]);
     let mut in_flight = FuturesUnordered::new();
     loop {
@@ -81,17 +97,18 @@ async fn digests(side: &TreeHandle, top: &str) -> Outcome<BTreeMap<String, u128>
             && let Some(path) = waiting.pop_front()
         {
             in_flight.push(async move {
-                let node = side.read_unmasked(&path).await?;
+                let node =
+                    if needs_digests { side.read_unmasked(&path).await? } else { side.read(&path).await? };
                 Ok::<_, Failure>((path, node))
             });
         }
-        let Some(read) = in_flight.next().await else { return Ok(seen) };
+        let Some(read) = in_flight.next().await else { return Ok(()) };
         let (path, node) = read?;
         if let Some(node) = node.filter(|node| !node.is_ephemeral) {
             waiting.extend(
                 node.children.iter().map(|name| child(&path, name)).filter(|path| is_user_path(path)),
             );
-            seen.insert(path.clone(), digest_of(&path, &node));
+            visit(path, node);
         }
     }
 }

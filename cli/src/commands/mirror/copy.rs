@@ -1,7 +1,7 @@
 //! Copies a source tree to a target, parents first. Only differences are written, so an interrupted copy can
 //! be restarted.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
@@ -176,12 +176,10 @@ async fn copy_node(
             }
             copied.changed += u64::from(is_data_old || is_acl_old);
             if delete {
-                for name in target_node.children.iter().filter(|name| !source_node.children.contains(name)) {
-                    let path = child(path, name);
-                    if is_user_path(&path) {
-                        remove(target, &path, copied).await?;
-                    }
-                }
+                let kept: HashSet<&String> = source_node.children.iter().collect();
+                let others = target_node.children.iter().filter(|name| !kept.contains(name));
+                let others = others.map(|name| child(path, name)).filter(|path| is_user_path(path));
+                remove_all(target, others.collect(), copied).await?;
             }
             Ok(Some(source_node.children))
         }
@@ -200,16 +198,32 @@ async fn copy_node(
 /// Ephemeral nodes in the target are kept, and therefore so are their ancestors. Deleting a lock's
 /// contenders, for example, would let the lock be granted twice.
 pub(super) async fn remove(target: &TreeHandle, top: &str, copied: &mut CopyStats) -> Outcome {
-    let mut unread = vec![top.to_owned()];
-    let mut to_delete = Vec::new();
-    while let Some(path) = unread.pop() {
-        if let Some(node) = target.read(&path).await?.filter(|node| !node.is_ephemeral) {
-            unread.extend(node.children.iter().map(|name| child(&path, name)));
-            to_delete.push(path);
+    remove_all(target, vec![top.to_owned()], copied).await
+}
+
+/// Like [`remove`], for several subtrees. The nodes of one depth are read and deleted concurrently.
+async fn remove_all(target: &TreeHandle, mut unread: Vec<String>, copied: &mut CopyStats) -> Outcome {
+    let mut levels = Vec::new();
+    while !unread.is_empty() {
+        let reads = std::mem::take(&mut unread)
+            .into_iter()
+            .map(|path| async move { (target.read(&path).await, path) });
+        let (mut reads, mut level) =
+            (futures_util::stream::iter(reads).buffer_unordered(CONCURRENCY), Vec::new());
+        while let Some((node, path)) = reads.next().await {
+            if let Some(node) = node?.filter(|node| !node.is_ephemeral) {
+                unread.extend(node.children.iter().map(|name| child(&path, name)));
+                level.push(path);
+            }
         }
+        levels.push(level);
     }
-    for path in to_delete.iter().rev() {
-        copied.deleted += u64::from(target.delete(path).await?);
+    for level in levels.iter().rev() {
+        let mut deletes =
+            futures_util::stream::iter(level).map(|path| target.delete(path)).buffer_unordered(CONCURRENCY);
+        while let Some(is_deleted) = deletes.next().await {
+            copied.deleted += u64::from(is_deleted?);
+        }
     }
     Ok(())
 }

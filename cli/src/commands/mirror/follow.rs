@@ -35,14 +35,14 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// The changes that remain to be copied.
 #[derive(Default)]
-struct PendingChanges {
+pub(super) struct PendingChanges {
     /// The last event for each path, grouped by depth so that parents are created before their children.
-    levels: BTreeMap<usize, BTreeMap<String, EventKind>>,
+    pub levels: BTreeMap<usize, BTreeMap<String, EventKind>>,
     /// Whether events may have been missed, so that the whole tree must be rescanned.
-    needs_rescan: bool,
+    pub needs_rescan: bool,
 }
 
-/// Copies changes until `stop` resolves, then finishes the current pass and rescans the whole tree once.
+/// Copies changes with ordinary writes until `stop` resolves. See [`drive`].
 pub(super) async fn run(
     source: &TreeHandle,
     target: &TreeHandle,
@@ -51,6 +51,28 @@ pub(super) async fn run(
     stop: impl Future<Output = ()>,
     copied: &mut CopyStats,
     bar: &ProgressBar,
+) -> Outcome {
+    let changed = async || {
+        let event = changed().await;
+        if let Event::Node { kind: EventKind::NodeDeleted, path } = &event {
+            source.seen().remove(path);
+        }
+        event
+    };
+    let pass = async |due: &PendingChanges| {
+        copy_pending(source, target, (top, delete), due, copied, bar).await?;
+        Ok(copied.summary())
+    };
+    drive(changed, stop, bar, pass).await
+}
+
+/// Runs `pass` on each batch of changes until `stop` resolves. Then finishes the current pass and rescans the
+/// whole tree once. `pass` returns the text for the progress bar.
+pub(super) async fn drive(
+    mut changed: impl AsyncFnMut() -> Event,
+    stop: impl Future<Output = ()>,
+    bar: &ProgressBar,
+    mut pass: impl AsyncFnMut(&PendingChanges) -> Outcome<String>,
 ) -> Outcome {
     let mut stop = pin!(stop);
     let mut is_stopping = false;
@@ -61,9 +83,7 @@ pub(super) async fn run(
         let is_due = due.needs_rescan || !due.levels.is_empty();
         tokio::select! {
             biased;
-            // Stopping may discard events that were just collected. The final rescan after the loop copies
-            // those changes.
-            () = &mut stop => break,
+            () = &mut stop => is_stopping = true,
             () = gather(&mut changed, is_due, &mut events) => {}
         }
         for event in events {
@@ -76,17 +96,17 @@ pub(super) async fn run(
                 }
                 Event::Missed => due.needs_rescan = true,
                 Event::Node { kind, path } if is_user_path(&path) => {
-                    if kind == EventKind::NodeDeleted {
-                        source.seen().remove(&path);
-                    }
                     let depth = path.matches('/').count();
                     due.levels.entry(depth).or_default().insert(path, kind);
                 }
                 Event::Node { .. } => {}
             }
         }
+        if is_stopping {
+            break;
+        }
         let done = {
-            let mut pass = pin!(copy_pending(source, target, (top, delete), &due, copied, bar));
+            let mut pass = pin!(pass(&due));
             tokio::select! {
                 done = &mut pass => done,
                 () = &mut stop => {
@@ -98,10 +118,10 @@ pub(super) async fn run(
             }
         };
         let message = match done {
-            Ok(()) => {
+            Ok(summary) => {
                 due = PendingChanges::default();
                 bar.suspend(|| outage.end(&output));
-                copied.summary()
+                summary
             }
             // A server is unavailable and the client is failing over. Rescan afterwards.
             Err(failure) if failure.is_unavailable() => {
@@ -115,7 +135,7 @@ pub(super) async fn run(
     }
     // Always rescan at the end, because ZooKeeper 3.8.0 can lose a persistent recursive watch.
     due.needs_rescan = true;
-    copy_pending(source, target, (top, delete), &due, copied, bar).await
+    pass(&due).await.map(drop)
 }
 
 /// Collects a batch of events. If work is already pending, waits only briefly for the first event.

@@ -1,32 +1,42 @@
 //! `quorate import` and `quorate export`: copy a tree from or to ZooKeeper and verify the copy. `quorate
 //! backup restore --subtree` uses the same code to copy from a backup.
 //!
-//! - [`tree_handle`] abstracts over the source and target trees, and [`copy`] copies one to the other.
-//! - [`compare`](mod@compare) compares the trees by hashing every node.
-//! - [`follow`] keeps copying while the source changes.
-//!
-//! Data and ACLs are copied. Ephemeral nodes, versions, sequence counters and `/zookeeper` are not.
+//! - An [`exact`] copy uses bulk writes, and keeps all metadata. [`import`](mod@import) and [`restore`] read a
+//!   [`scope`] of their source, and [`plan`] compares it with the cluster.
+//! - A [`plain`] copy uses ordinary writes, and keeps only data and ACLs. [`tree_handle`] abstracts over its two
+//!   trees, [`preflight`] checks permissions, [`copy`] writes, and [`compare`](mod@compare) verifies.
+//! - [`follow`] keeps copying while the source changes, and [`report`] prints the results.
 
 mod backup_tree;
 mod compare;
 mod copy;
+mod exact;
 mod follow;
+mod import;
 #[cfg(test)]
 mod memory;
+mod plain;
+mod plan;
+mod preflight;
+mod report;
+mod restore;
+mod scope;
 mod tree_handle;
+mod zookeeper_source;
 
 use std::cell::Cell;
 
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
 use quorate_core::state::State;
-use serde::Serialize;
 use tokio::sync::oneshot;
 
+use crate::bulk::Loader;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
-use crate::values::AuthArgument;
+use crate::output::Output;
+use crate::zookeeper::{self, SecurityArguments};
 use copy::CopyStats;
 use tree_handle::TreeHandle;
 
@@ -37,131 +47,205 @@ const REPAIR_ROUNDS_MAX: usize = 5;
 #[derive(Args, Debug)]
 pub struct ImportArguments {
     #[command(subcommand)]
-    from: ImportFrom,
+    command: ImportCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum ImportFrom {
+enum ImportCommand {
     /// Import from a running ZooKeeper ensemble. Only differences are written, so rerun it to resume.
-    Zookeeper(MirrorArguments),
+    ///
+    /// Keeps data, ACLs, Stats, sequence counters and quotas, and raises the zxid above ZooKeeper's. Ephemeral
+    /// nodes are left out, and containers and TTL nodes become persistent.
+    Zookeeper {
+        /// ZooKeeper servers, as comma-separated HOST:PORT.
+        #[arg(long, alias = "to", value_name = "HOST:PORT")]
+        from: String,
+        /// Keep copying changes until Ctrl-C, then compare both trees.
+        #[arg(long, conflicts_with = "dry_run")]
+        follow: bool,
+        #[command(flatten)]
+        arguments: Box<MirrorArguments>,
+    },
+    /// Let clients use the subtrees of an unfinished import as they are.
+    Release,
 }
 
 /// Export a tree to ZooKeeper.
 #[derive(Args, Debug)]
 pub struct ExportArguments {
     #[command(subcommand)]
-    to: ExportTo,
+    command: ExportCommand,
 }
 
 #[derive(Debug, Subcommand)]
-enum ExportTo {
-    /// Export to a running ZooKeeper ensemble.
-    Zookeeper(MirrorArguments),
+enum ExportCommand {
+    /// Export data and ACLs to a running ZooKeeper ensemble.
+    ///
+    /// ZooKeeper's protocol cannot set metadata. Versions, sequence counters, zxids and times start again,
+    /// containers and TTL nodes become persistent, and ephemeral nodes and quotas are left out.
+    Zookeeper {
+        /// ZooKeeper servers, as comma-separated HOST:PORT.
+        #[arg(long, alias = "from", value_name = "HOST:PORT")]
+        to: String,
+        /// Not supported: only an import can follow changes.
+        #[arg(long)]
+        follow: bool,
+        #[command(flatten)]
+        arguments: Box<MirrorArguments>,
+    },
 }
 
 #[derive(Args, Debug)]
 struct MirrorArguments {
-    /// ZooKeeper servers, as comma-separated HOST:PORT. Use --from to import and --to to export.
-    #[arg(long, visible_alias = "to", value_name = "HOST:PORT")]
-    from: String,
     /// Copy only this node and its descendants.
     #[arg(long, default_value = "/")]
     path: String,
     /// Delete nodes that the source does not have, except ephemeral nodes and their parents.
     #[arg(long)]
     delete: bool,
-    /// Keep copying changes until Ctrl-C, then compare both trees. Import only.
+    /// List what would be written and what cannot be copied, without writing anything.
     #[arg(long)]
-    follow: bool,
-    /// Authenticate to ZooKeeper with this credential.
-    #[arg(long, value_name = "SCHEME:CREDENTIAL")]
-    zookeeper_auth: Vec<AuthArgument>,
+    dry_run: bool,
+    #[command(flatten)]
+    security: SecurityArguments,
 }
 
-#[derive(Debug, Serialize)]
-struct MirrorJson {
+/// What to copy, and how.
+#[derive(Debug)]
+struct CopyOptions {
     path: String,
-    nodes: u64,
-    #[serde(flatten)]
-    copied: CopyStats,
-    digest_source: String,
-    digest_target: String,
-    equal: bool,
-    differing: Vec<String>,
+    delete: bool,
+    dry_run: bool,
+    follow: bool,
+}
+
+impl CopyOptions {
+    fn new(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<CopyOptions> {
+        quorate_core::path::validate(&path).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
+        Ok(CopyOptions { path, delete, dry_run, follow: false })
+    }
+}
+
+/// The state of a running copy that the user sees or can interrupt.
+struct Progress<'a> {
+    output: Output,
+    bar: &'a ProgressBar,
+    copied: &'a mut CopyStats,
+    /// Stops copying changes. It is set while the copy follows its source.
+    following: &'a Cell<Option<oneshot::Sender<()>>>,
+}
+
+impl Progress<'_> {
+    /// Shows that a new step has begun, and restarts the count of nodes.
+    fn begin(&self, step: &str) {
+        self.bar.reset();
+        self.bar.set_prefix(step.to_owned());
+        self.bar.set_message("");
+    }
+
+    /// Announces that the initial copy is complete. Returns a future that resolves at the next signal.
+    fn start_following(&self) -> impl Future<Output = ()> + use<> {
+        let (stop, stopped) = oneshot::channel();
+        self.following.set(Some(stop));
+        self.bar.suspend(|| self.output.note("initial copy complete; following until Ctrl-C"));
+        async { stopped.await.unwrap_or_default() }
+    }
 }
 
 impl ImportArguments {
     /// Returns whether the import runs until it is interrupted (`--follow`).
     pub fn follows(&self) -> bool {
-        let ImportFrom::Zookeeper(arguments) = &self.from;
-        arguments.follow
+        matches!(self.command, ImportCommand::Zookeeper { follow: true, .. })
     }
 }
 
 pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcome {
-    let ImportFrom::Zookeeper(arguments) = arguments.from;
-    let mut signals = Signals::new()?;
-    let sides = async {
-        let source = TreeHandle::zookeeper(&arguments.from, &arguments.zookeeper_auth).await?;
-        Ok((source, TreeHandle::quorate(context.session().await?)))
+    let ImportCommand::Zookeeper { from, follow, arguments } = arguments.command else {
+        let released = import::release(Loader::connect(context).await?).await?;
+        return context.output.show(&serde_json::json!({ "released": released }), |_| {
+            match released.is_empty() {
+                true => "no import is in progress".into(),
+                false => format!("released {}", released.join(", ")),
+            }
+        });
     };
-    let (source, target) = unless_stopped(&mut signals, sides).await?;
-    mirror(context, (&source, &target), &arguments, &mut signals).await
+    let MirrorArguments { path, delete, dry_run, security } = *arguments;
+    let options = CopyOptions { follow, ..CopyOptions::new("--path", path, delete, dry_run)? };
+    interruptible(context.output, async |progress| {
+        let source = connect(&from, &security).await?;
+        match exact::connect(context).await? {
+            Ok(loader) => import::run(&source, loader, &options, progress).await,
+            Err(reason) => {
+                let (source, target) =
+                    (TreeHandle::zookeeper(source), TreeHandle::quorate(context.session().await?));
+                plain::run((&source, &target), Some(reason), &options, progress).await
+            }
+        }
+    })
+    .await
 }
 
 pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcome {
-    let ExportTo::Zookeeper(arguments) = arguments.to;
-    if arguments.follow {
+    let ExportCommand::Zookeeper { to, follow, arguments } = arguments.command;
+    if follow {
         return Err(Failure::usage("--follow is only supported for import"));
     }
-    let mut signals = Signals::new()?;
-    let sides = async {
+    let MirrorArguments { path, delete, dry_run, security } = *arguments;
+    let options = CopyOptions::new("--path", path, delete, dry_run)?;
+    interruptible(context.output, async |progress| {
         let source = TreeHandle::quorate(context.session().await?);
-        Ok((source, TreeHandle::zookeeper(&arguments.from, &arguments.zookeeper_auth).await?))
-    };
-    let (source, target) = unless_stopped(&mut signals, sides).await?;
-    mirror(context, (&source, &target), &arguments, &mut signals).await
+        let target = TreeHandle::zookeeper(connect(&to, &security).await?);
+        plain::run((&source, &target), None, &options, progress).await
+    })
+    .await
 }
 
 /// Copies the subtree at `path` from a restored state into the cluster, except ephemeral nodes.
-pub async fn write_subtree(context: &mut Context, state: State, path: String, delete: bool) -> Outcome {
-    let mut signals = Signals::new()?;
-    let source = TreeHandle::backup(state);
-    if source.read(&path).await?.is_none() {
-        return Err(Failure::not_found(format!("{path} did not exist at the restore point")));
+pub async fn write_subtree(
+    context: &mut Context,
+    state: State,
+    path: String,
+    delete: bool,
+    dry_run: bool,
+) -> Outcome {
+    let options = CopyOptions::new("--subtree", path, delete, dry_run)?;
+    if state.node_image(&options.path).is_none() {
+        return Err(Failure::not_found(format!("{} did not exist at the restore point", options.path)));
     }
-    let target = TreeHandle::quorate(context.session().await?);
-    let (from, zookeeper_auth) = (String::new(), Vec::new());
-    let arguments = MirrorArguments { from, path, delete, follow: false, zookeeper_auth };
-    mirror(context, (&source, &target), &arguments, &mut signals).await
+    if state.is_importing(&options.path) {
+        context.output.warn(&format!("{} was still being imported at the restore point", options.path));
+    }
+    interruptible(context.output, async |progress| match exact::connect(context).await? {
+        Ok(loader) => restore::run(loader, state, &options, progress).await,
+        Err(reason) => {
+            let (source, target) = (TreeHandle::backup(state), TreeHandle::quorate(context.session().await?));
+            plain::run((&source, &target), Some(reason), &options, progress).await
+        }
+    })
+    .await
 }
 
-async fn unless_stopped<T>(signals: &mut Signals, work: impl Future<Output = Outcome<T>>) -> Outcome<T> {
-    tokio::select! {
-        done = work => done,
-        _ = signals.next() => Err(Failure::Silent(130)),
-    }
+async fn connect(servers: &str, security: &SecurityArguments) -> Outcome<zookeeper::Client> {
+    let connected = zookeeper::Client::connect(servers, security.load()?).await;
+    connected
+        .map_err(|error| Failure::unavailable(format!("cannot connect to ZooKeeper at {servers}: {error}")))
 }
 
-/// Copies the tree, follows changes if requested, and compares the result.
+/// Runs a copy, and shows its progress.
 ///
 /// With `--follow`, the first signal after the initial copy stops copying changes and starts the comparison.
 /// A signal at any other time aborts the command and reports its progress.
-async fn mirror(
-    context: &Context,
-    sides: (&TreeHandle, &TreeHandle),
-    arguments: &MirrorArguments,
-    signals: &mut Signals,
-) -> Outcome {
-    let bar = context.output.progress("{spinner} copying  {pos} nodes  {per_sec}  {elapsed}  {msg}");
+async fn interruptible(output: Output, copy: impl AsyncFnOnce(&mut Progress<'_>) -> Outcome) -> Outcome {
+    let mut signals = Signals::new()?;
+    let bar = output.progress("{spinner} {prefix}  {pos} nodes  {per_sec}  {elapsed}  {msg}");
     let mut copied = CopyStats::default();
     let following = Cell::<Option<oneshot::Sender<()>>>::new(None);
-    let ended = async {
+    let aborted = async {
         loop {
             signals.next().await;
             let Some(stop) = following.take() else { return };
             bar.suspend(|| {
-                context.output.note(
+                output.note(
                     "stopping: finishing the copy and comparing the trees; press Ctrl-C again to abort",
                 );
             });
@@ -169,76 +253,15 @@ async fn mirror(
             let _ = stop.send(());
         }
     };
-    tokio::select! {
-        outcome = copy_and_compare(context, sides, arguments, &mut copied, &bar, &following) => outcome,
-        () = ended => {
-            bar.finish_and_clear();
-            context.output.note(&format!("aborted before the comparison: {}", copied.summary()));
-            context.output.note("run the command again to resume");
-            Err(Failure::Silent(130))
-        }
-    }
-}
-
-async fn copy_and_compare(
-    context: &Context,
-    (source, target): (&TreeHandle, &TreeHandle),
-    arguments: &MirrorArguments,
-    copied: &mut CopyStats,
-    bar: &ProgressBar,
-    following: &Cell<Option<oneshot::Sender<()>>>,
-) -> Outcome {
-    let (path, delete) = (arguments.path.as_str(), arguments.delete);
-    quorate_core::path::validate(path).map_err(|error| Failure::usage(format!("--path: {error}")))?;
-    // Set the watch before copying, so that no change is missed.
-    let changes = if arguments.follow { Some(source.changes(path).await?) } else { None };
-    copy::ensure_parents(source, target, path).await?;
-    copy::tree(source, target, path, delete, copied, bar).await?;
-    if let Some(mut changes) = changes {
-        let (stop, stopped) = oneshot::channel();
-        following.set(Some(stop));
-        bar.suspend(|| context.output.note("initial copy complete; following until Ctrl-C"));
-        let changed = async || changes.changed().await;
-        let stopped = async { stopped.await.unwrap_or_default() };
-        follow::run(source, target, (path, delete), changed, stopped, copied, bar).await?;
-    }
-    let mut comparison = compare::compare(source, target, path).await?;
-    for _ in 0..REPAIR_ROUNDS_MAX {
-        if comparison.is_equal(delete) {
-            break;
-        }
-        for path in comparison.differing(delete) {
-            copy::node(source, target, &path, delete, copied).await?;
-        }
-        comparison = compare::compare(source, target, path).await?;
-    }
-    bar.finish_and_clear();
-    let document = MirrorJson {
-        path: path.to_owned(),
-        nodes: comparison.nodes(),
-        digest_source: comparison.digest_source(),
-        digest_target: comparison.digest_target(delete),
-        equal: comparison.is_equal(delete),
-        differing: comparison.differing(delete).into_iter().take(20).collect(),
-        copied: *copied,
+    let mut progress = Progress { output, bar: &bar, copied: &mut copied, following: &following };
+    let outcome = tokio::select! {
+        outcome = Box::pin(copy(&mut progress)) => Some(outcome),
+        () = aborted => None,
     };
-    context.output.show(&document, |style| {
-        let verdict = if document.equal { "equal" } else { "NOT EQUAL" };
-        format!(
-            "{} nodes: {}, {} ephemeral nodes skipped\n{verdict}  {}",
-            document.nodes,
-            document.copied.summary(),
-            document.copied.ephemerals,
-            style.dim(&format!("digest {} and {}", document.digest_source, document.digest_target)),
-        )
-    })?;
-    if document.equal {
-        return Ok(());
-    }
-    let first = document.differing.first().map(String::as_str).unwrap_or_default();
-    let failure = Failure::conflict(format!("the trees still differ, for example at {first}"));
-    let hint = "stop all writes to the source, then run the command again";
-    let kept =
-        if delete { "; ephemeral nodes in the target and their parents are never deleted" } else { "" };
-    Err(failure.with_hint(format!("{hint}{kept}")))
+    bar.finish_and_clear();
+    outcome.unwrap_or_else(|| {
+        output.note(&format!("aborted before the comparison: {}", copied.summary()));
+        output.note("the copy may be incomplete; run the command again to resume");
+        Err(Failure::Silent(130))
+    })
 }

@@ -13,7 +13,6 @@ use super::backup_tree::{BackupTree, read_only_error};
 #[cfg(test)]
 use super::memory::MemoryTree;
 use crate::failure::{Failure, Outcome};
-use crate::values::AuthArgument;
 use crate::zookeeper;
 
 /// The source or target of a copy.
@@ -45,14 +44,9 @@ pub(super) struct Node {
 }
 
 impl TreeHandle {
-    /// Opens a session with a ZooKeeper ensemble.
-    pub async fn zookeeper(servers: &str, auth: &[AuthArgument]) -> Outcome<TreeHandle> {
-        match zookeeper::Client::connect(servers, auth).await {
-            Ok(client) => Ok(TreeHandle::of(Tree::ZooKeeper(client))),
-            Err(error) => {
-                Err(Failure::unavailable(format!("cannot connect to ZooKeeper at {servers}: {error}")))
-            }
-        }
+    /// Wraps a session with a ZooKeeper ensemble.
+    pub fn zookeeper(client: zookeeper::Client) -> TreeHandle {
+        TreeHandle::of(Tree::ZooKeeper(client))
     }
 
     /// Wraps a session with a Quorate cluster.
@@ -73,6 +67,14 @@ impl TreeHandle {
 
     fn of(tree: Tree) -> TreeHandle {
         TreeHandle { tree, seen: Mutex::default() }
+    }
+
+    /// Returns the session, if this is a Quorate cluster.
+    pub fn session(&self) -> Option<quorate::Client> {
+        match &self.tree {
+            Tree::Quorate(client) => Some(session(client)),
+            _ => None,
+        }
     }
 
     /// Opens a new session with the cluster if the old one has expired.
@@ -111,8 +113,7 @@ impl TreeHandle {
     }
 
     fn masked(&self, path: &str) -> Failure {
-        let problem =
-            "cannot copy the node: only a caller with ADMIN permission can read the digests of its ACL";
+        let problem = format!("cannot copy the node: {MASKED}");
         match &self.tree {
             Tree::ZooKeeper(_) => {
                 Failure::other(format!("ZooKeeper: {path}: {problem}")).with_hint(AUTH_HINT)
@@ -135,9 +136,9 @@ impl TreeHandle {
                     return Ok(None);
                 }
                 let failed = |error| zookeeper_failure(&error, path);
-                let (data, children) = (data.map_err(failed)?, children.map_err(failed)?);
-                let (acl, is_ephemeral) = (acl.map_err(failed)?, data.is_ephemeral);
-                Ok(Some(Node { data: data.bytes, acl, children, is_ephemeral }))
+                let ((data, stat), children) = (data.map_err(failed)?, children.map_err(failed)?);
+                let ((acl, _), is_ephemeral) = (acl.map_err(failed)?, stat.ephemeral_owner.0 != 0);
+                Ok(Some(Node { data: data.unwrap_or_default(), acl, children, is_ephemeral }))
             }
             Tree::Quorate(client) => {
                 let client = session(client);
@@ -273,21 +274,24 @@ fn session(client: &Mutex<quorate::Client>) -> quorate::Client {
 }
 
 /// The hint for a permission error from ZooKeeper.
-const AUTH_HINT: &str =
+pub(super) const AUTH_HINT: &str =
     "authenticate with --zookeeper-auth digest:USER:PASSWORD; the superuser may read everything";
+
+/// Why a node with a masked ACL cannot be copied.
+pub(super) const MASKED: &str = "only a caller with ADMIN permission can read the digests of its ACL";
 
 /// Returns whether the ACL entry's password digest is masked. Servers replace the digest with `x` for callers
 /// without the ADMIN permission.
-fn is_masked(entry: &AclEntry) -> bool {
+pub(super) fn is_masked(entry: &AclEntry) -> bool {
     entry.scheme == "digest" && entry.id.ends_with(":x")
 }
 
-fn zookeeper_failure(error: &zookeeper::Error, path: &str) -> Failure {
+pub(super) fn zookeeper_failure(error: &zookeeper::Error, path: &str) -> Failure {
     use zookeeper::Error;
     let message = format!("ZooKeeper: {path}: {error}");
     match error {
         Error::Rejected(ErrorKind::NoAuth) => Failure::other(message).with_hint(AUTH_HINT),
-        Error::NoHosts | Error::Timeout | Error::Connection(_) | Error::Expired => {
+        Error::NoHosts | Error::Timeout | Error::Connection(_) | Error::Tls(_) | Error::Expired => {
             Failure::unavailable(message)
         }
         _ => Failure::other(message),

@@ -1,0 +1,145 @@
+//! The steps that all exact copies share: reading the target, applying a [`Plan`] with bulk writes, and
+//! reporting the comparison.
+
+use quorate_core::bulk::BulkOperation;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::path::is_within;
+use xxhash_rust::xxh3::Xxh3;
+
+use super::Progress;
+use super::copy::is_user_path;
+use super::plan::{Nodes, Origin, Plan, Planner};
+use super::report::{self, Report};
+use super::scope::{Scope, ancestors};
+use crate::bulk::{Loader, Scan};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::Output;
+
+/// Returns a loader, or the reason why this caller cannot make bulk writes to this cluster.
+pub(super) async fn connect(context: &Context) -> Outcome<Result<Loader, Unsupported>> {
+    match Loader::connect(context).await {
+        Ok(loader) => Ok(Ok(loader)),
+        Err(failure) if failure.is(ErrorKind::Unimplemented) => Ok(Err(Unsupported::ClusterVersion)),
+        Err(failure) if failure.is(ErrorKind::NoAuth) => Ok(Err(Unsupported::Role)),
+        Err(failure) => Err(failure),
+    }
+}
+
+/// Why an exact copy is not possible.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Unsupported {
+    #[error("an exact copy needs cluster version 3: run `quorate cluster upgrade`")]
+    ClusterVersion,
+    #[error("an exact copy needs the role admin")]
+    Role,
+}
+
+/// The part of a cluster that a copy writes to.
+#[derive(Debug, Default)]
+pub(super) struct Target {
+    /// The nodes in the scope.
+    pub nodes: Nodes,
+    /// The missing ancestors of the scope's roots, each with the root below it.
+    pub missing: Vec<(String, String)>,
+}
+
+/// Reads the cluster's nodes in `scope`.
+pub(super) async fn read_target(
+    loader: &mut Loader,
+    scope: &Scope,
+    progress: &Progress<'_>,
+) -> Outcome<Target> {
+    progress.begin("reading the cluster");
+    let mut target = Target::default();
+    for root in scope.roots() {
+        for ancestor in ancestors(root) {
+            if loader.node(ancestor).await?.is_none() {
+                target.missing.push((ancestor.to_owned(), root.to_owned()));
+            }
+        }
+        let mut scan = Scan::new(root);
+        while let Some(node) = loader.next_node(&mut scan).await? {
+            progress.bar.inc(1);
+            if scope.contains(&node.path) {
+                target.nodes.insert(node.path.clone(), node);
+            }
+        }
+    }
+    Ok(target)
+}
+
+/// Returns why the cluster would reject operations of `plan`. Each error names its path.
+pub(super) fn rejections(loader: &Loader, plan: &Plan) -> Vec<Error> {
+    let check = |operation: &BulkOperation| match operation {
+        BulkOperation::Put { node, .. } => loader.check(node),
+        other => loader.check_access(other.path()),
+    };
+    plan.operations.iter().filter_map(|operation| check(operation).err()).collect()
+}
+
+/// Lists the nodes that cannot be copied, and fails if there are any.
+pub(super) fn refuse(output: &Output, problems: &[Error], hint: &str) -> Outcome {
+    let Some(first) = problems.first() else { return Ok(()) };
+    let details: Vec<String> = problems.iter().map(|problem| problem.detail.clone()).collect();
+    report::list(output, "these nodes cannot be copied", &details);
+    let detail = format!("cannot copy {}", first.detail);
+    Err(Failure::from_cluster(&Error::new(first.kind, detail), "").with_hint(hint))
+}
+
+/// Applies the operations of `plan`. Returns whether the cluster skipped any, because the tree had changed.
+pub(super) async fn apply(loader: &mut Loader, plan: Plan, progress: &mut Progress<'_>) -> Outcome<bool> {
+    progress.begin(&format!("writing {} nodes", plan.operations.len()));
+    for operation in plan.operations {
+        loader.push(operation).await?;
+        progress.bar.inc(1);
+    }
+    loader.flush().await?;
+    progress.copied.count(&plan.changes);
+    Ok(!loader.take_skipped().is_empty())
+}
+
+/// Builds the report of a finished copy from the `plan` that compares the trees.
+pub(super) fn comparison(planner: Planner<'_>, plan: &Plan, progress: &Progress<'_>) -> Report {
+    let top = &planner.scope.top;
+    let paths: Vec<&String> =
+        planner.source.keys().filter(|path| is_user_path(path) && is_within(path, top)).collect();
+    // A restore is expected to raise the versions of the nodes that it changes. An import is not.
+    let is_import = matches!(planner.origin, Origin::ZooKeeper(_));
+    let differing = plan.differing();
+    Report {
+        path: top.clone(),
+        nodes: paths.len() as u64,
+        copied: *progress.copied,
+        digest_source: digest(planner.source, &paths, is_import),
+        digest_target: digest(planner.target, &paths, is_import),
+        equal: differing.is_empty() && (plan.raised.is_empty() || !is_import),
+        differing,
+        with_metadata: true,
+        raised: plan.raised.len() as u64,
+    }
+}
+
+/// Hashes the data and ACLs of the nodes at `paths`, and optionally their own zxids, times and versions.
+fn digest(nodes: &Nodes, paths: &[&String], with_stats: bool) -> String {
+    let mut digest = Xxh3::new();
+    let mut put = |bytes: &[u8]| {
+        digest.update(&(bytes.len() as u64).to_be_bytes());
+        digest.update(bytes);
+    };
+    for node in paths.iter().filter_map(|path| nodes.get(*path)) {
+        put(node.path.as_bytes());
+        put(node.data.as_deref().unwrap_or_default());
+        for entry in &node.acl {
+            put(&[entry.permissions.0]);
+            put(entry.scheme.as_bytes());
+            put(entry.id.as_bytes());
+        }
+        if with_stats {
+            put([node.czxid.0, node.mzxid.0].map(u64::to_be_bytes).as_flattened());
+            let others = [node.ctime.0, node.mtime.0, node.version.into(), node.aversion.into()];
+            put(others.map(i64::to_be_bytes).as_flattened());
+        }
+    }
+    format!("{:032x}", digest.digest128())
+}

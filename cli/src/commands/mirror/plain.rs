@@ -1,0 +1,108 @@
+//! Copies data and ACLs with ordinary writes. Exports work this way, and so do imports and restores when an
+//! [exact](super::exact) copy is not possible.
+
+use quorate_core::cluster_version::{ClusterVersion, NEWEST_VERSION};
+
+use super::exact::{self, Unsupported};
+use super::preflight::Preflight;
+use super::report::{self, Report};
+use super::scope::parent;
+use super::tree_handle::TreeHandle;
+use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, compare, copy, follow};
+use crate::failure::Outcome;
+
+/// What ordinary writes cannot preserve.
+const LOST: &str = "only data and ACLs are copied. Versions, sequence counters, zxids and times start again, containers \
+                    and TTL nodes become persistent, and ephemeral nodes and quotas are left out. Programs that rely on \
+                    versions, sequential names or fencing tokens can lose data";
+
+/// Copies the tree, follows changes if requested, and compares the result. `reason` is why a copy into a cluster
+/// is not exact, and `None` for an export.
+pub(super) async fn run(
+    (source, target): (&TreeHandle, &TreeHandle),
+    reason: Option<Unsupported>,
+    options: &CopyOptions,
+    progress: &mut Progress<'_>,
+) -> Outcome {
+    let (path, delete, output, bar) = (options.path.as_str(), options.delete, progress.output, progress.bar);
+    output.warn(&match reason {
+        Some(reason) => format!("{reason}; {LOST}"),
+        None => format!("ZooKeeper's protocol cannot set metadata, so {LOST}"),
+    });
+    // Set the watch before reading, so that no change is missed.
+    let changes = if options.follow { Some(source.changes(path).await?) } else { None };
+    progress.begin("checking");
+    let preflight = Preflight::read(source, target, options).await?;
+    if let Some(client) = target.session() {
+        let is_old = reason == Some(Unsupported::ClusterVersion);
+        let rejections =
+            preflight.rejections(&client, if is_old { ClusterVersion(2) } else { NEWEST_VERSION }).await?;
+        let hint = "nothing was written; an admin of a cluster at version 3 can copy nodes with any ACL";
+        bar.suspend(|| exact::refuse(&output, &rejections, hint))?;
+    }
+    let is_numbered = |path: &&String| path.bytes().rev().take_while(u8::is_ascii_digit).count() >= 10;
+    let mut queues: Vec<String> =
+        preflight.source.keys().filter(is_numbered).map(|path| parent(path).into()).collect();
+    queues.sort();
+    queues.dedup();
+    bar.suspend(|| {
+        report::list(
+            &output,
+            "new sequential children of these nodes may collide with the copied ones",
+            &queues,
+        )
+    });
+    if options.dry_run {
+        return report::dry_run(&output, path, &preflight.changes);
+    }
+    drop(preflight);
+
+    progress.begin("copying");
+    let copied = async {
+        copy::ensure_parents(source, target, path).await?;
+        copy::tree(source, target, path, delete, progress.copied, bar).await
+    };
+    if let Err(failure) = copied.await {
+        bar.finish_and_clear();
+        output.warn(&format!("the copy stopped halfway and is incomplete: {}", progress.copied.summary()));
+        return Err(failure);
+    }
+    if let Some(mut changes) = changes {
+        let stopped = progress.start_following();
+        follow::run(
+            source,
+            target,
+            (path, delete),
+            async || changes.changed().await,
+            stopped,
+            progress.copied,
+            bar,
+        )
+        .await?;
+    }
+    progress.begin("comparing");
+    let mut comparison = compare::compare(source, target, path).await?;
+    for _ in 0..REPAIR_ROUNDS_MAX {
+        if comparison.is_equal(delete) {
+            break;
+        }
+        for path in comparison.differing(delete) {
+            copy::node(source, target, &path, delete, progress.copied).await?;
+        }
+        comparison = compare::compare(source, target, path).await?;
+    }
+    bar.finish_and_clear();
+    let report = Report {
+        path: path.to_owned(),
+        nodes: comparison.nodes(),
+        copied: *progress.copied,
+        digest_source: comparison.digest_source(),
+        digest_target: comparison.digest_target(delete),
+        equal: comparison.is_equal(delete),
+        differing: comparison.differing(delete),
+        ..Report::default()
+    };
+    let kept =
+        if delete { "; ephemeral nodes in the target and their parents are never deleted" } else { "" };
+    report.finish(&output, &format!("stop all writes to the source, then run the command again{kept}"))
+}

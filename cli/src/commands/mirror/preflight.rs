@@ -1,0 +1,157 @@
+//! Works out what a copy with ordinary writes would change, and whether the caller may make every change. A copy
+//! runs this first, so that it does not stop halfway at a node that it may not write.
+
+use std::collections::BTreeMap;
+
+use quorate::{Client, Identity, Permissions};
+use quorate_core::acl;
+use quorate_core::cluster_version::ClusterVersion;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::roles;
+
+use super::CopyOptions;
+use super::compare::read_tree;
+use super::report::{Action, Change};
+use super::scope::{ancestors, parent};
+use super::tree_handle::{Node, TreeHandle};
+use crate::failure::{Failure, Outcome};
+
+/// The number of writes that one transaction probes.
+const PROBES_MAX: usize = 200;
+
+/// The persistent nodes of both trees, by path, and the changes that make the target a copy.
+#[derive(Debug)]
+pub(super) struct Preflight {
+    pub source: BTreeMap<String, Node>,
+    target: BTreeMap<String, Node>,
+    pub changes: Vec<Change>,
+}
+
+impl Preflight {
+    /// Reads both trees.
+    pub async fn read(from: &TreeHandle, to: &TreeHandle, options: &CopyOptions) -> Outcome<Preflight> {
+        let top = options.path.as_str();
+        let (mut source, mut target) = (BTreeMap::new(), BTreeMap::new());
+        tokio::try_join!(
+            read_tree(from, top, true, |path, node| drop(source.insert(path, node))),
+            read_tree(to, top, false, |path, node| drop(target.insert(path, node))),
+        )?;
+        let deleted = target.keys().filter(|path| options.delete && !source.contains_key(*path));
+        let mut changes: Vec<Change> =
+            deleted.map(|path| Change { action: Action::Delete, path: path.clone() }).collect();
+        if !target.contains_key(top) && source.contains_key(top) {
+            for path in ancestors(top).collect::<Vec<_>>().into_iter().rev().chain(["/"]) {
+                match to.read(path).await {
+                    Ok(Some(node)) => drop(target.insert(path.to_owned(), node)),
+                    Ok(None) => {
+                        source.extend(from.read_unmasked(path).await?.map(|node| (path.to_owned(), node)));
+                        continue;
+                    }
+                    // The caller may be allowed to create children without being allowed to read the ACL.
+                    Err(failure) if failure.is(ErrorKind::NoAuth) => {}
+                    Err(failure) => return Err(failure),
+                }
+                break;
+            }
+        }
+        changes.extend(source.iter().filter_map(|(path, node)| {
+            let action = match target.get(path) {
+                None => Action::Create,
+                Some(live) if (&live.data, &live.acl) != (&node.data, &node.acl) => Action::Change,
+                Some(_) => return None,
+            };
+            Some(Change { action, path: path.clone() })
+        }));
+        Ok(Preflight { source, target, changes })
+    }
+
+    /// Returns why the cluster behind `client` would reject changes. Each error names its path.
+    pub async fn rejections(&self, client: &Client, cluster_version: ClusterVersion) -> Outcome<Vec<Error>> {
+        let identities = client.identities().await.map_err(|error| Failure::from_client(&error, ""))?;
+        let rejected =
+            self.changes.iter().filter_map(|change| self.check(change, &identities, cluster_version).err());
+        let rejected: Vec<Error> = rejected.collect();
+        // The roles are not readable for most callers, so only the cluster can evaluate them.
+        let has_roles = !matches!(client.exists(roles::ROOT).await, Ok(None));
+        if rejected.is_empty() && has_roles { self.probe(client).await } else { Ok(rejected) }
+    }
+
+    /// Evaluates the ACLs that will be in force when the copy makes `change`.
+    fn check(
+        &self,
+        change: &Change,
+        identities: &[Identity],
+        cluster_version: ClusterVersion,
+    ) -> Result<(), Error> {
+        let path = &change.path;
+        let require = |node: Option<&Node>, permission, to: &str| match node {
+            Some(node) if !acl::permits(&node.acl, permission, identities) => {
+                Err(Error::new(ErrorKind::NoAuth, format!("{path}: the ACL does not let this caller {to}")))
+            }
+            _ => Ok(()),
+        };
+        // A parent gets its ACL before its children are written.
+        let above = self.source.get(parent(path)).or_else(|| self.target.get(parent(path)));
+        let (Some(node), live) = (self.source.get(path), self.target.get(path)) else {
+            return require(above, Permissions::DELETE, "delete the node");
+        };
+        if let Err(error) = acl::resolve(&node.acl, &[], cluster_version) {
+            return Err(Error::new(error.kind, format!("{path}: unsupported {}", error.detail)));
+        }
+        if live.is_none() {
+            require(above, Permissions::CREATE, "create the node")?;
+        }
+        require(live.filter(|live| live.data != node.data), Permissions::WRITE, "set the data")?;
+        require(live.filter(|live| live.acl != node.acl), Permissions::ADMIN, "set the ACL")?;
+        require(Some(node), Permissions::READ, "read the copy")?;
+        let has_digest = node.acl.iter().any(|entry| entry.scheme == "digest");
+        require(has_digest.then_some(node), Permissions::ADMIN, "read the copy's ACL")
+    }
+
+    /// Sends the changes that do not depend on one another in transactions that are certain to fail at their
+    /// last operation. Returns the first permission error of each.
+    async fn probe(&self, client: &Client) -> Outcome<Vec<Error>> {
+        let is_independent = |Change { action, path }: &&Change| {
+            let is_parent_kept = || {
+                self.source
+                    .get(parent(path))
+                    .is_none_or(|node| self.target.get(parent(path)).is_some_and(|live| live.acl == node.acl))
+            };
+            match action {
+                Action::Create => is_parent_kept(),
+                Action::Change => {
+                    self.source.get(path).map(|node| &node.data)
+                        != self.target.get(path).map(|node| &node.data)
+                }
+                Action::Delete => {
+                    is_parent_kept() && self.target.get(path).is_some_and(|node| node.children.is_empty())
+                }
+            }
+        };
+        let independent: Vec<&Change> = self.changes.iter().filter(is_independent).collect();
+        let mut rejected = Vec::new();
+        for changes in independent.chunks(PROBES_MAX) {
+            let probes =
+                changes.iter().fold(client.transaction(), |probes, Change { action, path }| match action {
+                    Action::Create => probes.create(path, ""),
+                    Action::Change => probes.set(path, ""),
+                    Action::Delete => probes.delete(path),
+                });
+            // The root always exists, so the transaction never commits.
+            match probes.guard_absent("/").send().await {
+                Err(quorate::Error::Refused { error, .. }) => {
+                    let denied = error.operation.and_then(|index| changes.get(index as usize));
+                    rejected.extend(denied.filter(|_| error.kind == ErrorKind::NoAuth).map(|change| {
+                        Error::new(
+                            ErrorKind::NoAuth,
+                            format!("{}: no role lets this caller write the node", change.path),
+                        )
+                    }));
+                }
+                Err(error) => return Err(Failure::from_client(&error, "")),
+                Ok(_) => {}
+            }
+        }
+        Ok(rejected)
+    }
+}

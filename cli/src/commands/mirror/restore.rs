@@ -1,0 +1,112 @@
+//! Restores a subtree exactly: with its Stats, sequence counters, kinds and ACLs.
+
+use quorate_core::bulk::{NodeImage, later, next_version, sequence_of};
+use quorate_core::id::Zxid;
+use quorate_core::state::State;
+use quorate_core::znode::Stat;
+
+use super::exact::{self, Target};
+use super::plan::{Nodes, Origin, Planner};
+use super::report::{self, Action};
+use super::scope::{Scope, ancestors};
+use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX};
+use crate::bulk::Loader;
+use crate::failure::Outcome;
+
+/// Writes the subtree at `options.path` from the restored `state` into the cluster, and compares the result.
+pub(super) async fn run(
+    mut loader: Loader,
+    state: State,
+    options: &CopyOptions,
+    progress: &mut Progress<'_>,
+) -> Outcome {
+    let (scope, output) = (Scope::subtree(&options.path), progress.output);
+    let (ephemerals, persistent): (Vec<_>, Vec<_>) = state
+        .scan(&scope.top, None)
+        .filter(|node| scope.contains(&node.path))
+        .partition(|node| node.kind.is_ephemeral());
+    progress.copied.ephemerals = ephemerals.len() as u64;
+    let mut source: Nodes = persistent.into_iter().map(|node| (node.path.clone(), node)).collect();
+    let above: Vec<NodeImage> = ancestors(&scope.top).filter_map(|path| state.node_image(path)).collect();
+    let restore_point = state.zxid();
+    drop(state);
+
+    // The deletions are read after the target, so that they cover every node that the target lacks.
+    let mut target = exact::read_target(&mut loader, &scope, progress).await?;
+    let outermost = target.missing.first().map_or(&scope.top, |(ancestor, _)| ancestor);
+    let (deletions, has_forgotten) = loader.deletions(outermost, restore_point).await?;
+    let is_missing = |node: &NodeImage| target.missing.iter().any(|(ancestor, _)| *ancestor == node.path);
+    source.extend(above.into_iter().filter(is_missing).map(|node| (node.path.clone(), node)));
+    for deletion in deletions.into_iter().rev() {
+        if let (Some(node), Some(stat)) = (source.get_mut(&deletion.path), deletion.stat) {
+            raise_above(node, &stat.into(), Zxid(deletion.zxid));
+        }
+    }
+
+    for round in 0..REPAIR_ROUNDS_MAX {
+        let plan = planner(&scope, options, &source, &target).plan().await;
+        exact::refuse(
+            &output,
+            &exact::rejections(&loader, &plan),
+            "raise the limit, or run this as an admin",
+        )?;
+        if round == 0 {
+            report::list(
+                &output,
+                "ephemeral nodes in the cluster keep these nodes from being restored",
+                &plan.blocked,
+            );
+            if has_forgotten && plan.changes.iter().any(|change| change.action == Action::Create) {
+                output.warn(
+                    "the cluster no longer has all changes since the restore point: deleted nodes get the versions \
+                     and sequence counters of that point, even if those rose before the deletion",
+                );
+            }
+        }
+        if options.dry_run {
+            return report::dry_run(&output, &scope.top, &plan.changes);
+        }
+        let has_skipped = exact::apply(&mut loader, plan, progress).await?;
+        source.retain(|path, _| scope.contains(path));
+        target = exact::read_target(&mut loader, &scope, progress).await?;
+        // Do not undo what clients have done to the restored nodes, such as taking items from a queue.
+        if !has_skipped {
+            break;
+        }
+    }
+    let planner = planner(&scope, options, &source, &target);
+    let report = exact::comparison(planner, &planner.plan().await, progress);
+    progress.bar.finish_and_clear();
+    report.finish(
+        &output,
+        "clients have changed the subtree since, or own ephemeral nodes in it, which are never replaced",
+    )
+}
+
+fn planner<'a>(
+    scope: &'a Scope,
+    options: &CopyOptions,
+    source: &'a Nodes,
+    target: &'a Target,
+) -> Planner<'a> {
+    Planner { scope, origin: Origin::Backup, delete: options.delete, source, target: &target.nodes }
+}
+
+/// Raises the versions and counters of `node` beyond those of a later state of it, which had the Stat `last` when
+/// the transaction `deleted` removed it. A node that was deleted unchanged stays as it is.
+fn raise_above(node: &mut NodeImage, last: &Stat, deleted: Zxid) {
+    if last.mzxid > node.mzxid {
+        (node.mzxid, node.mtime) = (deleted, last.mtime);
+        node.version = later(node.version, next_version(last.version));
+    }
+    if later(last.aversion, node.aversion) != node.aversion {
+        node.aversion = next_version(last.aversion);
+    }
+    if later(sequence_of(last), node.sequence) != node.sequence {
+        (node.sequence, node.pzxid) = (sequence_of(last), last.pzxid.max(node.pzxid));
+    }
+    if last.czxid > node.czxid {
+        (node.czxid, node.ctime) = (last.czxid, last.ctime);
+        node.pzxid = node.pzxid.max(last.pzxid);
+    }
+}

@@ -1,0 +1,52 @@
+//! Which nodes an exact copy covers: one subtree without `/zookeeper`, and possibly the subtree's quotas.
+
+use quorate_core::path::{self, is_within};
+use quorate_core::tenants::QUOTA_ROOT;
+
+use super::copy::is_user_path;
+
+/// The nodes that an exact copy covers.
+#[derive(Clone, Debug)]
+pub(super) struct Scope {
+    /// The root of the subtree.
+    pub top: String,
+    /// The root of the quota nodes that are covered too.
+    quotas: Option<String>,
+}
+
+impl Scope {
+    /// Covers the subtree at `top`. Quota nodes are covered only if `top` is one.
+    pub fn subtree(top: &str) -> Scope {
+        Scope { top: top.to_owned(), quotas: is_within(top, QUOTA_ROOT).then(|| top.to_owned()) }
+    }
+
+    /// Covers the subtree at `top`, and the quotas of all nodes in it.
+    pub fn with_quotas(top: &str) -> Scope {
+        let own = Scope::subtree(top);
+        Scope { quotas: own.quotas.or(Some(format!("{QUOTA_ROOT}{}", top.trim_end_matches('/')))), ..own }
+    }
+
+    /// Returns whether the node at `path` is covered.
+    pub fn contains(&self, path: &str) -> bool {
+        match is_user_path(path) {
+            true => is_within(path, &self.top),
+            false => path != QUOTA_ROOT && self.quotas.as_ref().is_some_and(|quotas| is_within(path, quotas)),
+        }
+    }
+
+    /// Returns the nodes from which a traversal reaches all covered nodes.
+    pub fn roots(&self) -> Vec<&str> {
+        let quotas = self.quotas.as_deref().filter(|quotas| *quotas != self.top);
+        std::iter::once(self.top.as_str()).chain(quotas).collect()
+    }
+}
+
+/// Returns the ancestors of `path` that a cluster may lack, outermost first.
+pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
+    path.match_indices('/').skip(1).map(|(index, _)| &path[..index]).filter(|path| !path::is_reserved(path))
+}
+
+/// Returns the path of a node's parent. The root is its own parent.
+pub(super) fn parent(path: &str) -> &str {
+    path.rfind('/').map_or("/", |slash| &path[..slash.max(1)])
+}

@@ -1,0 +1,128 @@
+//! Reads nodes with their metadata from a ZooKeeper ensemble, as far as the client protocol shows it.
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use indicatif::ProgressBar;
+use quorate_core::bulk::NodeImage;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::path;
+
+use super::copy::is_user_path;
+use super::plan::Nodes;
+use super::scope::Scope;
+use super::tree_handle::{MASKED, is_masked, zookeeper_failure};
+use crate::failure::Outcome;
+use crate::zookeeper::{self, Client};
+
+/// The maximum number of nodes that are read concurrently.
+const CONCURRENCY: usize = 256;
+
+/// The subtree in which ClickHouse Keeper announces its protocol extensions. ClickHouse would use them if it
+/// found the subtree in a cluster.
+pub(super) const KEEPER_ROOT: &str = "/keeper";
+
+/// The nodes that were read from an ensemble.
+#[derive(Debug, Default)]
+pub(super) struct Source {
+    /// The persistent nodes.
+    pub nodes: Nodes,
+    /// The paths of the ephemeral nodes.
+    pub ephemerals: Vec<String>,
+    /// Why some nodes could not be read completely. Each error names its path.
+    pub problems: Vec<Error>,
+    /// The paths of the quota nodes that the caller may not read.
+    pub hidden_quotas: Vec<String>,
+    /// Whether the source is a ClickHouse Keeper, whose [`KEEPER_ROOT`] was left out.
+    pub is_keeper: bool,
+}
+
+/// What reading one path found.
+enum Found {
+    Nothing,
+    Ephemeral,
+    Unreadable,
+    /// A persistent node, with the names of its children if they were requested.
+    Node(NodeImage, Vec<String>),
+}
+
+impl Source {
+    /// Reads all nodes in `scope`.
+    pub async fn read_tree(client: &Client, scope: &Scope, bar: &ProgressBar) -> Outcome<Source> {
+        let mut source = Source::default();
+        source.read(client, scope.roots().into_iter().map(Into::into).collect(), Some(scope), bar).await?;
+        Ok(source)
+    }
+
+    /// Reads the nodes at `paths`, without their children.
+    pub async fn read_nodes(&mut self, client: &Client, paths: Vec<String>) -> Outcome {
+        self.read(client, paths, None, &ProgressBar::hidden()).await
+    }
+
+    async fn read(
+        &mut self,
+        client: &Client,
+        mut waiting: Vec<String>,
+        scope: Option<&Scope>,
+        bar: &ProgressBar,
+    ) -> Outcome {
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            while in_flight.len() < CONCURRENCY
+                && let Some(path) = waiting.pop()
+            {
+                in_flight.push(async move { (read_node(client, &path, scope.is_some()).await, path) });
+            }
+            let Some((found, path)) = in_flight.next().await else { break };
+            bar.inc(1);
+            let mut problem =
+                |reason| self.problems.push(Error::new(ErrorKind::NoAuth, format!("{path}: {reason}")));
+            match found.map_err(|error| zookeeper_failure(&error, &path))? {
+                Found::Nothing => {}
+                Found::Ephemeral => self.ephemerals.push(path),
+                Found::Unreadable if !is_user_path(&path) => self.hidden_quotas.push(path),
+                Found::Unreadable => problem("ZooKeeper does not let this caller read the node"),
+                Found::Node(_, children)
+                    if path == KEEPER_ROOT && children.iter().any(|name| is_keepers(name)) =>
+                {
+                    self.is_keeper = true;
+                }
+                Found::Node(node, children) => {
+                    if node.acl.iter().any(is_masked) {
+                        problem(MASKED);
+                    }
+                    let is_covered = |path: &String| scope.is_none_or(|scope| scope.contains(path));
+                    waiting.extend(children.iter().map(|name| path::join(&path, name)).filter(is_covered));
+                    if is_covered(&path) {
+                        self.nodes.insert(path, node);
+                    }
+                }
+            }
+        }
+        self.ephemerals.sort();
+        self.problems.sort_by(|first, second| first.detail.cmp(&second.detail));
+        Ok(())
+    }
+}
+
+fn is_keepers(name: &str) -> bool {
+    matches!(name, "feature_flags" | "api_version")
+}
+
+async fn read_node(client: &Client, path: &str, with_children: bool) -> Result<Found, zookeeper::Error> {
+    let read = async {
+        let ((data, mut stat), (acl, acl_stat)) = tokio::try_join!(client.data(path), client.acl(path))?;
+        if stat.ephemeral_owner.0 != 0 {
+            return Ok(Found::Ephemeral);
+        }
+        // The ACL may have been set between the two reads.
+        stat.aversion = acl_stat.aversion;
+        let children =
+            if with_children && stat.num_children > 0 { client.children(path).await? } else { Vec::new() };
+        Ok(Found::Node(NodeImage::from_stat(path.to_owned(), data, acl, &stat), children))
+    };
+    match read.await {
+        Err(zookeeper::Error::Rejected(ErrorKind::NoNode)) => Ok(Found::Nothing),
+        Err(zookeeper::Error::Rejected(ErrorKind::NoAuth)) => Ok(Found::Unreadable),
+        found => found,
+    }
+}

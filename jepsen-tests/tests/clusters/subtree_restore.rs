@@ -1,0 +1,125 @@
+//! `quorate backup restore --subtree` into a running cluster, with and without the right to make bulk writes.
+
+use jepsen_tests::cluster::{Cluster, Options};
+use jepsen_tests::run_local;
+use jepsen_tests::scenarios::Failure;
+use quorate::{AclEntry, Client, CreateMode, ErrorKind};
+use quorate_proto::v1;
+
+use crate::import::{bulk_client, foreign_acl, printed, quorate};
+
+/// Runs `quorate`, which must succeed, and returns what it has printed.
+fn succeed(cluster: &Cluster, arguments: &[&str]) -> Result<String, Failure> {
+    let output = quorate(cluster, arguments)?;
+    assert!(output.status.success(), "{arguments:?}: {}", printed(&output));
+    Ok(printed(&output))
+}
+
+/// Reads a subtree with all its metadata.
+async fn images(cluster: &Cluster, path: &str) -> Vec<v1::NodeImage> {
+    let request = v1::BulkReadRequest { path: path.into(), after: None, limit: 0 };
+    bulk_client(cluster).read(request).await.expect("the subtree is read").into_inner().nodes
+}
+
+#[test]
+fn a_restore_is_exact_and_never_lowers_a_counter() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let location = cluster.base_dir().join("backup").display().to_string();
+        let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
+        let open = AclEntry::open;
+        let enqueue = || {
+            client
+                .transaction()
+                .create_with("/app/queue/job-", "", CreateMode::PersistentSequential, open())
+                .send()
+        };
+        client.create("/app", "first").await?;
+        let kinds = client.transaction().create_with("/app/queue", "", CreateMode::Container, open());
+        kinds
+            .create_with("/app/lease", "", CreateMode::Ttl { ttl_ms: 3_600_000 }, foreign_acl())
+            .send()
+            .await?;
+        for _ in 0..3 {
+            enqueue().await?;
+        }
+        client.delete("/app/queue/job-0000000000").await?;
+        let before = images(&cluster, "/app").await;
+        succeed(&cluster, &["backup", "run", "--once", "--to", &location])?;
+        let restore = ["backup", "restore", "--from", &location, "--subtree", "/app", "--delete"];
+
+        client.delete_recursive("/app").await?;
+        let planned = succeed(&cluster, &[&restore[..], &["--dry-run"]].concat())?;
+        assert!(planned.contains("\"created\":5") && client.exists("/app").await?.is_none(), "{planned}");
+        succeed(&cluster, &restore)?;
+        assert_eq!(images(&cluster, "/app").await, before);
+
+        // Changes after the backup are undone under new versions, whether or not the nodes still exist.
+        for (version, job, is_deleted) in [(1, 3, false), (3, 4, true)] {
+            assert_eq!(client.set("/app", "second").await?.version, version);
+            enqueue().await?;
+            let job = format!("/app/queue/job-{job:010}");
+            assert!(client.exists(&job).await?.is_some(), "the counter was lowered");
+            if is_deleted {
+                client.delete_recursive("/app").await?;
+            }
+            succeed(&cluster, &restore)?;
+            let node = client.get("/app").await?;
+            assert_eq!((node.data.as_deref(), node.stat.version), (Some(&b"first"[..]), version + 1));
+            assert!(client.exists(&job).await?.is_none());
+        }
+        enqueue().await?;
+        client.get("/app/queue/job-0000000005").await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn an_unprivileged_restore_checks_permissions_first_and_says_what_it_loses() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let location = cluster.base_dir().join("backup").display().to_string();
+        let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
+        for path in ["/acl/closed/child", "/open/job-0000000007", "/role/a", "/role/b"] {
+            client.ensure_path(path).await?;
+        }
+        client.set_acl("/acl/closed", foreign_acl()).await?;
+        succeed(&cluster, &["backup", "run", "--once", "--to", &location])?;
+        let socket = format!("unix:{}", cluster.member(1).data_dir.join("admin.sock").display());
+        for command in [
+            "delete -r /acl",
+            "delete -r /open",
+            "set /role/a changed",
+            "set /role/b changed",
+            "role grant admin digest:root:secret",
+            "role grant viewer world:anyone",
+            "role allow viewer r /role/b",
+        ] {
+            let mut admin = std::process::Command::new(jepsen_tests::cluster::Binaries::find()?.quorate);
+            let output = admin.args(["--endpoints", &socket]).args(command.split(' ')).output()?;
+            assert!(output.status.success(), "{command}: {}", printed(&output));
+        }
+        let restore =
+            |path| quorate(&cluster, &["backup", "restore", "--from", &location, "--subtree", path]);
+
+        for (top, denied) in [("/acl", "/acl/closed/child: "), ("/role", "/role/b: ")] {
+            let refused = restore(top)?;
+            assert!(
+                refused.status.code() == Some(6) && printed(&refused).contains(denied),
+                "{}",
+                printed(&refused)
+            );
+        }
+        assert_eq!(client.get("/acl").await.err().map(|error| error.kind()), Some(ErrorKind::NoNode));
+        assert_eq!(client.get("/role/a").await?.data.as_deref(), Some(&b"changed"[..]));
+
+        let restored = restore("/open")?;
+        let text = printed(&restored);
+        assert!(
+            restored.status.success() && text.contains("role admin") && text.contains("sequence counters"),
+            "{text}"
+        );
+        client.get("/open/job-0000000007").await?;
+        Ok(())
+    })
+}
