@@ -177,8 +177,13 @@ fn last_leader<'a>(
     Ok(files)
 }
 
-/// Fails if the files lack a transaction or an epoch that the observer has seen.
+/// Fails if the files lack a transaction or an epoch that the observer has seen, or if the observer's list of
+/// servers is outdated.
 fn check_complete(files: &ServerFiles, replica: &Replica, record: &Record) -> Result<(), Error> {
+    if replica.reconfigured > record.seen {
+        let error = Error::conflict("the ensemble's servers changed after the observer last saw it");
+        return Err(error.with_hint("run `quorate migrate abort`, then import the last leader's files"));
+    }
     let (last, seen, epoch) = (replica.zxid, record.seen, files.current_epoch()?);
     let problem = if is_transaction(seen) && last < seen {
         format!("the logs end at zxid {last:#x}, but the ensemble has committed {seen:#x}")

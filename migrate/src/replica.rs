@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::transaction::Transaction;
+use crate::transaction::{Change, Transaction};
 use crate::tree::Tree;
 
 /// Returns the epoch of a ZooKeeper zxid.
@@ -46,6 +46,8 @@ pub struct Replica {
     /// it has been applied.
     pub consistent_from: u64,
     pub digest_check: DigestCheck,
+    /// The last applied transaction that changed the ensemble's servers, or 0.
+    pub reconfigured: u64,
     /// The digest that ends a snapshot file.
     snapshot_digest: Option<Position>,
 }
@@ -58,7 +60,7 @@ impl Replica {
             Some(at) if at.zxid == zxid => DigestCheck::Mismatch,
             _ => DigestCheck::Absent,
         };
-        Replica { tree, zxid, consistent_from, digest_check, snapshot_digest }
+        Replica { tree, zxid, consistent_from, digest_check, reconfigured: 0, snapshot_digest }
     }
 
     pub fn position(&self) -> Position {
@@ -82,6 +84,9 @@ impl Replica {
             )));
         }
         for change in changes {
+            if matches!(&change, Change::SetData { path, .. } if path == "/zookeeper/config") {
+                self.reconfigured = zxid;
+            }
             self.tree.apply(change, zxid, time);
         }
         self.zxid = zxid;

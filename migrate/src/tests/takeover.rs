@@ -85,6 +85,23 @@ fn put_packet(out: &mut BytesMut, code: i32, zxid: u64, data: &[u8]) {
     out.put_i32(-1);
 }
 
+/// Appends the transaction of a `reconfig` to the fixture's last log.
+fn append_reconfig(log: &mut [u8]) {
+    let mut body = BytesMut::zeroed(12);
+    body.put_u64(0x3c);
+    body.put_i64(0);
+    body.put_i32(16);
+    put_string(&mut body, "/zookeeper/config");
+    put_string(&mut body, "server.4=zk4:2888:3888:participant");
+    body.put_i32(-1);
+    let mut record = BytesMut::new();
+    record.put_u64(adler2::adler32_slice(&body).into());
+    put_buffer(&mut record, Some(&body));
+    record.put_u8(b'B');
+    let start = bodies(log).last().expect("a transaction").end + 1;
+    log[start..start + record.len()].copy_from_slice(&record);
+}
+
 /// Closes the leader's connection without a reset, which could discard what the observer has not read.
 fn disconnect(mut stream: TcpStream) {
     stream.shutdown(Shutdown::Write).expect("an open connection");
@@ -169,6 +186,9 @@ async fn a_cutover_adds_what_the_observer_missed_from_the_last_leaders_files() {
             foreign.write(name, Fixture::copy("3.9-gz").read(name));
         }
         check_refused(&cluster, &[&foreign], CONFIRMED, "not from the ensemble").await;
+        let reconfigured = retired(1);
+        reconfigured.edit("log.34", |log| append_reconfig(log));
+        check_refused(&cluster, &[&reconfigured], CONFIRMED, "servers changed").await;
 
         let mut connection = cluster.connect();
         try_cutover(&mut connection, &[&leader], CONFIRMED).await.expect("the cutover succeeds");
