@@ -3,12 +3,14 @@ ARG BUILD_BASE=rust:1.95.0-bookworm
 ARG RUN_BASE=debian:bookworm-slim
 
 FROM ${BUILD_BASE} AS build
+RUN apt-get update && apt-get install --yes --no-install-recommends libkrb5-dev libclang-dev
 WORKDIR /source
 COPY . .
-RUN cargo build --release --locked \
+RUN cargo build --release --locked --features quorate-server/kerberos \
  && strip --strip-unneeded target/release/quorated target/release/quorate
 
 FROM ${RUN_BASE}
+RUN apt-get update && apt-get install --yes --no-install-recommends libgssapi-krb5-2 && rm -rf /var/lib/apt/lists/*
 # The user is numeric because Kubernetes cannot verify runAsNonRoot for a name, and fixed because volumes store file ownership.
 # Any other user with write access to the volume also works.
 RUN groupadd --system --gid 999 quorate \

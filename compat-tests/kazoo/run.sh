@@ -21,9 +21,8 @@ export QUORATE_KAZOO_LOG="$work/members.log"
 python3 -m venv "$work/venv"
 # pyOpenSSL is pinned to the last release that has the API with which the suite creates its certificates.
 "$work/venv/bin/pip" install --quiet kazoo==2.11.0 pyOpenSSL==24.2.1 pyjks==20.0.0 pytest==8.4.2 pytest-timeout==2.4.0 \
-  mock==5.2.0 objgraph==3.6.2 eventlet gevent
+  mock==5.2.0 objgraph==3.6.2 pure-sasl==0.6.2 eventlet gevent
 
-export QUORATE_KAZOO_PYTHON="$work/venv/bin/python"
 export PATH="$here:$PATH" ZOOKEEPER_VERSION=3.9.5 ZOOKEEPER_PATH="$work"
 cd "$("$work/venv/bin/python" -c 'import kazoo, os; print(os.path.dirname(os.path.dirname(kazoo.__file__)))')"
 extra_args=()

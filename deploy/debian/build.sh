@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds target/debian/quorate_VERSION_ARCH.deb. Requires dpkg-deb and help2man.
+# Builds target/debian/quorate_VERSION_ARCH.deb. Requires dpkg-deb, help2man, libkrb5-dev and libclang-dev.
 #
 # PROGRAMS=dir      package quorated and quorate from this directory instead of building them with the `release` profile
 set -euo pipefail
@@ -7,7 +7,7 @@ here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
 if [[ -z ${PROGRAMS:-} ]]; then
-  (cd "$root" && cargo build --locked --release)
+  (cd "$root" && cargo build --locked --release --features quorate-server/kerberos)
   PROGRAMS=$target/release
 fi
 version=$("$PROGRAMS/quorated" --version | cut -d' ' -f2)
@@ -42,6 +42,7 @@ printf 'quorate (%s) stable; urgency=medium\n\n  * See CHANGELOG.md in the sourc
 put 644 "$work/changelog.gz" usr/share/doc/quorate/changelog.gz
 
 libc=$(objdump --private-headers "$PROGRAMS/quorated" | grep --only-matching 'GLIBC_[0-9.]*' | sort --version-sort | tail -1)
+kerberos=$(objdump --private-headers "$PROGRAMS/quorated" | sed --quiet 's/.*NEEDED *libgssapi_krb5.*/, libgssapi-krb5-2/p')
 mkdir "$package/DEBIAN"
 cat >"$package/DEBIAN/control" <<CONTROL
 Package: quorate
@@ -49,7 +50,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: The Quorate project <maintainers@quorate.invalid>
 Installed-Size: $(du --summarize --apparent-size --block-size=1024 "$package" | cut -f1)
-Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1, systemd | systemd-standalone-sysusers
+Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1$kerberos, systemd | systemd-standalone-sysusers
 Section: net
 Priority: optional
 Description: coordination service with locks, watches and a service registry

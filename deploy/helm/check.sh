@@ -11,7 +11,7 @@ trap 'rm -rf "$work"' EXIT
 helm lint --strict quorate
 helm template quorate quorate --namespace default >"$work/plain.yaml"
 helm template other quorate --set zookeeper=true --set 'members={1,4,3}' --set storage.className=fast --set tlsSecret=certificates \
-  --set settings.http_tls=required >"$work/other.yaml"
+  --set tlsClientCa=clients-ca.pem --set settings.peer_tls=required --set settings.http_tls=required >"$work/other.yaml"
 test "$(grep --count 'join = true' "$work/other.yaml")" = 1
 
 python3 -m venv "$work/venv"

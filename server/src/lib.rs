@@ -10,6 +10,7 @@ pub mod config;
 pub mod dev;
 pub mod error;
 mod frontends;
+mod keytab;
 mod listeners;
 pub mod member;
 pub mod process;

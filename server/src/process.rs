@@ -30,6 +30,7 @@ pub fn run(
         (None, Some(path)) => zoo_cfg::read(&path, settings)?,
         (None, None) => (settings, Vec::new()),
     };
+    crate::keytab::select(&settings)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)?;
     // Enter the runtime first, because the trace exporter spawns a task on it.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use quorate_core::id::Timestamp;
+use quorate_core::text::escape;
 use quorate_proto::v1;
 use serde::Serialize;
 
@@ -219,7 +220,8 @@ async fn read(context: &mut Context) -> Outcome<LinksJson> {
             instances: status.instances,
             stale_services: status.stale_services,
             endpoint: status.endpoint,
-            problem: status.problem,
+            // The text may come from the remote cluster.
+            problem: escape(&status.problem).into_owned(),
             cluster_id: status.cluster_id,
         }
     });

@@ -16,6 +16,8 @@ settings:
 # Name of a Secret that holds ca.pem, plus member-ID.pem and member-ID-key.pem for each member, as created by `quorate tls`.
 # The settings client_tls, peer_tls and http_tls select the ports that use TLS.
 tlsSecret: ""
+# Name of the file in that Secret with the CA of clients, such as clients-ca.pem. If empty, ca.pem signs both members and clients.
+tlsClientCa: ""
 
 # Whether to accept ZooKeeper clients on port 2181.
 zookeeper: false

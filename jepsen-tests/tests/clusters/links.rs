@@ -17,7 +17,7 @@ use crate::relay::relay;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs a CLI command and returns its JSON output, or its JSON error if it fails.
-async fn run_json(cluster: &Cluster, arguments: &str) -> Result<Value, Failure> {
+pub async fn run_json(cluster: &Cluster, arguments: &str) -> Result<Value, Failure> {
     let words: Vec<&str> = ["-o", "json"].into_iter().chain(arguments.split(' ')).collect();
     let output = cluster.quorate(&words).await?;
     let printed = if output.status.success() { output.stdout } else { output.stderr };
@@ -27,7 +27,7 @@ async fn run_json(cluster: &Cluster, arguments: &str) -> Result<Value, Failure> 
 }
 
 /// Repeats a CLI command until its output satisfies the predicate.
-async fn wait(
+pub async fn wait(
     cluster: &Cluster,
     arguments: &str,
     is_expected: impl Fn(&Value) -> bool,
@@ -46,7 +46,7 @@ async fn wait(
 }
 
 /// Returns the ids of a service's instances.
-fn ids(service: &Value) -> Vec<&str> {
+pub fn ids(service: &Value) -> Vec<&str> {
     let instances = service["instances"].as_array().into_iter().flatten();
     instances.filter_map(|instance| instance["id"].as_str()).collect()
 }
@@ -74,7 +74,7 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
             assert!(link["problem"].as_str().is_some_and(|problem| problem.contains(printed)), "{link}");
             run_json(&east, &format!("link remove {name}")).await?;
         }
-        // A service that is too large to store in one znode must not block the import of other services.
+        // A service that is too large for one znode is imported whole, and follows changes.
         for number in 0..80 {
             let large = "x".repeat(16_000);
             let register = format!(
@@ -87,9 +87,14 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
             run_json(&west, &format!("service export {service} --to east")).await?;
         }
         wait(&east, "service show orders", |service| ids(service) == ["small.west"]).await?;
-        let is_reported =
-            |link: &Value| link["problem"].as_str().is_some_and(|why| why.contains("large is not imported"));
-        assert_eq!(wait(&east, "link show west", is_reported).await?["state"], "connected");
+        wait(&east, "service show large", |service| ids(service).len() == 80).await?;
+        for id in ["l-0", "l-9"] {
+            run_json(&west, &format!("service deregister large {id}")).await?;
+        }
+        wait(&east, "service show large", |service| ids(service).len() == 78).await?;
+        run_json(&west, "service export large --to east --stop").await?;
+        let has_nodes = |listed: &Value| listed.to_string().contains("west");
+        wait(&east, "ls /quorate/registry/default/large/imports", |listed| !has_nodes(listed)).await?;
 
         for (command, printed) in [
             (format!("link create west --endpoints {there} --as east"), "--replace"),

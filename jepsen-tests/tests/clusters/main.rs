@@ -19,6 +19,7 @@ mod guard;
 mod health;
 mod import;
 mod lagging_member;
+mod link_access;
 mod linked;
 mod links;
 mod long_faults;

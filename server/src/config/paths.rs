@@ -23,6 +23,7 @@ impl Settings {
             ("tls_peer_key", &self.tls_peer_key),
             ("tls_link_cas", &self.tls_link_cas),
             ("tls_crl", &self.tls_crl),
+            ("tls_store_password_file", &self.tls_store_password_file),
         ];
         paths
             .into_iter()

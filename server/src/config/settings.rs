@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use quorate_core::text::decode;
 use quorate_transport::security::cipher_suites::TlsVersion;
+use quorate_transport::security::key_store::StorePasswords;
 use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
 use serde::Deserialize;
 
@@ -97,6 +98,12 @@ pub struct Settings {
     /// Comma-separated schemes, such as sasl. A ZooKeeper client must have an identity of one of them.
     #[arg(long, env = "QUORATE_ZOOKEEPER_REQUIRED_AUTH")]
     pub zookeeper_required_auth: Option<String>,
+    /// Omit the host of a Kerberos principal from its sasl identity.
+    #[arg(long, env = "QUORATE_KERBEROS_REMOVE_HOST", num_args = 0..=1, default_missing_value = "true")]
+    pub kerberos_remove_host: Option<bool>,
+    /// Omit the realm of a Kerberos principal from its sasl identity.
+    #[arg(long, env = "QUORATE_KERBEROS_REMOVE_REALM", num_args = 0..=1, default_missing_value = "true")]
+    pub kerberos_remove_realm: Option<bool>,
     /// TLS mode for gRPC clients.
     #[arg(long, env = "QUORATE_CLIENT_TLS", value_enum)]
     pub client_tls: Option<TlsMode>,
@@ -143,6 +150,13 @@ pub struct Settings {
     /// Comma-separated IANA names of the enabled cipher suites. Default: all supported ones.
     #[arg(long, env = "QUORATE_TLS_CIPHER_SUITES")]
     pub tls_cipher_suites: Option<String>,
+    /// File with the password of the TLS files that are PKCS12 or JKS key stores.
+    #[arg(long, env = "QUORATE_TLS_STORE_PASSWORD_FILE")]
+    pub tls_store_password_file: Option<PathBuf>,
+    /// The passwords that a zoo.cfg gives for its key stores. This is not a configuration key.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub zoo_cfg_store_passwords: Option<StorePasswords>,
     /// Address to advertise to other members, if it differs from peer_listen.
     #[arg(long, env = "QUORATE_PEER_ADVERTISE")]
     pub peer_advertise: Option<String>,
@@ -282,6 +296,10 @@ impl Settings {
             tls_peer_key: self.tls_peer_key.or(base.tls_peer_key),
             tls_link_cas: self.tls_link_cas.or(base.tls_link_cas),
             tls_crl: self.tls_crl.or(base.tls_crl),
+            kerberos_remove_host: self.kerberos_remove_host.or(base.kerberos_remove_host),
+            kerberos_remove_realm: self.kerberos_remove_realm.or(base.kerberos_remove_realm),
+            tls_store_password_file: self.tls_store_password_file.or(base.tls_store_password_file),
+            zoo_cfg_store_passwords: self.zoo_cfg_store_passwords.or(base.zoo_cfg_store_passwords),
             tls_min_version: self.tls_min_version.or(base.tls_min_version),
             tls_cipher_suites: self.tls_cipher_suites.or(base.tls_cipher_suites),
             peer_advertise: self.peer_advertise.or(base.peer_advertise),

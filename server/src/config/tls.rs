@@ -2,6 +2,7 @@
 
 use quorate_transport::security::cipher_suites::CipherSuites;
 use quorate_transport::security::files::TlsFiles;
+use quorate_transport::security::key_store::StorePasswords;
 use quorate_transport::security::member_names::MemberNames;
 use quorate_transport::security::{ClientAuth, TlsMode};
 
@@ -75,6 +76,7 @@ impl Settings {
                     peer_authorities: self.tls_peer_ca.clone(),
                     link_authorities: self.tls_link_cas.clone(),
                     revocations: self.tls_crl.clone(),
+                    store_passwords: self.store_passwords()?,
                     cipher_suites: CipherSuites::select(
                         self.tls_min_version.unwrap_or_default(),
                         self.tls_cipher_suites.as_deref(),
@@ -102,6 +104,16 @@ impl Settings {
             }
         }
         Ok(tls)
+    }
+
+    fn store_passwords(&self) -> Result<StorePasswords, ConfigError> {
+        let mut passwords = self.zoo_cfg_store_passwords.clone().unwrap_or_default();
+        if let Some(path) = &self.tls_store_password_file {
+            let text = std::fs::read_to_string(path)
+                .map_err(|source| ConfigError::Unreadable { path: path.clone(), source })?;
+            passwords.default = text.lines().next().unwrap_or_default().to_owned();
+        }
+        Ok(passwords)
     }
 
     /// Rejects keys that would have no effect without another key.

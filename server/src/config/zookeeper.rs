@@ -25,11 +25,7 @@ impl Settings {
         if !FRAME_BYTES.contains(&frame_bytes) {
             return Err(invalid("zookeeper_frame_bytes", "must be between 1 KiB and 64 MiB"));
         }
-        let sasl = self.zookeeper_jaas_file.as_deref().map(|path| {
-            read_jaas(path)
-                .map_err(|reason| invalid("zookeeper_jaas_file", format!("{}: {reason}", path.display())))
-        });
-        let sasl = sasl.transpose()?.unwrap_or_default();
+        let sasl = self.sasl()?;
         let required_schemes = self.zookeeper_required_auth.as_deref().map(list).unwrap_or_default();
         if let Some(unknown) = required_schemes.iter().find(|scheme| !SCHEMES.contains(&scheme.as_str())) {
             return Err(invalid(
@@ -57,6 +53,18 @@ impl Settings {
             secure_client_port: port(&self.zookeeper_tls_listen),
             data_dir: self.data_dir.clone().unwrap_or_default(),
         })
+    }
+
+    /// Reads the SASL mechanisms from the JAAS file.
+    pub(crate) fn sasl(&self) -> Result<Mechanisms, ConfigError> {
+        let Some(path) = &self.zookeeper_jaas_file else { return Ok(Mechanisms::default()) };
+        let mut mechanisms = read_jaas(path)
+            .map_err(|reason| invalid("zookeeper_jaas_file", format!("{}: {reason}", path.display())))?;
+        if let Some(kerberos) = &mut mechanisms.kerberos {
+            kerberos.removes_host = self.kerberos_remove_host.unwrap_or(false);
+            kerberos.removes_realm = self.kerberos_remove_realm.unwrap_or(false);
+        }
+        Ok(mechanisms)
     }
 }
 

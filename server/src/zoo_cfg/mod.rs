@@ -162,7 +162,7 @@ fn parse_with(
     };
     security::convert(
         &mut file,
-        &security::Context { given, hosts, has_admin_server: !is_admin_off },
+        &security::Context { given, hosts, has_admin_server: !is_admin_off, open: &open },
         &mut settings,
     )?;
     convert_buffer_size(&mut file, given, &mut settings)?;

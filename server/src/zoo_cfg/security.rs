@@ -3,9 +3,11 @@
 //! Quorate has a gRPC port and administrative commands that ZooKeeper lacks. A restriction on ZooKeeper clients
 //! would be worthless if those stayed open, so it extends to them.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 
 use quorate_transport::security::cipher_suites::TlsVersion;
+use quorate_transport::security::key_store::StorePasswords;
 use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
 
 use super::File;
@@ -72,6 +74,8 @@ pub(super) struct Context<'a> {
     pub hosts: Vec<String>,
     /// Whether ZooKeeper's AdminServer is enabled.
     pub has_admin_server: bool,
+    /// Reads a file that the `zoo.cfg` refers to.
+    pub open: &'a dyn Fn(&Path) -> io::Result<String>,
 }
 
 /// Removes the security keys from `file`, and adds their equivalents to `settings`.
@@ -96,7 +100,7 @@ pub(super) fn convert(file: &mut File, context: &Context<'_>, settings: &mut Set
     ];
     // Without a TLS port the stores are unused. ZooKeeper accepts such a file, so they are reported as ignored.
     if has_tls_port || modes.iter().flatten().any(|mode| *mode != TlsMode::Off) {
-        convert_tls(file, given, settings)?;
+        convert_tls(file, context, settings)?;
     }
     convert_authentication(file, given, settings)?;
     if file.flag("audit.enable")? {
@@ -200,13 +204,34 @@ fn convert_peers(
     Ok(())
 }
 
-fn convert_tls(file: &mut File, given: &Settings, settings: &mut Settings) -> Result<(), String> {
-    let mut store = |name: &str| file.take(&format!("ssl.{name}.location")).map(PathBuf::from);
+/// Removes the keys of the store `name`. Returns its path, and adds its password to `passwords`.
+fn take_store(
+    file: &mut File,
+    context: &Context<'_>,
+    name: &str,
+    passwords: &mut StorePasswords,
+) -> Result<Option<PathBuf>, String> {
+    let mut take = |field: &str| file.take(&format!("ssl.{name}.{field}"));
+    // The type is detected from the contents.
+    let (path, mut password, _) = (take("location").map(PathBuf::from), take("password"), take("type"));
+    if let Some(source) = take("passwordPath") {
+        let text = (context.open)(Path::new(&source))
+            .map_err(|error| format!("ssl.{name}.passwordPath = {source:?}: {error}"))?;
+        password = Some(text.lines().next().unwrap_or_default().to_owned());
+    }
+    passwords.by_path.extend(path.clone().zip(password));
+    Ok(path)
+}
+
+fn convert_tls(file: &mut File, context: &Context<'_>, settings: &mut Settings) -> Result<(), String> {
+    let given = context.given;
+    let passwords = settings.zoo_cfg_store_passwords.insert(StorePasswords::default());
+    let mut store = |name: &str| take_store(file, context, name, passwords);
     // A key store holds the key and the certificates in one file.
-    let (key_store, peer_key_store) = (store("keyStore"), store("quorum.keyStore"));
-    settings.tls_client_ca = store("trustStore");
+    let (key_store, peer_key_store) = (store("keyStore")?, store("quorum.keyStore")?);
+    settings.tls_client_ca = store("trustStore")?;
     if given.peer_tls.or(settings.peer_tls).is_some_and(|mode| mode != TlsMode::Off) {
-        settings.tls_peer_ca = store("quorum.trustStore");
+        settings.tls_peer_ca = store("quorum.trustStore")?;
         (settings.tls_peer_certificate, settings.tls_peer_key) =
             (peer_key_store.clone(), peer_key_store.clone());
     }
@@ -242,6 +267,8 @@ fn convert_tls(file: &mut File, given: &Settings, settings: &mut Settings) -> Re
 fn convert_authentication(file: &mut File, given: &Settings, settings: &mut Settings) -> Result<(), String> {
     // A second `=` before the path tells Java to read no other JAAS file.
     settings.zookeeper_jaas_file = file.take(JAAS_FILE).map(|path| path.trim_start_matches('=').into());
+    settings.kerberos_remove_host = Some(file.flag("kerberos.removeHostFromPrincipal")?);
+    settings.kerberos_remove_realm = Some(file.flag("kerberos.removeRealmFromPrincipal")?);
     let super_digest = file.take("superDigest");
     settings.super_digest = file.take("DigestAuthenticationProvider.superDigest").or(super_digest);
     let mut supers: Vec<String> =

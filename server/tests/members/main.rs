@@ -5,6 +5,7 @@
 //! again.
 
 mod bootstrap;
+mod certificate_trust;
 mod console;
 mod console_changes;
 mod dev;
@@ -32,6 +33,8 @@ mod xds;
 mod zookeeper_decoder;
 mod zookeeper_limits;
 mod zookeeper_members;
+mod zookeeper_monitoring;
 mod zookeeper_permissions;
 mod zookeeper_protocol;
+mod zookeeper_sasl;
 mod zookeeper_tls;

@@ -41,6 +41,10 @@ fn ca() -> (CertificateAuthority, Pair) {
 
 impl Machine {
     fn new(trusted_ca: &Pair, own: &Pair) -> Machine {
+        Machine::with_peer_ca(trusted_ca, None, own)
+    }
+
+    fn with_peer_ca(trusted_ca: &Pair, peer_ca: Option<&Pair>, own: &Pair) -> Machine {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let write = |name: &str, text: &str| -> PathBuf {
             let path = directory.path().join(name);
@@ -51,6 +55,7 @@ impl Machine {
             certificate: write("own.pem", &own.certificate),
             key: write("own-key.pem", &own.key),
             authorities: Some(write("ca.pem", &trusted_ca.certificate)),
+            peer_authorities: peer_ca.map(|ca| write("peer-ca.pem", &ca.certificate)),
             client_auth: ClientAuth::Need,
             ..TlsFiles::default()
         };
@@ -207,4 +212,20 @@ async fn renewed_certificates_are_reloaded_and_invalid_ones_ignored() {
         call(&acceptor, friend.dialer(TlsMode::Required)).await.is_none(),
         "the old CA must no longer be trusted"
     );
+}
+
+#[tokio::test]
+async fn the_ca_of_clients_cannot_issue_members() {
+    let ((members, peer_ca), (clients, client_ca)) = (ca(), ca());
+    let machine = |authority: &CertificateAuthority, id| {
+        Machine::with_peer_ca(
+            &client_ca,
+            Some(&peer_ca),
+            &authority.issue(&member("prod", id), 1).expect("issued"),
+        )
+    };
+    let (first, second, impostor) = (machine(&members, 1), machine(&members, 2), machine(&clients, 3));
+    let acceptor = first.acceptor(TlsMode::Required);
+    assert!(call(&acceptor, second.dialer(TlsMode::Required)).await.is_some());
+    assert!(call(&acceptor, impostor.dialer(TlsMode::Required)).await.is_none());
 }

@@ -34,7 +34,10 @@ data:
     {{- if $.Values.tlsSecret }}
     tls_certificate = "/etc/quorate-tls/member-{{ int64 $id }}.pem"
     tls_key = "/etc/quorate-tls/member-{{ int64 $id }}-key.pem"
-    tls_client_ca = "/etc/quorate-tls/ca.pem"
+    tls_client_ca = "/etc/quorate-tls/{{ $.Values.tlsClientCa | default "ca.pem" }}"
+    {{- if and $.Values.tlsClientCa (ne ($.Values.settings.peer_tls | default "off") "off") }}
+    tls_peer_ca = "/etc/quorate-tls/ca.pem"
+    {{- end }}
     {{- end }}
     {{- range $key, $value := $.Values.settings }}
     {{ $key }} = {{ $value | toJson }}

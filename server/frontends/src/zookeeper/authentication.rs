@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use bytes::{Bytes, BytesMut};
 use quorate_core::acl::{ID_BYTES_MAX, Identity};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::text::escape;
 use quorate_proto::zookeeper::jute::put_buffer;
 use quorate_proto::zookeeper::records::{begin_frame, end_frame, put_reply_header};
 
@@ -15,6 +16,8 @@ use quorate_transport::security::socket::Caller;
 
 /// ZooKeeper's error code for a client that lacks a required identity.
 const AUTHENTICATION_REQUIRED: i32 = -124;
+/// After this many failures, only one in this many is logged.
+const LOGGED_FAILURES: u64 = 100;
 
 /// A response that is decided when its request is read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +88,7 @@ impl ZooKeeperFrontend {
         known: &mut Vec<Identity>,
         token: Bytes,
     ) -> Result<(Option<Bytes>, Vec<Identity>), String> {
-        let step = self.exchange.step(&self.settings.sasl, &self.environment, &token)?;
+        let step = self.exchange.step(&self.settings.sasl, &self.environment, &token).await?;
         if self.settings.sasl.is_empty() {
             self.record_failure(
                 known,
@@ -117,10 +120,7 @@ impl ZooKeeperFrontend {
         if count <= LOGGED_FAILURES || count.is_multiple_of(LOGGED_FAILURES) {
             let address =
                 identities.iter().find(|identity| identity.scheme == "ip").map_or("", |ip| ip.id.as_str());
-            tracing::warn!(address, count, "a ZooKeeper client did not authenticate: {reason}");
+            tracing::warn!(address, count, "a ZooKeeper client did not authenticate: {}", escape(reason));
         }
     }
 }
-
-/// After this many failures, only one in this many is logged.
-const LOGGED_FAILURES: u64 = 100;

@@ -1,4 +1,4 @@
-//! Reads and parses the PEM files of the certificate, the private key and the CAs.
+//! Reads and parses the PEM files or key stores of the certificate, the private key and the CAs.
 //!
 //! Different text encodings and line endings are accepted. Every error names the file and the remedy.
 
@@ -19,6 +19,7 @@ use rustls::{Error, InconsistentKeys};
 
 use super::ClientAuth;
 use super::cipher_suites::CipherSuites;
+use super::key_store::{KeyStore, StorePasswords};
 use super::names::Names;
 
 /// The maximum size of a file in bytes. It allows for a revocation list with about 150,000 entries.
@@ -41,6 +42,8 @@ pub struct TlsFiles {
     pub link_authorities: Option<PathBuf>,
     /// The certificate revocation lists.
     pub revocations: Option<PathBuf>,
+    /// The passwords of the files that are key stores.
+    pub store_passwords: StorePasswords,
     /// The enabled cipher suites.
     pub cipher_suites: CipherSuites,
     /// Whether clients must present a certificate.
@@ -132,20 +135,39 @@ impl TlsFiles {
         TlsFiles { certificate, key, ..self.clone() }
     }
 
-    /// Parses the certificates in the file at `path`.
-    pub(super) fn certificates(
+    /// Parses the CA certificates in the file at `path`.
+    pub(super) fn trusted_certificates(
         &self,
         path: &Path,
         contents: &Contents,
     ) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-        let text = contents.text(path);
-        let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
-        found.ok().filter(|found| !found.is_empty()).ok_or_else(|| no_pem(path, &text, CERTIFICATE))
+        match self.key_store(path, contents)? {
+            Some(store) if store.trusted.is_empty() => {
+                Err(at(path, "the key store has no trusted certificate: add the CA with keytool -importcert"))
+            }
+            Some(store) => Ok(store.trusted),
+            None => pem_certificates(path, contents),
+        }
     }
 
-    fn private_key(&self, contents: &Contents) -> Result<PrivateKeyDer<'static>, TlsError> {
-        let text = contents.text(&self.key);
-        PrivateKeyDer::from_pem_slice(&text).map_err(|_| no_pem(&self.key, &text, PRIVATE_KEY))
+    fn chain_and_key(
+        &self,
+        contents: &Contents,
+    ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
+        if let Some(store) = self.key_store(&self.certificate, contents)? {
+            let no_key =
+                || at(&self.certificate, "the key store has no private key, or its password is missing");
+            return match self.key == self.certificate {
+                true => store.identity.ok_or_else(no_key),
+                false => Err(at(&self.certificate, "is a key store, so name it as the key's file too")),
+            };
+        }
+        let (chain, text) = (pem_certificates(&self.certificate, contents)?, contents.text(&self.key));
+        Ok((chain, PrivateKeyDer::from_pem_slice(&text).map_err(|_| no_pem(&self.key, &text, PRIVATE_KEY))?))
+    }
+
+    fn key_store(&self, path: &Path, contents: &Contents) -> Result<Option<KeyStore>, TlsError> {
+        KeyStore::open(contents.raw(path), self.store_passwords.of(path)).map_err(|reason| at(path, reason))
     }
 
     /// Parses the certificate and key in the contents returned by [`TlsFiles::read`].
@@ -153,8 +175,7 @@ impl TlsFiles {
     /// # Errors
     /// A file is invalid, or the key does not match the certificate.
     pub fn parse(&self, contents: &Contents, provider: &CryptoProvider) -> Result<Material, TlsError> {
-        let chain = self.certificates(&self.certificate, contents)?;
-        let key = self.private_key(contents)?;
+        let (chain, key) = self.chain_and_key(contents)?;
         let key = provider.key_provider.load_private_key(key);
         let key = key.map_err(|error| at(&self.key, error.to_string()))?;
         let names = Names::of(&chain[0])
@@ -230,6 +251,12 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     std::fs::read(path).map_err(read_error)
 }
 
+fn pem_certificates(path: &Path, contents: &Contents) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let text = contents.text(path);
+    let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&text).collect();
+    found.ok().filter(|found| !found.is_empty()).ok_or_else(|| no_pem(path, &text, CERTIFICATE))
+}
+
 fn no_pem(path: &Path, contents: &[u8], expected: &str) -> TlsError {
     at(path, diagnose(&path.display().to_string(), contents, expected))
 }
@@ -294,7 +321,7 @@ mod tests {
             (&der, &key, "own.der", "openssl x509 -inform der"),
             (&certificate, &certificate, "own.pem", "contains no private key, but a certificate"),
             (&key, &key, "own-key.pem", "contains no certificate, but a private key"),
-            (&keystore, &key, "keystore.jks", "keytool"),
+            (&keystore, &key, "keystore.jks", "damaged Java key store"),
             (&certificate, &locked, "locked.pem", "is encrypted"),
             (&missing, &key, "missing.pem", "No such file"),
         ] {

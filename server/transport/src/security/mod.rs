@@ -1,6 +1,6 @@
 //! TLS and certificate-based authentication.
 //!
-//! - [`files`]: reads the PEM files of the certificate, the key and the CAs;
+//! - [`files`]: reads the PEM files of the certificate, the key and the CAs; [`key_store`]: Java's formats;
 //! - [`trust`]: the CAs of clients, members and links; [`revocation`]: revoked certificates;
 //! - [`certificates`]: the active TLS configuration, and its reloading; [`cipher_suites`]: what it may use;
 //! - `verifier`: checks certificates during handshakes; `validity`: checks them while a connection is open;
@@ -19,6 +19,7 @@ pub mod cipher_suites;
 pub mod development;
 pub mod dialer;
 pub mod files;
+pub mod key_store;
 pub mod link_dialer;
 pub mod member_names;
 pub mod metrics;

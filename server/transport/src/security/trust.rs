@@ -83,7 +83,7 @@ impl Trust {
     pub(super) fn parse(files: &TlsFiles, contents: &Contents) -> Result<Trust, TlsError> {
         let mut certificates = BTreeMap::new();
         for path in contents.paths().filter(|path| Some(*path) != files.revocations.as_deref()) {
-            certificates.insert(path, files.certificates(path, contents)?);
+            certificates.insert(path, files.trusted_certificates(path, contents)?);
         }
         let all: Vec<_> = certificates.values().flatten().cloned().collect();
         let mut trust = Trust::default();

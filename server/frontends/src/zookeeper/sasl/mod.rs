@@ -2,10 +2,13 @@
 //! opcode 102. The mechanism is not negotiated, and no security layer is used afterwards.
 //!
 //! - [`jaas`] reads the server's JAAS file;
-//! - `digest_md5` authenticates the users in that file.
+//! - `digest_md5` authenticates the users in that file;
+//! - `kerberos` authenticates Kerberos principals, in a build with the feature `kerberos`.
 
 mod digest_md5;
 pub mod jaas;
+#[cfg(feature = "kerberos")]
+mod kerberos;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -17,12 +20,28 @@ use quorate_runtime::environment::Environment;
 
 /// The maximum size of a client's token, in bytes. Kerberos tickets with many groups come close to it.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
+const NO_KERBEROS: &str = "the client uses Kerberos, but the JAAS file has no Krb5LoginModule";
 
 /// The configured mechanisms. Cheap to clone.
 #[derive(Clone, Default)]
 pub struct Mechanisms {
     /// The password of each DIGEST-MD5 user.
     passwords: Arc<BTreeMap<String, String>>,
+    /// The settings of Kerberos, if it is configured.
+    pub kerberos: Option<Kerberos>,
+}
+
+/// The settings of the GSSAPI mechanism.
+#[derive(Clone, Debug, Default)]
+pub struct Kerberos {
+    /// The path of the keytab, or `None` for the system's default.
+    pub keytab: Option<String>,
+    /// The service's principal, or `None` for any principal in the keytab.
+    pub principal: Option<String>,
+    /// Whether the identity of `app/host@REALM` omits `/host`.
+    pub removes_host: bool,
+    /// Whether the identity of `app/host@REALM` omits `@REALM`.
+    pub removes_realm: bool,
 }
 
 impl Mechanisms {
@@ -31,7 +50,7 @@ impl Mechanisms {
     /// # Errors
     /// A module is not supported, or defines no user.
     pub fn of(modules: &[jaas::LoginModule]) -> Result<Mechanisms, String> {
-        let mut passwords = BTreeMap::new();
+        let (mut passwords, mut kerberos) = (BTreeMap::new(), None);
         for module in modules {
             // ZooKeeper takes users from any module, and some guides name Kafka's PlainLoginModule here.
             let user = |(key, password): (&String, &String)| {
@@ -39,19 +58,38 @@ impl Mechanisms {
             };
             let users: Vec<(String, String)> = module.options.iter().filter_map(user).collect();
             if module.class.ends_with(".Krb5LoginModule") {
-                return Err("Kerberos is not supported; use DigestLoginModule or client certificates".into());
-            }
-            if users.is_empty() {
+                if !cfg!(feature = "kerberos") {
+                    return Err(
+                        "uses Kerberos, but this quorated was built without the feature kerberos".into()
+                    );
+                }
+                let principal = module.options.get("principal").filter(|name| *name != "*").cloned();
+                kerberos = Some(Kerberos {
+                    keytab: module.options.get("keyTab").cloned(),
+                    principal,
+                    ..Kerberos::default()
+                });
+            } else if users.is_empty() {
                 return Err(format!("{} has no option of the form user_NAME=\"PASSWORD\"", module.class));
             }
             passwords.extend(users);
         }
-        Ok(Mechanisms { passwords: Arc::new(passwords) })
+        Ok(Mechanisms { passwords: Arc::new(passwords), kerberos })
     }
 
     /// Returns whether no mechanism is configured.
     pub fn is_empty(&self) -> bool {
-        self.passwords.is_empty()
+        self.passwords.is_empty() && self.kerberos.is_none()
+    }
+
+    /// Checks that the keytab has the service's keys, if Kerberos is configured.
+    ///
+    /// # Errors
+    /// The message of the Kerberos library.
+    pub fn check_keytab(&self) -> Result<(), String> {
+        #[cfg(feature = "kerberos")]
+        self.kerberos.as_ref().map(kerberos::Acceptor::new).transpose()?;
+        Ok(())
     }
 }
 
@@ -68,6 +106,9 @@ pub(super) enum Exchange {
     New,
     /// The DIGEST-MD5 challenge with this nonce has been sent.
     Challenged(String),
+    /// A GSSAPI exchange is in progress.
+    #[cfg(feature = "kerberos")]
+    Kerberos(Arc<std::sync::Mutex<kerberos::Acceptor>>),
     Finished,
 }
 
@@ -85,7 +126,7 @@ impl Exchange {
     ///
     /// # Errors
     /// Why authentication has failed. The text is for the log, and must not be sent to the client.
-    pub fn step(
+    pub async fn step(
         &mut self,
         mechanisms: &Mechanisms,
         environment: &Environment,
@@ -103,7 +144,13 @@ impl Exchange {
                 *self = Exchange::Challenged(nonce);
                 Ok(Step { token, name: None })
             }
-            Exchange::New => Err("the client uses another mechanism than DIGEST-MD5".into()),
+            // Only DIGEST-MD5 starts with an empty token, so one port can serve both mechanisms.
+            #[cfg(feature = "kerberos")]
+            Exchange::New => self.step_kerberos(mechanisms, None, token).await,
+            #[cfg(feature = "kerberos")]
+            Exchange::Kerberos(acceptor) => self.step_kerberos(mechanisms, Some(acceptor), token).await,
+            #[cfg(not(feature = "kerberos"))]
+            Exchange::New => Err(NO_KERBEROS.into()),
             Exchange::Challenged(nonce) => {
                 let (name, proof) =
                     digest_md5::verify(token, &nonce, digest_md5::URI, &mechanisms.passwords)?;
@@ -111,5 +158,29 @@ impl Exchange {
             }
             Exchange::Finished => Err("the exchange has already ended".into()),
         }
+    }
+
+    #[cfg(feature = "kerberos")]
+    async fn step_kerberos(
+        &mut self,
+        mechanisms: &Mechanisms,
+        acceptor: Option<Arc<std::sync::Mutex<kerberos::Acceptor>>>,
+        token: &[u8],
+    ) -> Result<Step, String> {
+        let (settings, token) = (mechanisms.kerberos.clone().ok_or(NO_KERBEROS)?, token.to_vec());
+        let stepping = tokio::task::spawn_blocking(move || {
+            let acceptor = match acceptor {
+                Some(acceptor) => acceptor,
+                None => Arc::new(kerberos::Acceptor::new(&settings)?.into()),
+            };
+            let step =
+                acceptor.lock().unwrap_or_else(std::sync::PoisonError::into_inner).step(&settings, &token)?;
+            Ok::<_, String>((acceptor, step))
+        });
+        let (acceptor, step) = stepping.await.map_err(|error| error.to_string())??;
+        if step.name.is_none() {
+            *self = Exchange::Kerberos(acceptor);
+        }
+        Ok(step)
     }
 }
