@@ -178,7 +178,7 @@ impl Shared {
         budget.deposit();
         let mut attempt = 1;
         loop {
-            let candidate = deadline.limit(self.candidate(hash)).await??;
+            let candidate = deadline.limit(self.candidate(&parts, hash)).await??;
             let copy = body
                 .replay()
                 .ok_or_else(|| Status::internal("cannot retry: the request body was not buffered"))?;
@@ -213,9 +213,15 @@ impl Shared {
     }
 
     /// Picks an instance, and waits for one if none is available.
-    async fn candidate(&self, hash: Option<u64>) -> Result<Candidate, Status> {
-        if let Some(candidate) = self.current.load().pick(hash) {
-            return Ok(candidate.clone());
+    async fn candidate(
+        &self,
+        request: &http::request::Parts,
+        hash: Option<u64>,
+    ) -> Result<Candidate, Status> {
+        let pick =
+            || self.current.load().for_request(request.uri.path(), &request.headers).pick(hash).cloned();
+        if let Some(candidate) = pick() {
+            return Ok(candidate);
         }
         let _waiting = self.budget.wait(self.current.load().policy().circuit_breaker)?;
         let mut ready = self.ready.clone();
@@ -227,8 +233,8 @@ impl Shared {
                 // Register for the `freed` notification before picking. Otherwise a request that completes
                 // between the pick and the wait might not wake this task.
                 freed.as_mut().enable();
-                if let Some(candidate) = self.current.load().pick(hash) {
-                    return Some(candidate.clone());
+                if let Some(candidate) = pick() {
+                    return Some(candidate);
                 }
                 tokio::select! {
                     changed = ready.changed() => changed.ok()?,

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub use quorate_core::registry::locality::Locale;
-use quorate_core::registry::{Balancing, Policy};
+use quorate_core::registry::{Balancing, Policy, selection};
 use quorate_core::ring::{Maglev, Placement};
 
 use super::picker::{self, Choice, Picker};
 use super::target::Target;
-use crate::registry::{Entry, Service};
+use crate::registry::{Entry, Route, Service};
 
 /// An instance that may be picked.
 #[derive(Clone)]
@@ -62,6 +62,8 @@ pub struct Selection {
     /// instance is available.
     pools: Vec<(u32, Pool)>,
     picker: Arc<dyn Picker>,
+    /// The policy's routes that have available instances, each with the selection for its requests.
+    routes: Vec<(Route, Selection)>,
 }
 
 /// The candidates of one version, with the lookup tables that pickers need.
@@ -98,14 +100,31 @@ impl Selection {
             let weight = (f64::from(entry.instance.weight) * 1000.0 * part) as u64;
             Some(Candidate { weight: weight.max(1), entry: entry.clone(), target: target.clone() })
         };
-        let selected = service.select(&policy, locale, service.entries(), is_reachable).pools.into_iter();
-        let pools = selected.map(|pool| {
-            let candidates = pool.entries.into_iter().filter_map(candidate).collect();
-            (pool.weight, Pool::new(candidates, service, &policy))
+        let among = |pools: Vec<selection::Pool<'_>>, routes| {
+            let pools = pools.into_iter().map(|pool| {
+                let candidates = pool.entries.into_iter().filter_map(candidate).collect();
+                (pool.weight, Pool::new(candidates, service, &policy))
+            });
+            let picker = picker.cloned().unwrap_or_else(|| picker::of(policy.balancing));
+            Selection { policy: policy.clone(), pools: pools.collect(), picker, routes }
+        };
+        let selected = service.select(&policy, locale, service.entries(), is_reachable);
+        let routes = service.routes().iter().filter_map(|route| {
+            let pools = route.pools(&selected);
+            (!pools.is_empty()).then(|| (route.clone(), among(pools, Vec::new())))
         });
-        let pools = pools.collect();
-        let picker = picker.cloned().unwrap_or_else(|| picker::of(policy.balancing));
-        Selection { policy, pools, picker }
+        let routes = routes.collect();
+        among(selected.pools, routes)
+    }
+
+    /// Returns the selection for a request: that of the first route that matches it, or else this one.
+    pub fn for_request(&self, path: &str, headers: &http::HeaderMap) -> &Selection {
+        let header = |name: &str| {
+            let values: Vec<&[u8]> = headers.get_all(name).iter().map(http::HeaderValue::as_bytes).collect();
+            (!values.is_empty()).then(|| values.join(&b','))
+        };
+        let matching = self.routes.iter().find(|(route, _)| route.matches(path, header));
+        matching.map_or(self, |(_, selection)| selection)
     }
 
     /// Returns the service's current policy.
@@ -113,7 +132,7 @@ impl Selection {
         &self.policy
     }
 
-    /// Returns all candidates.
+    /// Returns all candidates for the requests that match no route.
     pub fn candidates(&self) -> impl Iterator<Item = &Candidate> {
         self.pools.iter().flat_map(|(_, pool)| &pool.candidates)
     }

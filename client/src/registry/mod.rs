@@ -18,6 +18,7 @@
 //! and services. [`crate::balance`] load-balances calls across a service's instances.
 
 mod managed;
+mod routes;
 mod task;
 
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use quorate_core::change::{EventKind, Value};
 use quorate_core::command::{Create, MultiOperation, Operation};
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
+pub use quorate_core::registry::routes::{HeaderMatch, Route};
 pub use quorate_core::registry::{
     Balancing, Check, CheckKind, Delta, Entry, Filter, Health, Instance, Locality, Mode, Policy, PolicyEntry,
     Service, ServiceName, ServiceRing, Status,
@@ -166,7 +168,7 @@ impl Registry {
         self.update(service, id, |instance| instance.mode = mode).await
     }
 
-    /// Replaces the service's whole policy atomically.
+    /// Replaces the service's whole policy atomically, except for its [routes](Registry::set_routes).
     ///
     /// # Errors
     /// `BadArguments` or `TooLarge` for an invalid field; `NoAuth`; the session has ended.
@@ -615,6 +617,7 @@ impl Updater {
         self.read(&service).await?;
         // The service's direct children are its policy and the parents of its instances and imports.
         self.read_children(&service).await?;
+        self.read(&self.name.routes_path()).await?;
         self.read_children(&self.name.instances_path()).await?;
         self.read_children(&format!("{service}/imports")).await
     }

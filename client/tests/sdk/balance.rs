@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use crate::support::Fake;
 use quorate::balance::{self, Balanced};
-use quorate::registry::{Instance, Policy};
+use quorate::registry::{Instance, Policy, Route};
 use quorate_core::registry::policy::{CircuitBreaker, Outlier};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -52,7 +52,7 @@ impl Service<http::Request<Body>> for Slow {
 struct Fixture {
     channel: Balanced,
     _fake: Fake,
-    _client: quorate::Client,
+    client: quorate::Client,
     server: JoinHandle<()>,
 }
 
@@ -81,7 +81,7 @@ async fn fixture(policy: Policy) -> Fixture {
         .await
         .expect("register should succeed");
     let channel = balance::channel(&client, "orders").await.expect("follow should succeed");
-    Fixture { channel, _fake: fake, _client: client, server }
+    Fixture { channel, _fake: fake, client, server }
 }
 
 /// Sends a request that takes `pause_ms` to handle, and returns its status code.
@@ -123,6 +123,33 @@ async fn an_instance_that_exceeds_the_policy_timeout_is_ejected() {
     }
     let available = fixture.channel.selection().candidates().any(|candidate| candidate.is_available());
     assert!(!available, "two consecutive timeouts must eject the instance");
+}
+
+#[tokio::test]
+async fn a_route_sends_matching_requests_to_its_release() {
+    let fixture = fixture(Policy::default()).await;
+    let registry = fixture.client.registry();
+    let service = registry.follow("orders").await.expect("follow should succeed").current();
+    let canary = Instance { id: "b".into(), version: "v2".into(), ..service.entries()[0].instance.clone() };
+    registry.register_persistent("orders", canary).await.expect("register should succeed");
+    let route = |release: &str| Route::default().with_prefix("/slow/60000").with_release(release, 1);
+    let routes = [route("absent"), route("").with_header_present("x-other"), route("v2")];
+    registry.set_routes("orders", &routes).await.expect("set should succeed");
+    registry.set_policy("orders", &Policy::default()).await.expect("set should succeed");
+
+    let channel = balance::channel(&fixture.client, "orders").await.expect("follow should succeed");
+    while channel.selection().candidates().count() < 2 {
+        assert_eq!(call(&channel, 1, None).await, Code::Ok);
+    }
+    let mut calls = tokio::task::JoinSet::new();
+    for channel in std::iter::repeat_n(channel.clone(), 4) {
+        calls.spawn(async move { call(&channel, 60_000, None).await });
+    }
+    let in_flight = || channel.selection().candidates().map(|one| one.in_flight()).collect::<Vec<_>>();
+    while in_flight().iter().sum::<u64>() < 4 {
+        tokio::task::yield_now().await;
+    }
+    assert_eq!(in_flight(), [0, 4]);
 }
 
 #[tokio::test]

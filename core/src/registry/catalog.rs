@@ -16,6 +16,7 @@ use std::sync::Arc;
 
 use super::import::{Parts, parse_node_name};
 use super::layout::{RegistryPath, classify};
+use super::routes::{self, Route};
 use super::service::{Entry, PolicyEntry, Service};
 use super::{Import, Instance, Policy, ServiceName};
 use crate::error::{Error, ErrorKind};
@@ -70,6 +71,7 @@ struct Pending {
     entries: BTreeMap<String, Option<Arc<Entry>>>,
     unreadable: BTreeMap<String, Option<Zxid>>,
     policy: Option<Option<Arc<PolicyEntry>>>,
+    routes: Option<Arc<[Route]>>,
     exists: Option<bool>,
     /// The changed import nodes by name, each with whether it is marked stale; `None` for a deleted node.
     imports: BTreeMap<String, Option<(Import, bool)>>,
@@ -143,7 +145,11 @@ impl Catalog {
                 let policy = Policy::decode(data.unwrap_or_default()).ok();
                 let (changed, version) = (stat.mzxid, stat.version);
                 let entry = policy.map(|policy| Arc::new(PolicyEntry { policy, changed, version }));
-                self.pending(name, stat.mzxid).policy = Some(entry);
+                self.pending(name, stat.mzxid.max(stat.pzxid)).policy = Some(entry);
+            }
+            RegistryPath::Routes(name) => {
+                let routes = routes::decode(data.unwrap_or_default()).unwrap_or_default();
+                self.pending(name, stat.mzxid).routes = Some(routes.into());
             }
             RegistryPath::Unrecognized(name) => {
                 self.pending(name, stat.czxid);
@@ -158,8 +164,10 @@ impl Catalog {
     /// again or deleted.
     pub fn touch(&mut self, path: &str, zxid: Zxid) {
         // Only the data of instances, policies and imports is part of a service.
-        if let RegistryPath::Instance(name, _) | RegistryPath::Policy(name) | RegistryPath::Import(name, _) =
-            classify(path)
+        if let RegistryPath::Instance(name, _)
+        | RegistryPath::Policy(name)
+        | RegistryPath::Routes(name)
+        | RegistryPath::Import(name, _) = classify(path)
         {
             self.pending(name, zxid);
         }
@@ -176,6 +184,7 @@ impl Catalog {
                 pending.unreadable.insert(id.into(), None);
             }
             RegistryPath::Policy(name) => self.pending(name, zxid).policy = Some(None),
+            RegistryPath::Routes(name) => self.pending(name, zxid).routes = Some(Arc::default()),
             RegistryPath::Import(name, link) => {
                 let pending = self.pending(name, zxid);
                 pending.unreadable.insert(format!(".{link}"), None);
@@ -276,7 +285,8 @@ impl Catalog {
         let old = tracked.current.clone();
         let exists = pending.exists.unwrap_or(tracked.exists);
         let is_idle = pending.entries.is_empty() && pending.policy.is_none() && pending.unreadable.is_empty();
-        let is_idle = is_idle && pending.stale.is_empty() && pending.exports.is_empty();
+        let is_idle =
+            is_idle && pending.stale.is_empty() && pending.exports.is_empty() && pending.routes.is_none();
         let version = old.version().max(pending.last);
         // A write to the data of the service's own node does not change the service, so it must not push an
         // earlier version out of the history.
@@ -304,7 +314,10 @@ impl Catalog {
         let policy = pending.policy.unwrap_or_else(|| old.policy_entry().cloned());
         let unreadable = tracked.unreadable.len() as u32;
         let base = old.known_ring();
-        let service = Arc::new(Service::new(name.clone(), version, entries, policy, unreadable, base));
+        let routes = pending.routes.unwrap_or_else(|| old.routes.clone());
+        let mut service = Service::new(name.clone(), version, entries, policy, unreadable, base);
+        service.routes = routes;
+        let service = Arc::new(service);
         tracked.current = service.clone();
         if old.version() > Zxid(0) {
             tracked.history.push_back((old, pending.first));

@@ -70,6 +70,11 @@ impl ServiceName {
         format!("{}/policy", self.path())
     }
 
+    /// Returns the path of the node that holds the routes of the service's policy.
+    pub fn routes_path(&self) -> String {
+        format!("{}/policy/routes", self.path())
+    }
+
     /// Returns the path of the node that holds the instances imported over `link`.
     pub fn import_path(&self, link: &str) -> String {
         format!("{}/imports/{link}", self.path())
@@ -139,6 +144,8 @@ pub enum RegistryPath<'a> {
     Instance(ServiceName, &'a str),
     /// The node that stores a service's traffic policy.
     Policy(ServiceName),
+    /// The node that stores the routes of that policy.
+    Routes(ServiceName),
     /// The parent of a service's imports, or of its exports.
     Links(ServiceName),
     /// Instances imported over a link. The name is [that of the link or of a part](super::import::node_name).
@@ -167,6 +174,7 @@ pub fn classify(path: &str) -> RegistryPath<'_> {
         [] => RegistryPath::Service(name),
         ["instances"] => RegistryPath::Instances(name),
         ["policy"] => RegistryPath::Policy(name),
+        ["policy", "routes"] => RegistryPath::Routes(name),
         ["imports" | "exports"] => RegistryPath::Links(name),
         ["instances", id] if is_label(id) => RegistryPath::Instance(name, id),
         ["imports", node] if parse_node_name(node).is_some() => RegistryPath::Import(name, node),

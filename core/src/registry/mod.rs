@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   /quorate/registry/<namespace>/<service>/instances/<id>    an instance: its data is the record
-//!                                          /policy            the traffic policy
+//!                                          /policy            the traffic policy; its child `routes` holds its routes
 //!                                          /imports, /exports sharing with linked clusters
 //! ```
 //!
@@ -18,7 +18,7 @@
 //! - [`service`]: a service at a version, its ring, and the difference to another version;
 //! - [`catalog`]: all services, kept up to date with the tree's changes;
 //! - [`import`]: instances of linked clusters; [`locality`]: how near an instance is to a caller;
-//! - [`selection`]: which instances receive a caller's traffic;
+//! - [`selection`]: which instances receive a caller's traffic; [`routes`]: routing by path and header;
 //! - [`filter`]: instance filters; [`configuration`]: named values with a history.
 //!
 //! The server runs the health checks and manages leases.
@@ -37,6 +37,7 @@ pub mod policy;
 pub mod probe;
 pub mod record;
 pub mod registration;
+pub mod routes;
 pub mod selection;
 pub mod service;
 pub mod withheld;

@@ -173,16 +173,8 @@ impl Policy {
         check_range("policy.ring_points_max", self.ring_points_max, 1, RING_POINTS_MAX)?;
         let min_max = self.ring_points_max.min(RING_POINTS_MIN_MAX);
         check_range("policy.ring_points_min", self.ring_points_min, 0, min_max)?;
-        check_count("policy.split", self.split.len(), SPLIT_MAX)?;
-        for part in &self.split {
-            check_text("policy.split.version", &part.version, super::instance::TEXT_BYTES_MAX)?;
-            check_range("policy.split.weight", part.weight.into(), 0, SPLIT_WEIGHT_MAX.into())?;
-        }
+        validate_split("policy.split", &self.split)?;
         let max = u64::from(u32::MAX);
-        if !self.split.is_empty() {
-            let total = self.split.iter().map(|part| u64::from(part.weight)).sum();
-            check_range("the sum of policy.split weights", total, 1, max)?;
-        }
         if let Some(limit) = self.rate_limit {
             check_range("policy.rate_limit.per_second", limit.per_second.into(), 1, max)?;
             check_range("policy.rate_limit.burst", limit.burst.into(), 1, max)?;
@@ -216,6 +208,17 @@ impl Policy {
             min => Sizing::Fixed(RingSize { min, max: self.ring_points_max }),
         }
     }
+}
+
+/// Checks the traffic split in `field`. An empty split is valid.
+pub(super) fn validate_split(field: &str, split: &[Split]) -> Result<(), Error> {
+    check_count(field, split.len(), SPLIT_MAX)?;
+    for part in split {
+        check_text(&format!("{field}.version"), &part.version, super::instance::TEXT_BYTES_MAX)?;
+        check_range(&format!("{field}.weight"), part.weight.into(), 0, SPLIT_WEIGHT_MAX.into())?;
+    }
+    let total = split.iter().map(|part| u64::from(part.weight)).sum();
+    check_range(&format!("the sum of {field} weights"), total, u64::from(!split.is_empty()), u32::MAX.into())
 }
 
 impl Balancing {

@@ -78,11 +78,15 @@ impl Import {
     }
 }
 
-fn encode(record: &impl Serialize) -> Bytes {
+pub(super) fn encode(record: &impl Serialize) -> Bytes {
     postcard::to_extend(record, vec![FORMAT]).expect("a record is always serializable").into()
 }
 
-fn decode<T: DeserializeOwned>(bytes: &[u8], record_kind: &str, bytes_max: usize) -> Result<T, Error> {
+pub(super) fn decode<T: DeserializeOwned>(
+    bytes: &[u8],
+    record_kind: &str,
+    bytes_max: usize,
+) -> Result<T, Error> {
     let rejected = |problem: &str| {
         Err(Error::new(ErrorKind::MarshallingError, format!("the {record_kind} record {problem}")))
     };

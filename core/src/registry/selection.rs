@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::locality::{Locale, Rank, rank};
+use super::policy::Split;
 use super::{Entry, Policy, Service};
 
 /// The instances that receive a caller's traffic.
@@ -155,8 +156,17 @@ fn tiers(groups: BTreeMap<Rank, Group<'_>>) -> Vec<Vec<&Arc<Entry>>> {
 
 /// Divides a tier according to the policy's split.
 fn pools<'a>(policy: &Policy, tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
+    let mut pools = split_pools(&policy.split, tier);
+    if pools.is_empty() {
+        pools.push(Pool { version: None, weight: 1, entries: tier.to_vec() });
+    }
+    pools
+}
+
+/// Returns a pool for each version of `split` that has a weight and is present in `tier`.
+pub(super) fn split_pools<'a>(split: &[Split], tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
     let mut pools: Vec<Pool<'a>> = Vec::new();
-    for part in policy.split.iter().filter(|part| part.weight > 0) {
+    for part in split.iter().filter(|part| part.weight > 0) {
         let version = Some(part.version.clone());
         match pools.iter_mut().find(|pool| pool.version == version) {
             Some(pool) => pool.weight = pool.weight.saturating_add(part.weight),
@@ -167,9 +177,6 @@ fn pools<'a>(policy: &Policy, tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
         }
     }
     pools.retain(|pool| !pool.entries.is_empty());
-    if pools.is_empty() {
-        pools.push(Pool { version: None, weight: 1, entries: tier.to_vec() });
-    }
     pools
 }
 

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use super::locality::rank_of_cluster;
+use super::routes::Route;
 use super::{Filter, Instance, Policy, ServiceName, Status};
 use crate::id::{SessionId, Zxid};
 use crate::ring::{Member, Placement, Ring};
@@ -62,6 +63,7 @@ pub struct Service {
     /// The instances, sorted by id.
     entries: Arc<[Arc<Entry>]>,
     policy: Option<Arc<PolicyEntry>>,
+    pub(super) routes: Arc<[Route]>,
     /// The number of instance or import nodes whose data cannot be decoded.
     unreadable: u32,
     ring: OnceLock<Arc<ServiceRing>>,
@@ -111,7 +113,7 @@ impl Service {
     ) -> Service {
         debug_assert!(entries.is_sorted_by(|a, b| a.instance.id < b.instance.id));
         let (ring, owning) = (OnceLock::new(), OnceLock::new());
-        Service { name, version, entries, policy, unreadable, ring, owning, base }
+        Service { name, version, entries, policy, routes: Arc::default(), unreadable, ring, owning, base }
     }
 
     /// Returns the service's name.
@@ -148,6 +150,11 @@ impl Service {
     /// Returns the effective policy: the stored one, or the default.
     pub fn policy(&self) -> Policy {
         self.policy.as_ref().map_or_else(Policy::default, |entry| entry.policy.clone())
+    }
+
+    /// Returns the routes of the policy, in the order in which they are tried.
+    pub fn routes(&self) -> &[Route] {
+        if self.policy.is_some() { &self.routes } else { &[] }
     }
 
     /// Returns the number of instance or import nodes whose data cannot be decoded.

@@ -25,6 +25,7 @@ pub mod replies;
 pub mod requests;
 pub mod results;
 pub mod ring;
+mod routes;
 pub mod values;
 pub mod writes;
 

@@ -319,6 +319,7 @@ impl From<Policy> for v1::Policy {
                 slow_start_ms: outlier.slow_start_ms,
             }),
             panic_permille: Some(policy.panic_permille),
+            routes: None,
         }
     }
 }

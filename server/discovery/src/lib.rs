@@ -2,7 +2,7 @@
 //!
 //! - [`directory`]: this member's view of the registry, which all frontends share;
 //! - [`registrar`]: registers and removes instances; [`reports`]: the load and health that instances report;
-//! - `admission`: what the cluster accepts; `maintenance`: the modes of instances;
+//! - `admission`: what the cluster accepts; `maintenance`: the modes of instances; `routes`: policies with routes;
 //! - [`checks`]: the leader's health checks; [`demand`]: requests that wait for a service;
 //! - [`links`]: imports and exports between linked clusters.
 
@@ -14,6 +14,7 @@ pub mod links;
 mod maintenance;
 pub mod registrar;
 pub mod reports;
+mod routes;
 
 use std::sync::Arc;
 

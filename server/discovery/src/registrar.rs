@@ -26,7 +26,7 @@ use quorate_state::sessions::inbox::Incoming;
 use quorate_state::sessions::outbox::Outgoing;
 
 /// Maximum attempts for a write that conflicts with other clients' changes to the same node.
-const ATTEMPTS_MAX: usize = 8;
+pub(crate) const ATTEMPTS_MAX: usize = 8;
 /// Maximum registrations of one instance per [`WINDOW`]. Further ones are rejected with `Throttled`.
 const REGISTRATIONS_MAX: u32 = 20;
 /// The period over which [`REGISTRATIONS_MAX`] applies.
@@ -453,6 +453,9 @@ impl Discovery {
             return match reply.result {
                 Ok(_) => Ok(reply.zxid),
                 Err(error) if error.kind == ErrorKind::NoNode && version.is_none() => Ok(Zxid(0)),
+                Err(error) if error.kind == ErrorKind::NotEmpty => {
+                    self.remove_policy_and_routes(service, version, identities).await
+                }
                 Err(error) => Err(policy_error(error, service)),
             };
         };
@@ -496,7 +499,7 @@ fn without_operation_index(error: Error) -> Error {
 }
 
 /// Maps `NoNode` to `BadVersion`: a missing policy cannot have the expected version.
-fn policy_error(error: Error, service: &ServiceName) -> Error {
+pub(crate) fn policy_error(error: Error, service: &ServiceName) -> Error {
     match error.kind {
         ErrorKind::NoNode => Error::new(
             ErrorKind::BadVersion,

@@ -292,7 +292,7 @@ impl v1::registry_server::Registry for RegistryService {
         let entry = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &identities));
         match entry {
             Some(entry) => Ok(Response::new(v1::GetPolicyResponse {
-                policy: Some(entry.policy.clone().into()),
+                policy: policy(discovery, &service, &identities),
                 version: entry.version,
                 changed_zxid: entry.changed.0,
             })),
@@ -306,9 +306,15 @@ impl v1::registry_server::Registry for RegistryService {
     ) -> Result<Response<v1::SetPolicyResponse>, Status> {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let name = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
+        let routes = message.policy.as_ref().and_then(|policy| policy.routes.clone()).map(Vec::from);
         let policy = message.policy.map(TryInto::try_into).transpose().map_err(to_status)?;
         let discovery = &self.context.discovery;
-        let zxid = discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await;
+        let zxid = match policy.as_ref().zip(routes) {
+            Some((policy, routes)) => {
+                discovery.set_policy_and_routes(&name, policy, &routes, message.version, &identities).await
+            }
+            None => discovery.set_policy(&name, policy.as_ref(), message.version, &identities).await,
+        };
         Ok(Response::new(v1::SetPolicyResponse { zxid: zxid.map_err(to_status)?.0 }))
     }
 }
@@ -331,7 +337,9 @@ pub(super) fn policy(
     identities: &[Identity],
 ) -> Option<v1::Policy> {
     let entry = service.policy_entry()?;
-    discovery.may_read_policy(service.name(), identities).then(|| entry.policy.clone().into())
+    let routes = (!service.routes().is_empty()).then(|| service.routes().into());
+    let may_read = discovery.may_read_policy(service.name(), identities);
+    may_read.then(|| v1::Policy { routes, ..entry.policy.clone().into() })
 }
 
 /// Returns the instances that receive the traffic of a caller in `zone`, each with its share.

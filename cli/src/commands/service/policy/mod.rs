@@ -1,13 +1,19 @@
 //! `quorate service policy`: shows or changes a service's load balancing and resilience policy.
 
+mod routes;
+mod support;
+
 use std::time::Duration;
 
 use clap::Args;
 use quorate_core::registry::policy::{CircuitBreaker, RateLimit, RetryBudget, Split};
+use quorate_core::registry::routes::Route;
 use quorate_core::registry::{Balancing, Policy, ServiceName};
 use quorate_proto::v1;
 use serde::Serialize;
 
+use self::routes::RouteJson;
+use self::support::NotApplied;
 use super::parse_service;
 use crate::api::Call;
 use crate::context::Context;
@@ -31,6 +37,11 @@ pub struct PolicyArguments {
     /// Split traffic by release, for example v1=90,v2=10. An empty value removes the split.
     #[arg(long, value_name = "RELEASE=WEIGHT,…")]
     split: Option<String>,
+    /// Send the requests with a path prefix or headers to some releases, for example
+    /// prefix=/api/,header=x-tester:yes,to=v2. Repeat the option for several routes; the first match wins. The
+    /// given routes replace all existing ones, and an empty value removes them.
+    #[arg(long = "route", value_name = "prefix=PATH,header=NAME[:VALUE],to=RELEASE[=WEIGHT]")]
+    routes: Vec<String>,
     /// Request timeout; 0s disables it.
     #[arg(long = "request-timeout", value_parser = parse_duration)]
     request_timeout: Option<Duration>,
@@ -171,6 +182,18 @@ struct PolicyJson {
     slow_start_ms: u32,
     ring_points_min: u64,
     ring_points_max: u64,
+    routes: Vec<RouteJson>,
+    not_applied: NotApplied,
+}
+
+/// A service's effective policy.
+#[derive(Default)]
+struct Current {
+    policy: Policy,
+    routes: Vec<Route>,
+    /// `None` for the default policy.
+    version: Option<i32>,
+    changed_zxid: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -229,15 +252,30 @@ impl PolicyArguments {
 pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     let service = arguments.service.clone();
     let subject = service.to_string();
-    let (mut policy, version, changed_zxid) = read(context, &service).await?;
+    let Current { mut policy, routes: old_routes, version, changed_zxid } = read(context, &service).await?;
     if arguments.remove {
         return write(context, &service, None, version).await;
     }
     let before = policy.clone();
     arguments.apply(&mut policy)?;
-    if policy != before {
-        policy.validate().map_err(|error| Failure::from_cluster(&error, ""))?;
-        return write(context, &service, Some(policy), version).await;
+    let routes =
+        if arguments.routes.is_empty() { old_routes.clone() } else { routes::parse(&arguments.routes)? };
+    let not_applied = support::not_applied(&policy, &routes);
+    if policy != before || routes != old_routes {
+        let checked = policy.validate().and_then(|()| quorate_core::registry::routes::validate(&routes));
+        checked.map_err(|error| Failure::from_cluster(&error, ""))?;
+        let changed_routes = (routes != old_routes).then(|| v1::RouteList::from(&routes[..]));
+        let has_new_routes = changed_routes.is_some() && !routes.is_empty();
+        write(context, &service, Some(v1::Policy { routes: changed_routes, ..policy.into() }), version)
+            .await?;
+        support::describe(&not_applied).for_each(|line| context.output.note(&line));
+        // A member of an earlier release ignores the routes in the request.
+        if has_new_routes && read(context, &service).await?.routes.is_empty() {
+            return Err(Failure::other(
+                "the routes were not stored; upgrade all members, then run: quorate cluster upgrade",
+            ));
+        }
+        return Ok(());
     }
     let split = policy.split.iter().map(|part| (part.version.clone(), part.weight)).collect();
     let document = PolicyJson {
@@ -267,6 +305,8 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         slow_start_ms: policy.outlier.slow_start_ms,
         ring_points_min: policy.ring_points_min,
         ring_points_max: policy.ring_points_max,
+        routes: routes.iter().map(RouteJson::from).collect(),
+        not_applied,
     };
     context.output.show(&document, |style| {
         let split: Vec<String> =
@@ -324,7 +364,11 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
                 },
             ),
         ];
-        Table::facts(style, &facts.map(|(name, value)| (name, Cell::text(value))))
+        let routes = routes.iter().map(|route| ("route", routes::format(route)));
+        let notes = support::describe(&document.not_applied).map(|line| ("note", line));
+        let facts =
+            facts.into_iter().chain(routes).chain(notes).map(|(name, value)| (name, Cell::text(value)));
+        Table::facts(style, &facts.collect::<Vec<_>>())
     })
 }
 
@@ -332,8 +376,7 @@ fn or_default_text(text: &str, word: &str) -> String {
     if text.is_empty() { word.into() } else { text.into() }
 }
 
-/// Reads the effective policy, its version (`None` for the default policy) and the zxid that set it.
-async fn read(context: &mut Context, service: &ServiceName) -> Outcome<(Policy, Option<i32>, u64)> {
+async fn read(context: &mut Context, service: &ServiceName) -> Outcome<Current> {
     let request = v1::GetPolicyRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
@@ -344,11 +387,18 @@ async fn read(context: &mut Context, service: &ServiceName) -> Outcome<(Policy, 
     match response.await {
         Ok(response) => {
             let response = response.into_inner();
-            let policy = Policy::try_from(response.policy.unwrap_or_default())
-                .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
-            Ok((policy, Some(response.version), response.changed_zxid))
+            let invalid = |error| Failure::other(format!("invalid response from a member: {error}"));
+            let mut policy = response.policy.unwrap_or_default();
+            let routes = policy.routes.take().map(Vec::from).unwrap_or_default();
+            let policy = Policy::try_from(policy).map_err(invalid)?;
+            Ok(Current {
+                policy,
+                routes,
+                version: Some(response.version),
+                changed_zxid: response.changed_zxid,
+            })
         }
-        Err(Failure::Message { kind: "no_node", .. }) => Ok((Policy::default(), None, 0)),
+        Err(Failure::Message { kind: "no_node", .. }) => Ok(Current::default()),
         Err(failure) => Err(failure),
     }
 }
@@ -356,14 +406,14 @@ async fn read(context: &mut Context, service: &ServiceName) -> Outcome<(Policy, 
 async fn write(
     context: &mut Context,
     service: &ServiceName,
-    policy: Option<Policy>,
+    policy: Option<v1::Policy>,
     version: Option<i32>,
 ) -> Outcome {
     let is_removed = policy.is_none();
     let request = v1::SetPolicyRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
-        policy: policy.map(Into::into),
+        policy,
         version,
         credentials: context.api.credentials(),
     };

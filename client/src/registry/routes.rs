@@ -1,0 +1,67 @@
+//! Sets the routes of a service's policy.
+
+use quorate_core::command::Operation;
+use quorate_core::error::ErrorKind;
+use quorate_core::registry::routes;
+
+use super::{ATTEMPTS_MAX, Policy, Registry, Route};
+use crate::error::{Error, Result};
+
+impl Registry {
+    /// Replaces the routes of the service's policy atomically, and keeps its other settings. An empty list
+    /// removes the routes. [`Registry::set_policy`] keeps them.
+    ///
+    /// ```no_run
+    /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+    /// use quorate::registry::Route;
+    ///
+    /// let testers = Route::default().with_header("x-tester", "yes").with_release("v2", 1);
+    /// client.registry().set_routes("orders", &[testers]).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Members and SDKs before 0.3.0 ignore routes, so set them only after all have been upgraded.
+    ///
+    /// # Errors
+    /// `BadArguments` or `TooLarge` for an invalid field; `NoAuth`; the session has ended.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the write may or may not be applied.
+    pub async fn set_routes(&self, service: &str, routes: &[Route]) -> Result<()> {
+        let service = self.name(service)?;
+        routes::validate(routes).map_err(|error| self.rejected(error))?;
+        let mut last = None;
+        for _ in 0..ATTEMPTS_MAX {
+            let transactions = match self.client.get(&service.policy_path()).await {
+                Ok(node) => routes::transactions(
+                    &service,
+                    node.data.unwrap_or_default(),
+                    routes,
+                    Some(node.stat.version),
+                ),
+                Err(error) if error.kind() == ErrorKind::NoNode => {
+                    self.create_parents(&service).await?;
+                    // Only create the policy: replacing it would undo another client's concurrent write.
+                    vec![routes::creation(&service, Policy::default().encode(), routes)]
+                }
+                Err(error) => return Err(error),
+            };
+            for operations in transactions {
+                match self.write(Operation::Multi(operations)).await {
+                    Ok(_) => return Ok(()),
+                    Err(error)
+                        if matches!(
+                            error.kind(),
+                            ErrorKind::NoNode | ErrorKind::NodeExists | ErrorKind::BadVersion
+                        ) =>
+                    {
+                        last = Some(error);
+                    }
+                    Err(error) => return Err(error),
+                }
+            }
+        }
+        Err(last.unwrap_or(Error::Closed))
+    }
+}
