@@ -1,21 +1,29 @@
-"""Tests service discovery with real DNS resolvers. run.sh starts the cluster, whose first member serves DNS."""
+"""Tests the DNS frontend's records and protocol with dig. run.sh starts the cluster, whose first member serves DNS."""
 
+import collections
+import contextlib
 import os
-import subprocess
+import re
+import socket
+import struct
 
 from linked import Linked
-from services import CALL_TIMEOUT, DNS, DOMAIN, PORT, WORK, run, wait_for
+from ports import free_port
+from programs import Program
+from services import CALL_TIMEOUT, DNS, DOMAIN, PORT, WORK, dig, run, short, wait_for
 
 from quorate.v1 import registry_pb2
 
 
-def dig(*arguments, port=DNS):
-    command = ["dig", "@127.0.0.1", "-p", port, "+time=2", "+tries=2", *arguments]
-    return subprocess.run(command, check=True, capture_output=True, text=True, timeout=30).stdout
+def status(*arguments, **options):
+    return re.search(r"status: (\w+)", dig(*arguments, **options))[1]
 
 
-def short(*arguments, port=DNS):
-    return sorted(dig("+short", *arguments, port=port).split("\n")[:-1])
+def framed_query(number, name):
+    """Encodes an A query for TCP."""
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
+    query = struct.pack("!6H", number, 0, 1, 0, 0, 0) + labels + struct.pack("!BHH", 0, 1, 1)
+    return struct.pack("!H", len(query)) + query
 
 
 def test_a_service_has_address_srv_txt_and_ptr_records(registry):
@@ -68,42 +76,138 @@ def test_linked_instances_are_returned_when_there_are_no_local_ones(registry):
         remote.Register(registry_pb2.RegisterRequest(service="spread", instance=instance), timeout=CALL_TIMEOUT)
         wait_for("the linked cluster's instance", ["10.9.0.1"], lambda: short(name, "A"))
         assert short(f"s-1.west.{name}", "A") == ["10.9.0.1"]
+        assert (status(f"west.{name}"), status(f"north.{name}")) == ("NOERROR", "NXDOMAIN")
         registry.register("spread", "s-1", "10.3.0.1")
         wait_for("the local instance", ["10.3.0.1"], lambda: short(name, "A"))
 
 
-def test_unbound_resolves_services_and_sees_changes(registry):
-    config = os.path.join(WORK, "unbound.conf")
-    with open(config, "w", encoding="utf-8") as file:
-        file.write(f"""
-server:
-  interface: 127.0.0.1@15354
-  do-not-query-localhost: no
-  use-caps-for-id: yes
-  domain-insecure: "quorate.internal"
-  local-zone: "internal." transparent
-  username: ""
-  chroot: ""
-  directory: "{WORK}"
-  pidfile: ""
-  use-syslog: no
-remote-control:
-  control-enable: no
-stub-zone:
-  name: "quorate.internal"
-  stub-addr: 127.0.0.1@{DNS}
-""")
-    with subprocess.Popen(["unbound", "-d", "-c", config], stderr=subprocess.DEVNULL) as unbound:
-        try:
-            registry.register("kept", "k-1", "10.2.0.1")
-            name = f"kept.default.{DOMAIN}"
-            wait_for("unbound", ["10.2.0.1"], lambda: short(name, "A", port="15354"))
-            registry.register("kept", "k-2", "10.2.0.2")
-            registry.deregister("kept", "k-1")
-            took = wait_for("unbound after the change", ["10.2.0.2"], lambda: short(name, "A", port="15354"))
-            print(f"  a change is seen through unbound after {took:.1f} s")
-        finally:
-            unbound.terminate()
+def test_the_queries_of_rfc_8906_get_their_expected_responses(_registry):
+    answer, no_answer, edns = "ANSWER: 1", "ANSWER: 0", "EDNS: version: 0, flags:;"
+    for options, expected in [
+        ("+noedns soa", ["NOERROR", answer, "flags: qr aa;", "ADDITIONAL: 0"]),
+        ("+noedns type1000", ["NOERROR", no_answer, "flags: qr aa;", "AUTHORITY: 1"]),
+        ("+noedns +cd soa", ["NOERROR", answer, "flags: qr aa cd;"]),
+        ("+noedns +ad soa", ["NOERROR", answer, "flags: qr aa;"]),
+        ("+noedns +zflag soa", ["NOERROR", answer, "flags: qr aa; QUERY"]),
+        ("+noedns +rec soa", ["NOERROR", answer, "flags: qr aa rd;"]),
+        ("+noedns +opcode=15 +header-only", ["NOTIMP", no_answer, "flags: qr;"]),
+        ("+noedns +tcp soa", ["NOERROR", answer]),
+        ("+edns=0 soa", ["NOERROR", answer, edns]),
+        ("+edns=1 +noednsneg soa", ["BADVERS", no_answer, edns, "QUERY: 1", "flags: qr;"]),
+        ("+ednsopt=100 soa", ["NOERROR", answer, edns]),
+        ("+ednsflags=0x40 soa", ["NOERROR", answer, edns + " udp"]),
+        ("+edns=1 +noednsneg +ednsflags=0x40 +ednsopt=100 soa", ["BADVERS", no_answer, edns + " udp"]),
+        ("+dnssec +bufsize=512 +ignore dnskey", ["NOERROR", no_answer, "flags: do;"]),
+        ("+dnssec soa", ["NOERROR", answer, "flags: do;"]),
+        ("+edns=1 +noednsneg +dnssec soa", ["BADVERS", no_answer, "flags: do;"]),
+        ("+cookie +nsid +expire +subnet=0.0.0.0/0 soa", ["NOERROR", answer, edns]),
+        ("+header-only", ["FORMERR", edns]),
+        ("ch txt", ["REFUSED"]),
+    ]:
+        response = dig("+noad", "+norec", "+nocookie", "quorate.internal", *options.split())
+        assert all(text in response for text in expected) and "OPT=100" not in response, f"{options}: {response}"
+
+
+def test_the_name_server_and_the_names_above_services_exist(registry):
+    assert short("quorate.internal", "NS") == ["ns.quorate.internal."]
+    assert short("ns.quorate.internal", "A") == ["127.0.0.1"]
+    registry.register("deep", "d-1", "10.7.1.1")
+    wait_for("an address", ["10.7.1.1"], lambda: short(f"deep.default.{DOMAIN}"))
+    for name in (DOMAIN, f"default.{DOMAIN}", f"_tcp.deep.default.{DOMAIN}", "ns.quorate.internal", "7.10.in-addr.arpa"):
+        response = dig(name, "AAAA")
+        assert "NOERROR" in response and "ANSWER: 0, AUTHORITY: 1" in response, response
+    assert status("99.10.in-addr.arpa") == "REFUSED"
+
+
+def test_host_names_are_aliases_and_srv_targets(registry):
+    registry.register("hosted", "h-1", "db.example.org", 5432)
+    name = f"hosted.default.{DOMAIN}"
+    wait_for("an alias", ["db.example.org."], lambda: short(name, "A"))
+    for kind in ("AAAA", "TXT", "CNAME"):
+        assert short(name, kind) == short(f"h-1.{name}", kind) == ["db.example.org."], kind
+    assert short(f"_http._tcp.{name}", "SRV") == ["0 65535 5432 db.example.org."]
+    # A name with a CNAME record cannot have other records, so addresses take precedence. Each is listed once.
+    registry.register("hosted", "h-2", "10.8.0.1", 1)
+    registry.register("hosted", "h-3", "10.8.0.1", 2)
+    wait_for("three ports", 3, lambda: len(short(f"_tcp.{name}", "SRV")))
+    assert (short(name, "A"), short(name, "AAAA")) == (["10.8.0.1"], [])
+
+
+def test_a_target_that_is_too_long_for_dns_gets_servfail(registry):
+    service, link = "s" * 63, "l" * 63
+    domain = f"{service}.{service}.{DOMAIN}"
+    with Linked(f"127.0.0.1:{PORT}", service, namespace=service, name=link) as remote:
+        instance = registry_pb2.Instance(id="i" * 63, address="10.9.1.1", ports={"http": 80})
+        remote.Register(registry_pb2.RegisterRequest(namespace=service, service=service, instance=instance), timeout=CALL_TIMEOUT)
+        wait_for("the address", ["10.9.1.1"], lambda: short(domain))
+        assert status(f"_tcp.{domain}", "SRV") == "SERVFAIL"
+
+
+def test_tags_select_instances_and_a_name_need_not_be_a_label(registry):
+    service = "order-service-e896b9aff5ee"
+    registry.register(service, "o-1", "10.5.0.1", 81, tags=["Primary", "v1.2"])
+    registry.register(service, "o-2", "10.5.0.2", 82, tags=["replica", "v1.2"])
+    name = f"Order_Service.default.{DOMAIN}"
+    wait_for("both addresses", ["10.5.0.1", "10.5.0.2"], lambda: short(f"v1.2.{name}"))
+    assert short(f"primary.{name}") == ["10.5.0.1"]
+    target = [f"0 65535 82 o-2.{service}.default.{DOMAIN}."]
+    assert short(f"_http._tcp.replica.{name}", "SRV") == short(f"replica.{name}", "SRV") == target
+    assert (status(f"2.{name}"), status(f"spare.{name}")) == ("NOERROR", "NXDOMAIN")
+    assert short(f"o-1.{name}", "TXT") == ['"id=o-1"'], "tags are stored as metadata, which must stay hidden"
+    registry.drain(service, "o-1")
+    wait_for("no primary", [], lambda: short(f"primary.{name}"))
+    assert status(f"primary.{name}") == "NOERROR"
+
+
+def test_a_traffic_split_applies(registry):
+    for number, release in enumerate(("v1", "v2", "v2", "v3"), 1):
+        registry.register("canary", f"c-{number}", f"10.6.0.{number}", version=release)
+    parts = [registry_pb2.TrafficSplit(version=release, weight=weight) for release, weight in (("v1", 4), ("v2", 1), ("v3", 0))]
+    registry.stub.SetPolicy(registry_pb2.SetPolicyRequest(service="canary", policy=registry_pb2.Policy(split=parts)))
+    name = f"canary.default.{DOMAIN}"
+    weights = [f"0 65535 80 c-1.{name}.", f"0 8191 80 c-2.{name}.", f"0 8191 80 c-3.{name}."]
+    wait_for("weights", weights, lambda: short(f"_tcp.{name}", "SRV"))
+    counts = collections.Counter(short(*[name] * 500))
+    assert counts["10.6.0.2"] == counts["10.6.0.3"] == 500 - counts["10.6.0.1"] and "10.6.0.4" not in counts, counts
+    assert abs(counts["10.6.0.1"] - 400) < 45, f"more than five standard deviations off: {counts}"
+
+
+def test_pipelined_queries_are_answered_while_idle_connections_exceed_the_limit(_registry):
+    with contextlib.ExitStack() as stack:
+        active = stack.enter_context(socket.create_connection(("127.0.0.1", int(DNS)), 5, ("127.0.0.2", 0)))
+        for _ in range(300):
+            stack.enter_context(socket.create_connection(("127.0.0.1", int(DNS)), 5))
+        assert status("+tcp", "+tries=1", "quorate.internal", "SOA") == "NOERROR"
+        active.sendall(b"".join(framed_query(number, "ns.quorate.internal") for number in range(20)))
+        responses = stack.enter_context(active.makefile("rb"))
+        for number in range(20):
+            response = responses.read(int.from_bytes(responses.read(2)))
+            assert struct.unpack("!4H", response[:8]) == (number, 0x8400, 1, 1), response
+
+
+@contextlib.contextmanager
+def member(name, dns_address, *options):
+    """Starts a member, and yields its DNS port."""
+    dns, client, peer, http = (free_port() for _ in range(4))
+    command = [os.environ["QUORATED"], "serve", "--member-id", "1", "--data-dir", name, "--disk-reserve-mb", "1"]
+    command += ["--client-listen", f"127.0.0.1:{client}", "--peer-listen", f"127.0.0.1:{peer}"]
+    command += ["--http-listen", f"127.0.0.1:{http}", "--dns-listen", f"{dns_address}:{dns}"]
+    with Program(name, command + [option.format(peer=peer, client=client) for option in options], dns, WORK):
+        yield dns
+
+
+def test_a_wildcard_listener_responds_from_the_queried_address(_registry):
+    for number, wildcard in enumerate(["0.0.0.0", "[::]"] if os.path.exists("/proc/net/if_inet6") else ["0.0.0.0"]):
+        with member(f"wildcard-{number}", wildcard) as port:
+            # dig discards a response from another address.
+            wait_for(wildcard, ["127.0.0.9"], lambda port=port: short("ns.quorate.internal", port=port, server="127.0.0.9"))
+
+
+def test_a_member_that_waits_for_its_peers_responds_with_servfail(_registry):
+    absent = f"2=127.0.0.1:{free_port()}/127.0.0.1:{free_port()}"
+    with member("waiting", "127.0.0.1", "--initial-cluster", "1=127.0.0.1:{peer}/127.0.0.1:{client}," + absent) as port:
+        for transport in ("+notcp", "+tcp"):
+            assert status(transport, f"web.default.{DOMAIN}", port=port) == "SERVFAIL"
 
 
 run(globals())

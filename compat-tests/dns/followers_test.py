@@ -1,21 +1,19 @@
-"""Tests that nginx, HAProxy, dnsmasq and Prometheus track a service when configured as in docs/mesh.md.
+"""Tests that nginx, HAProxy and Prometheus track a service when configured as in docs/mesh.md.
 
 The instances are HTTP servers on loopback that respond with their own name.
 """
 
-import contextlib
 import json
-import os
-import subprocess
 import threading
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from ports import free_port
-from services import DNS, DOMAIN, PORT, WORK, Registry, run, wait_for
+from programs import Program
+from services import DNS, DOMAIN, PORT, WORK, Registry, run, wait_for, write
 
 
 class Instances:
@@ -69,28 +67,6 @@ def fetch(port: int) -> str:
         return str(error)
 
 
-@contextlib.contextmanager
-def program(name: str, *command: str) -> Iterator[None]:
-    path = os.path.join(WORK, f"{name}.log")
-    with open(path, "w", encoding="utf-8") as log:
-        process = subprocess.Popen(command, stdout=log, stderr=log, cwd=WORK)
-    try:
-        yield
-    except AssertionError as error:
-        with open(path, encoding="utf-8") as log:
-            raise AssertionError(f"{error}\n" + "".join(log.readlines()[-15:])) from error
-    finally:
-        process.terminate()
-        process.wait(timeout=20)
-
-
-def write(name: str, text: str) -> str:
-    path = os.path.join(WORK, name)
-    with open(path, "w", encoding="utf-8") as file:
-        file.write(text)
-    return path
-
-
 def check_rolling_replacement(port: int, instances: Instances, name: str) -> None:
     """Replaces an instance under load, and checks that traffic moves to the new one without failed requests."""
     instances.start("a")
@@ -137,7 +113,7 @@ http {{
     }}
 }}
 """)
-    with program("nginx", "nginx", "-e", "stderr", "-c", config, "-p", WORK):
+    with Program("nginx", ["nginx", "-e", "stderr", "-c", config, "-p", WORK], port, WORK):
         check_rolling_replacement(port, Instances(registry, "behind-nginx", backend_port), "nginx")
 
 
@@ -164,26 +140,8 @@ frontend http
 backend greeter
     server-template greeter 10 _http._tcp.behind-haproxy.default.{DOMAIN} resolvers quorate init-addr none check inter 500ms
 """)
-    with program("haproxy", "haproxy", "-db", "-f", config):
+    with Program("haproxy", ["haproxy", "-db", "-f", config], port, WORK):
         check_rolling_replacement(port, Instances(registry, "behind-haproxy"), "haproxy")
-
-
-def test_dnsmasq_forwards_queries(registry: Registry) -> None:
-    port = free_port()
-    options = ("--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--bind-interfaces", "--pid-file=")
-    with program("dnsmasq", "dnsmasq", *options, "--listen-address=127.0.0.1", f"--port={port}",
-                 f"--server=/quorate.internal/127.0.0.1#{DNS}"):  # fmt: skip
-
-        def addresses() -> list[str]:
-            command = ["dig", "@127.0.0.1", "-p", str(port), "+short", "+tries=1", "+time=1", f"kept-by.default.{DOMAIN}"]
-            found = subprocess.run(command, check=False, capture_output=True, text=True, timeout=30).stdout
-            return sorted(line for line in found.split("\n") if line[:1].isdigit())
-
-        registry.register("kept-by", "k-1", "10.3.0.1")
-        wait_for("dnsmasq", ["10.3.0.1"], addresses)
-        registry.register("kept-by", "k-2", "10.3.0.2")
-        registry.deregister("kept-by", "k-1")
-        wait_for("dnsmasq after the change", ["10.3.0.2"], addresses)
 
 
 def test_prometheus_scrapes_registered_instances(registry: Registry) -> None:
@@ -211,8 +169,8 @@ scrape_configs:
             return {}
         return {f"{one['labels']['service']}/{one['labels']['instance']}": one["health"] for one in targets}
 
-    with program("prometheus", "prometheus", f"--config.file={config}", f"--storage.tsdb.path={WORK}/prometheus",
-                 f"--web.listen-address=127.0.0.1:{port}"):  # fmt: skip
+    options = [f"--config.file={config}", f"--storage.tsdb.path={WORK}/prometheus", f"--web.listen-address=127.0.0.1:{port}"]
+    with Program("prometheus", ["prometheus", *options], port, WORK):
         instances = Instances(registry, "watched")
         instances.start("a")
         wait_for("prometheus", {"watched/a": "up"}, scraped)

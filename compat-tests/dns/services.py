@@ -35,6 +35,23 @@ class Registry:
         self.stub.Deregister(registry_pb2.DeregisterRequest(service=service, instance_id=name), timeout=CALL_TIMEOUT)
 
 
+def dig(*arguments: str, port: int | str = DNS, server: str = "127.0.0.1") -> str:
+    command = ["dig", f"@{server}", "-p", str(port), "+time=2", "+tries=2", *arguments]
+    return subprocess.run(command, check=True, capture_output=True, text=True, timeout=30).stdout
+
+
+def short(*arguments: str, port: int | str = DNS, server: str = "127.0.0.1") -> list[str]:
+    """Returns the data of the answers, sorted."""
+    return sorted(dig("+short", *arguments, port=port, server=server).splitlines())
+
+
+def write(name: str, text: str) -> str:
+    path = os.path.join(WORK, name)
+    with open(path, "w", encoding="utf-8") as file:
+        file.write(text)
+    return path
+
+
 def wait_for(what: str, expected: T, poll: Callable[[], T]) -> float:
     """Polls until the result equals `expected` and returns the elapsed seconds. Fails after 20 s."""
     began = time.monotonic()

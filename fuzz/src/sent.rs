@@ -9,6 +9,7 @@ use quorate_core::registry::{Import, Imported, Instance, Policy};
 use quorate_core::tenants::Limits;
 use quorate_core::{cluster_version, roles};
 use quorate_discovery::links::record::Link;
+use quorate_frontends::dns::message::{Request, Response, Transport};
 use quorate_frontends::dns::names;
 use quorate_frontends::hosts::AllowedHosts;
 use quorate_frontends::zookeeper::{reconfig, requests};
@@ -39,15 +40,14 @@ pub fn requests_of_all_kinds() -> Vec<Vec<u8>> {
     codes.map(|code| [&code.to_be_bytes()[..], &[0, 0, 0, 2, b'/', b'a'], &[0; 24]].concat()).collect()
 }
 
-/// Parses a DNS query and the names in its questions.
+/// Parses a DNS query and the name in its question, and checks that it gets a response.
 pub fn dns(data: &[u8]) {
-    let Ok(query) = simple_dns::Packet::parse(data) else { return };
-    for question in &query.questions {
-        let labels: Vec<String> =
-            question.qname.iter().map(|label| String::from_utf8_lossy(label.as_ref()).into_owned()).collect();
-        let _ = names::read(&labels, &["internal".to_owned()]);
-    }
-    let _ = query.build_bytes_vec_compressed();
+    let Some(request) = Request::decode(data, Transport::Udp) else { return };
+    let response = request.question().map_or_else(Response::from, |question| {
+        let _ = names::read(&names::labels(&question.name), &["internal".to_owned()]);
+        Response::default()
+    });
+    assert!(request.encode(&response).is_some(), "every query gets a response");
 }
 
 pub fn dns_queries() -> Vec<Vec<u8>> {
@@ -60,6 +60,7 @@ pub fn nodes(data: &[u8]) {
     let _ = roles::check("/quorate/roles/a", data, cluster_version::NEWEST_VERSION);
     let _ = Instance::decode(data);
     let _ = Policy::decode(data);
+    let _ = quorate_core::registry::routes::decode(data);
     let _ = Import::decode(data);
     if let Ok(link) = serde_json::from_slice(data) {
         let _ = Link { name: "west".into(), ..link }.complete();

@@ -90,6 +90,9 @@ impl Frontends {
             ));
         }
         let mut rejecting = Vec::new();
+        if let Some(sockets) = listeners.dns.clone() {
+            rejecting.push(TaskGuard::spawn("dns during bootstrap", dns::serve_during_startup(sockets)));
+        }
         for (listener, _) in &listeners.zookeeper {
             rejecting.push(TaskGuard::spawn(
                 "zookeeper during bootstrap",

@@ -1,107 +1,175 @@
-//! Parses DNS query names: a service (`billing.shop.svc.DOMAIN`), a port (`_http._tcp.` before the service),
-//! an instance, or a reverse lookup.
+//! Parses DNS query names: a service (`billing.shop.svc.DOMAIN`), an instance or a tag before it, a port
+//! (`_http._tcp.`) before either, or a reverse lookup.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
+use hickory_proto::rr::Name;
 use quorate_core::registry::ServiceName;
+use quorate_core::registry::names::to_label;
+
+/// The label of the name server's own name, directly below the domain.
+pub(super) const NAME_SERVER: &str = "ns";
 
 /// What a query name refers to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueryName {
     /// The domain itself.
     Domain,
+    /// The domain's name server.
+    NameServer,
     /// An empty non-terminal such as `shop.svc.DOMAIN`: the name exists but has no records.
     EmptyNonTerminal,
-    /// A service.
-    Service(ServiceName),
-    /// A port of a service, with the port's name. The port name is empty for the service's main port, whose
-    /// query name starts with just `_tcp.`.
-    Port(ServiceName, String),
-    /// An instance of a service, by id.
-    Instance(ServiceName, String),
-    /// A reverse lookup of an instance's address.
-    Address(IpAddr),
+    /// A service, or a name below it.
+    Service(ServiceQuery),
+    /// A reverse lookup of an address, or a name above one.
+    Reverse(ReverseName),
     /// A name inside the domain that does not follow the naming scheme, and so never exists.
     Nonexistent,
 }
 
+/// A name at or below a service's name.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceQuery {
+    /// The service.
+    pub service: ServiceName,
+    /// An instance id or a tag; empty for the whole service. It may span several labels: an instance that
+    /// is imported from a linked cluster has the id `INSTANCE.LINK`.
+    pub selector: String,
+    /// The port's name, if the query name starts with `_PORT._tcp.`. Empty for just `_tcp.`, the main port.
+    pub port: Option<String>,
+}
+
+/// A name under `in-addr.arpa` or `ip6.arpa`: the leading bits of an address.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReverseName {
+    /// The value of the leading bits.
+    prefix: u128,
+    prefix_bits: u32,
+    /// 32 for IPv4, 128 for IPv6.
+    address_bits: u32,
+}
+
+impl ReverseName {
+    /// Returns whether the name has all bits of an address.
+    pub fn is_complete(&self) -> bool {
+        self.prefix_bits == self.address_bits
+    }
+
+    /// Returns whether the reverse name of `address` is this name, or is below it.
+    pub fn contains(&self, address: IpAddr) -> bool {
+        let (value, bits) = match address {
+            IpAddr::V4(address) => (u128::from(address.to_bits()), 32),
+            IpAddr::V6(address) => (address.to_bits(), 128),
+        };
+        bits == self.address_bits && value >> (bits - self.prefix_bits) == self.prefix
+    }
+}
+
+/// Returns the labels of `name` in lowercase.
+pub fn labels(name: &Name) -> Vec<String> {
+    name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect()
+}
+
 /// Parses a name, given as its labels. Returns `None` if it is outside `domain` and is not a reverse lookup.
 pub fn read(labels: &[String], domain: &[String]) -> Option<QueryName> {
-    if let Some(address) = address(labels) {
-        return Some(QueryName::Address(address));
-    }
-    let labels = labels.strip_suffix(domain)?;
-    let Some((last, rest)) = labels.split_last() else { return Some(QueryName::Domain) };
-    if last != "svc" {
-        return Some(QueryName::Nonexistent);
-    }
-    let Some((namespace, rest)) = rest.split_last() else { return Some(QueryName::EmptyNonTerminal) };
-    let Some((service, rest)) = rest.split_last() else { return Some(QueryName::EmptyNonTerminal) };
-    let Ok(name) = ServiceName::new(namespace, service) else { return Some(QueryName::Nonexistent) };
-    Some(match rest {
-        [] => QueryName::Service(name),
-        [port, protocol] if protocol == "_tcp" && port.starts_with('_') => {
-            QueryName::Port(name, port[1..].into())
+    let Some(labels) = labels.strip_suffix(domain) else { return reverse(labels).map(QueryName::Reverse) };
+    let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+    Some(match labels[..] {
+        [] => QueryName::Domain,
+        [NAME_SERVER] => QueryName::NameServer,
+        ["svc"] | [_, "svc"] => QueryName::EmptyNonTerminal,
+        [ref rest @ .., service, namespace, "svc"] => {
+            let Ok(service) = ServiceName::new(namespace, &to_label(service)) else {
+                return Some(QueryName::Nonexistent);
+            };
+            let (port, selector) = match *rest {
+                [port, "_tcp", ref selector @ ..] if port.starts_with('_') => (Some(&port[1..]), selector),
+                ["_tcp", ref selector @ ..] => (Some(""), selector),
+                _ => (None, rest),
+            };
+            QueryName::Service(ServiceQuery {
+                service,
+                selector: selector.join("."),
+                port: port.map(Into::into),
+            })
         }
-        [protocol] if protocol == "_tcp" => QueryName::Port(name, String::new()),
-        [instance] => QueryName::Instance(name, instance.clone()),
-        // An instance imported from a linked cluster has the id `INSTANCE.LINK`, which spans two labels.
-        [instance, link] => QueryName::Instance(name, format!("{instance}.{link}")),
         _ => QueryName::Nonexistent,
     })
 }
 
-/// Parses a reverse lookup name: `4.3.2.1.in-addr.arpa`, or 32 hex digits under `ip6.arpa`.
-fn address(labels: &[String]) -> Option<IpAddr> {
-    let (rest, root) = labels.split_at_checked(labels.len().checked_sub(2)?)?;
-    match (root[0].as_str(), root[1].as_str(), rest.len()) {
-        ("in-addr", "arpa", 4) => {
-            let numbers: Vec<u8> =
-                rest.iter().rev().map(|number| number.parse().ok()).collect::<Option<_>>()?;
-            Some(Ipv4Addr::from(<[u8; 4]>::try_from(numbers).ok()?).into())
-        }
-        ("ip6", "arpa", 32) => {
-            let digit = |all: u128, digit: &String| {
-                let value = u128::from_str_radix(digit, 16).ok().filter(|_| digit.len() == 1)?;
-                Some(all << 4 | value)
-            };
-            Some(Ipv6Addr::from(rest.iter().rev().try_fold(0, digit)?).into())
-        }
-        _ => None,
+/// Parses up to 4 decimal numbers under `in-addr.arpa`, or up to 32 hex digits under `ip6.arpa`.
+fn reverse(labels: &[String]) -> Option<ReverseName> {
+    let [parts @ .., family, root] = labels else { return None };
+    let (radix, part_bits, address_bits) = match (family.as_str(), root.as_str()) {
+        ("in-addr", "arpa") => (10, 8, 32),
+        ("ip6", "arpa") => (16, 4, 128),
+        _ => return None,
+    };
+    let prefix_bits = u32::try_from(parts.len()).ok()? * part_bits;
+    if !(1..=address_bits).contains(&prefix_bits) {
+        return None;
     }
+    let append = |prefix: u128, part: &String| {
+        let value = u128::from_str_radix(part, radix).ok().filter(|value| value >> part_bits == 0)?;
+        Some((prefix << part_bits) | value)
+    };
+    Some(ReverseName { prefix: parts.iter().rev().try_fold(0, append)?, prefix_bits, address_bits })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn labels(name: &str) -> Vec<String> {
-        name.split('.').filter(|label| !label.is_empty()).map(ToOwned::to_owned).collect()
+    fn parse(name: &str) -> Option<QueryName> {
+        let labels: Vec<String> = name.split('.').filter(|label| !label.is_empty()).map(Into::into).collect();
+        read(&labels, &["q".into(), "internal".into()])
     }
 
     #[test]
     fn query_names_are_parsed() {
-        let billing: ServiceName = "shop/billing".parse().expect("valid service name");
+        let billing = |selector: &str, port: Option<&str>| {
+            let service = "shop/billing".parse().expect("valid service name");
+            let (selector, port) = (selector.into(), port.map(Into::into));
+            Some(QueryName::Service(ServiceQuery { service, selector, port }))
+        };
         for (name, expected) in [
-            ("billing.shop.svc.q.internal", Some(QueryName::Service(billing.clone()))),
-            ("_http._tcp.billing.shop.svc.q.internal", Some(QueryName::Port(billing.clone(), "http".into()))),
-            ("_tcp.billing.shop.svc.q.internal", Some(QueryName::Port(billing.clone(), String::new()))),
-            ("b-1.billing.shop.svc.q.internal", Some(QueryName::Instance(billing.clone(), "b-1".into()))),
-            ("b-1.west.billing.shop.svc.q.internal", Some(QueryName::Instance(billing, "b-1.west".into()))),
+            ("billing.shop.svc.q.internal", billing("", None)),
+            ("_http._tcp.billing.shop.svc.q.internal", billing("", Some("http"))),
+            ("_tcp.billing.shop.svc.q.internal", billing("", Some(""))),
+            ("b-1.billing.shop.svc.q.internal", billing("b-1", None)),
+            ("b-1.west.billing.shop.svc.q.internal", billing("b-1.west", None)),
+            ("_http._tcp.primary.billing.shop.svc.q.internal", billing("primary", Some("http"))),
             ("shop.svc.q.internal", Some(QueryName::EmptyNonTerminal)),
             ("q.internal", Some(QueryName::Domain)),
+            ("ns.q.internal", Some(QueryName::NameServer)),
             ("x.q.internal", Some(QueryName::Nonexistent)),
-            ("a.b.c.d.e.svc.q.internal", Some(QueryName::Nonexistent)),
             ("example.org", None),
             ("internal", None),
             ("", None),
-            ("4.3.2.1.in-addr.arpa", Some(QueryName::Address(IpAddr::from([1, 2, 3, 4])))),
             ("x.3.2.1.in-addr.arpa", None),
+            ("256.3.2.1.in-addr.arpa", None),
+            ("5.4.3.2.1.in-addr.arpa", None),
+            ("in-addr.arpa", None),
         ] {
-            assert_eq!(read(&labels(name), &labels("q.internal")), expected, "{name}");
+            assert_eq!(parse(name), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn a_reverse_name_contains_the_addresses_below_it() {
         let v6 = format!("1.{}8.b.d.0.1.0.0.2.ip6.arpa", "0.".repeat(23));
-        let address: Ipv6Addr = "2001:db8::1".parse().expect("valid address");
-        assert_eq!(read(&labels(&v6), &[]), Some(QueryName::Address(address.into())));
+        for (name, is_complete, inside, outside) in [
+            ("4.3.2.1.in-addr.arpa", true, "1.2.3.4", "1.2.3.5"),
+            ("2.1.in-addr.arpa", false, "1.2.3.4", "1.3.3.4"),
+            (&v6, true, "2001:db8::1", "2001:db8::2"),
+            ("0.ip6.arpa", false, "::1", "0.0.0.1"),
+        ] {
+            let Some(QueryName::Reverse(reverse)) = parse(name) else { panic!("{name} is a reverse name") };
+            let contains = |address: &str| reverse.contains(address.parse().expect("valid address"));
+            assert_eq!(
+                (reverse.is_complete(), contains(inside), contains(outside)),
+                (is_complete, true, false)
+            );
+        }
     }
 }
