@@ -4,6 +4,7 @@ The backends are gRPC servers on loopback. grpcio and Node's gRPC call them as `
 through an Envoy that is configured by `quorate xds bootstrap --envoy`.
 """
 
+import contextlib
 import json
 import os
 import subprocess
@@ -13,6 +14,7 @@ from concurrent import futures
 
 import grpc
 from ports import free_port
+from programs import Program
 
 from quorate.v1 import registry_pb2
 
@@ -20,6 +22,7 @@ WORK = os.environ["WORK"]
 ENVOY = os.environ["ENVOY"]
 NODE = os.environ.get("NODE_MODULES", "")
 METHOD = "/tests.Who/Ask"
+OTHER_METHOD = "/tests.Other/Ask"  # served like METHOD, for routes by path
 KEY = "quorate-key"
 ZONE = "near"  # the zone of all callers
 CALL_TIMEOUT = 20.0  # per-call timeout in seconds
@@ -33,8 +36,8 @@ def quorate(endpoints, *arguments):
 class Instances:
     """The backend servers of one service, and their registrations."""
 
-    def __init__(self, registry, service):
-        self.registry, self.service, self.servers = registry, service, {}
+    def __init__(self, registry, service, namespace=""):
+        self.registry, self.service, self.namespace, self.servers = registry, service, namespace, {}
         self.connections = set()  # (instance name, peer address) of every connection seen
 
     def start(self, name, **fields):
@@ -46,8 +49,8 @@ class Instances:
             return address.encode()
 
         handler = grpc.unary_unary_rpc_method_handler(handle)
-        service, method = METHOD.strip("/").split("/")
-        server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: handler})])
+        for service, method in (path.strip("/").split("/") for path in (METHOD, OTHER_METHOD)):
+            server.add_generic_rpc_handlers([grpc.method_handlers_generic_handler(service, {method: handler})])
         server.start()
         self.servers[name] = (server, address)
         self.register(name, **fields)
@@ -56,7 +59,7 @@ class Instances:
     def register(self, name, **fields):
         port = int(self.servers[name][1].split(":")[1])
         instance = registry_pb2.Instance(id=name, address="127.0.0.1", ports={"main": port}, **fields)
-        request = registry_pb2.RegisterRequest(service=self.service, instance=instance)
+        request = registry_pb2.RegisterRequest(namespace=self.namespace, service=self.service, instance=instance)
         self.registry.Register(request, timeout=CALL_TIMEOUT)
 
     def remove(self, name):
@@ -75,12 +78,16 @@ class Instances:
 class Caller:
     """Calls a service over one channel."""
 
-    def __init__(self, channel):
-        self.channel = channel
-        self.method = channel.unary_unary(METHOD)
+    def __init__(self, channel, path=METHOD, headers=None):
+        self.channel, self.headers = channel, headers or {}
+        self.method = channel.unary_unary(path)
+
+    def calling(self, path=METHOD, headers=None):
+        """Returns a caller on the same channel that sends this path and these headers."""
+        return Caller(self.channel, path, headers)
 
     def send(self, key=None, wait=True):
-        metadata = [(KEY, key)] if key else None
+        metadata = [*self.headers.items(), *([(KEY, key)] if key else [])]
         return self.method.future(b"", metadata=metadata, timeout=CALL_TIMEOUT, wait_for_ready=wait)
 
     def responders(self, count, keys=None):
@@ -102,17 +109,22 @@ class Caller:
 class NodeCaller(Caller):
     """Calls a service with Node's gRPC client, through the process that runs caller.js."""
 
-    def __init__(self, process, service):
-        self.process, self.service = process, service
+    def __init__(self, process, service, path=METHOD, headers=None):
+        self.process, self.service, self.path, self.headers = process, service, path, headers or {}
+
+    def calling(self, path=METHOD, headers=None):
+        return NodeCaller(self.process, self.service, path, headers)
 
     def responders(self, count, keys=None):
         responses = []
         while len(responses) < count:
             some = range(len(responses), min(count, len(responses) + 500))
             batch = {"service": self.service, "count": len(some), "keys": [keys[number] for number in some] if keys else None}
-            self.process.stdin.write(json.dumps(batch) + "\n")
+            self.process.stdin.write(json.dumps({**batch, "path": self.path, "headers": self.headers}) + "\n")
             self.process.stdin.flush()
-            result = json.loads(self.process.stdout.readline())
+            line = self.process.stdout.readline()
+            assert line, "the Node client has exited"
+            result = json.loads(line)
             if result["failures"]:
                 raise NodeFailure(result["failures"][0])
             responses += result["responses"]
@@ -135,16 +147,16 @@ class NodeFailure(grpc.RpcError):
         return "reported by the Node client"
 
 
-def start_envoy(endpoints, name, variant):
+def envoy(endpoints, name, *options, variant="DELTA_GRPC"):
+    """Returns an Envoy, not started yet, with the configuration that `quorate xds bootstrap --envoy` prints."""
     port = free_port()
-    config = json.loads(quorate(endpoints, "xds", "bootstrap", "--zone", ZONE, "--envoy", "--listen", f"127.0.0.1:{port}", "--node", name))
+    options = ["--zone", ZONE, "--envoy", "--listen", f"127.0.0.1:{port}", "--node", name, *options]
+    config = json.loads(quorate(endpoints, "xds", "bootstrap", *options))
     config["dynamic_resources"]["ads_config"]["api_type"] = variant
     path = os.path.join(WORK, f"{name}.json")
     with open(path, "w", encoding="utf-8") as file:
         json.dump(config, file)
-    command = [ENVOY, "-c", path, "--concurrency", "1", "--disable-hot-restart", "-l", "warning"]
-    with open(os.path.join(WORK, f"{name}.log"), "w", encoding="utf-8") as log:
-        return subprocess.Popen(command, stdout=log, stderr=log), port
+    return Program(name, [ENVOY, "-c", path, "--concurrency", "1", "--disable-hot-restart", "-l", "warning"], port, WORK)
 
 
 def through(port, service):
@@ -152,7 +164,7 @@ def through(port, service):
 
 
 class Clients:
-    """The xDS clients under test: grpcio, Node's gRPC if installed, and Envoy with delta and state-of-the-world xDS."""
+    """The xDS clients under test: grpcio, Node's gRPC, and Envoy with delta and state-of-the-world xDS."""
 
     def __init__(self, endpoints):
         bootstrap = os.path.join(WORK, "bootstrap.json")
@@ -160,7 +172,7 @@ class Clients:
             file.write(quorate(endpoints, "xds", "bootstrap", "--zone", ZONE, "--node", "grpcio"))
         # gRPC reads this variable when the first xds channel is created.
         os.environ["GRPC_XDS_BOOTSTRAP"] = bootstrap
-        self.node, self.envoys = None, {}
+        self.node, self.envoys, self.running = None, {}, contextlib.ExitStack()
         if NODE:
             own = os.path.join(WORK, "node.json")
             with open(own, "w", encoding="utf-8") as file:
@@ -171,19 +183,22 @@ class Clients:
             self.node = subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, text=True)
         if ENVOY:
             for name, variant in (("envoy-delta", "DELTA_GRPC"), ("envoy-sotw", "GRPC")):
-                self.envoys[name] = start_envoy(endpoints, name, variant)
+                self.envoys[name] = self.running.enter_context(envoy(endpoints, name, "--namespaces", "default,shop", variant=variant))
 
     def of(self, service):
         callers = {"grpcio": Caller(grpc.insecure_channel(f"xds:///{service}"))}
         if self.node:
             callers["node"] = NodeCaller(self.node, service)
-        callers.update({name: through(port, service) for name, (_, port) in self.envoys.items()})
+        callers.update({name: through(proxy.port, service) for name, proxy in self.envoys.items()})
         return callers
 
     def stop(self):
-        for process in [process for process, _ in self.envoys.values()] + ([self.node] if self.node else []):
-            process.terminate()
-            process.wait(timeout=60)
+        """Stops the clients. Fails if one has exited already."""
+        with self.running:
+            if self.node:
+                assert self.node.poll() is None, "the Node client has exited"
+                self.node.terminate()
+                self.node.wait(timeout=60)
 
 
 class Load:
@@ -197,9 +212,12 @@ class Load:
     def call(self, name, caller):
         while not self.is_over.is_set() or self.counts[name] < self.calls:
             try:
-                caller.send(wait=False).result()
+                caller.send(key=str(self.counts[name]), wait=False).result()
             except grpc.RpcError as error:
                 self.failures.append(f"{name}: {error.code()} {error.details()}")
+            except (AssertionError, OSError) as error:
+                self.failures.append(f"{name} stopped calling: {error}")
+                return
             self.counts[name] += 1
 
     def __enter__(self):
@@ -211,6 +229,11 @@ class Load:
         self.is_over.set()
         for thread in self.threads:
             thread.join()
+
+    def wait_for_calls(self, count):
+        """Waits until every caller has made `count` calls, or one has stopped."""
+        while min(self.counts.values()) < count and all(thread.is_alive() for thread in self.threads):
+            time.sleep(0.01)
 
     def check(self):
         total = sum(self.counts.values())

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Tests xDS on a three-member cluster with grpcio, Node's gRPC and a real Envoy (delta and state of the world). Covers instance
-# changes, ring hashing, traffic splits and a killed member. Cleans up on exit. Requires python3 with venv, node, and package
+# changes, ring hashing, traffic splits, routes, HTTP protocols, limits and outages. Cleans up on exit. Requires python3 with venv, node, and package
 # indexes for pip and npm.
 #
 # QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
@@ -8,6 +8,8 @@
 # SKIP=node         do not test Node's gRPC
 # CALLS=number      calls per client while instances change
 # CHANGES=number    number of instances that are added under load
+# RANDOM_CHANGES=n  number of random changes of split, routes, policy and instances under load; SEED=number selects them
+# OUTAGE=seconds    duration of the outage of all members
 # KEYS=number       number of keys in the ring hash test
 # TIMEOUT=seconds   timeout of each test script (default 300)
 set -euo pipefail
@@ -33,5 +35,6 @@ start_cluster
 export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" QUORATED="$quorated" ENVOY WORK="$work"
 QUORATE="$(dirname "$quorated")/quorate"
 export QUORATE
-timeout "${TIMEOUT:-300}" "$python" "$here/xds_test.py"
-timeout "${TIMEOUT:-300}" "$python" "$here/killed_test.py"
+for test in xds_test killed_test ${ENVOY:+envoy_test outage_test}; do
+  timeout "${TIMEOUT:-300}" "$python" "$here/$test.py"
+done

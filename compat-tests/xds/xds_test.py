@@ -2,12 +2,13 @@
 
 import json
 import os
+import random
 import subprocess
 import sys
 import time
 
 import grpc
-from callers import CALL_TIMEOUT, WORK, ZONE, Clients, Instances, Load, quorate
+from callers import CALL_TIMEOUT, ENVOY, NODE, OTHER_METHOD, ZONE, Clients, Instances, Load, quorate
 from linked import Linked
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc, ring_pb2, ring_pb2_grpc
@@ -17,6 +18,8 @@ ENDPOINTS = ",".join(f"127.0.0.1:{PORT + 10 * member}" for member in range(3))
 CALLS = int(os.environ.get("CALLS", "4000"))  # per client
 CHANGES = int(os.environ.get("CHANGES", "8"))
 KEYS = int(os.environ.get("KEYS", "1000"))
+RANDOM_CHANGES = int(os.environ.get("RANDOM_CHANGES", "20"))
+SEED = int(os.environ.get("SEED", "1"))
 
 
 def test_clients_track_added_and_removed_instances(registry, callers_of):
@@ -120,8 +123,95 @@ def test_failover_order_is_zone_then_cluster_then_linked_cluster(registry, calle
     own.stop()
 
 
+def test_routes_select_releases_by_path_and_header(registry, callers_of):
+    service = "routed"
+    instances = Instances(registry, service)
+    one, two, three = (instances.start(f"i-{number}", version=f"v{number}") for number in (1, 2, 3))
+    routes = ["prefix=/tests.Other/,header=x-team:blue,to=v3", "prefix=/tests.Other/,to=v2", "header=x-debug,to=v2,to=v3"]
+    quorate(ENDPOINTS, "service", "policy", service, "--split", "v1=1", *(f"--route={route}" for route in routes))
+    callers = callers_of(service).values()
+    for caller in callers:
+        caller.wait_for_backends([one])
+        caller.calling(headers={"x-team": "blue"}).wait_for_backends([one])
+        caller.calling(OTHER_METHOD, {"x-team": "blue"}).wait_for_backends([three])
+        caller.calling(OTHER_METHOD, {"x-team": "red"}).wait_for_backends([two])
+        caller.calling(headers={"x-debug": "1"}).wait_for_backends([two, three])
+    instances.remove("i-3")
+    for caller in callers:
+        caller.calling(OTHER_METHOD, {"x-team": "blue"}).wait_for_backends([two])
+    quorate(ENDPOINTS, "service", "policy", service, "--route=")
+    for caller in callers:
+        caller.calling(OTHER_METHOD).wait_for_backends([one])
+    instances.stop()
+
+
+def test_services_are_reached_by_host_name_and_by_the_name_quorate(registry, callers_of):
+    for namespace, service, target in [("shop", "rpc", "rpc.shop"), ("default", "quorate", "quorate")]:
+        instances = Instances(registry, service, namespace)
+        address = instances.start("a")
+        for name in (target, f"{service}.{namespace}.svc.quorate.internal:80"):
+            for caller in callers_of(name).values():
+                caller.wait_for_backends([address])
+        instances.stop()
+
+
+def test_no_call_fails_during_random_changes(registry, callers_of):
+    """Changes the split, the routes, the policy and the instances. Retries are off, so that they hide no failure."""
+    service, choice = "random", random.Random(SEED)
+    instances, registered = Instances(registry, service), {"i-0"}
+    instances.start("i-0", version="v1")
+
+    def policy(*options):
+        quorate(ENDPOINTS, "service", "policy", service, *options)
+
+    def releases():
+        return choice.sample(["v1", "v2", "v3", "v4"], choice.randint(1, 3))
+
+    def change_split():
+        weights = [choice.randint(1, 9), choice.randint(0, 2), 0]
+        split = ",".join(f"{release}={weight}" for release, weight in zip(releases(), weights))
+        policy("--split=" + choice.choice([split, split, ""]))
+
+    def change_routes():
+        conditions = choice.sample(["prefix=/tests.Who/", "prefix=/tests.Other/", "header=quorate-key"], choice.randint(0, 2))
+        policy("--route=", *(f"--route={condition},to={',to='.join(releases())}" for condition in conditions))
+
+    def change_policy():
+        balancing = choice.choice(["round-robin", "weighted-round-robin", "random", "least-request", "ring-hash", "maglev"])
+        timeout, breaker = choice.choice(["0s", "30s"]), choice.choice(["none", "100:100"])
+        policy("--balancing", balancing, "--request-timeout", timeout, "--circuit-breaker", breaker)
+
+    def change_instances():
+        name = f"i-{choice.randrange(4)}"
+        fields = {"version": releases()[0], "weight": choice.randint(1, 3), "protocol": choice.choice(["", "grpc"])}
+        if name in registered and len(registered) > 1:
+            # The server keeps running, as it would while it drains.
+            registry.Deregister(registry_pb2.DeregisterRequest(service=service, instance_id=name), timeout=CALL_TIMEOUT)
+            registered.remove(name)
+        else:
+            (instances.register if name in instances.servers else instances.start)(name, **fields)
+            registered.add(name)
+
+    policy("--retries", "0:0:1")
+    callers = callers_of(service)
+    for caller in callers.values():
+        caller.responders(1)
+    with Load(callers, CALLS) as load:
+        for change in range(1, RANDOM_CHANGES + 1):
+            choice.choice([change_split, change_routes, change_policy, change_instances, change_instances])()
+            load.wait_for_calls(CALLS * change // RANDOM_CHANGES)
+    print(f"  {load.check()} calls during {RANDOM_CHANGES} random changes with seed {SEED}, and none failed")
+    policy("--route=", "--split=", "--balancing", "round-robin")
+    for caller in callers.values():
+        caller.wait_for_backends([instances.servers[name][1] for name in registered])
+    instances.stop()
+
+
 def test_no_client_sent_a_nack():
-    for client in json.loads(quorate(ENDPOINTS, "xds", "clients", "-o", "json"))["clients"]:
+    clients = json.loads(quorate(ENDPOINTS, "xds", "clients", "-o", "json"))["clients"]
+    expected = {"grpcio", *(["node"] if NODE else []), *(["envoy-delta", "envoy-sotw"] if ENVOY else [])}
+    assert {client["node"] for client in clients} == expected, clients
+    for client in clients:
         assert not client["refusals"], client
         assert client["accepted_ms"], client
 
@@ -131,7 +221,7 @@ def main():
     clients = Clients(ENDPOINTS)
     failed = []
     try:
-        for name, test in [each for each in globals().items() if each[0].startswith("test_")]:
+        for name, test in [each for each in globals().items() if each[0].startswith("test_" + "".join(sys.argv[1:]))]:
             arguments = [registry, clients.of][: test.__code__.co_argcount]
             began = time.monotonic()
             try:
@@ -142,9 +232,8 @@ def main():
                 print(f"FAILED: {name}: {error}", flush=True)
         if failed:
             print(quorate(ENDPOINTS, "xds", "clients"))
-            for name in clients.envoys:
-                with open(os.path.join(WORK, f"{name}.log"), encoding="utf-8") as log:
-                    print(f"--- {name}\n" + "".join(log.readlines()[-15:]))
+            for proxy in clients.envoys.values():
+                print(proxy.tail())
     finally:
         clients.stop()
     sys.stdout.flush()

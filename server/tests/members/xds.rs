@@ -6,11 +6,14 @@ use std::time::Duration;
 use prost::Message;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::registry_client::RegistryClient;
-use quorate_proto::v1::{DeregisterRequest, Instance, ListXdsClientsRequest, RegisterRequest};
+use quorate_proto::v1::{
+    DeregisterRequest, GetPolicyRequest, Instance, ListXdsClientsRequest, Policy, RegisterRequest, Route,
+    RouteList, SetPolicyRequest, TrafficSplit,
+};
 use quorate_proto::xds::aggregated_discovery_service_client::AggregatedDiscoveryServiceClient;
 use quorate_proto::xds::{
     ClusterLoadAssignment, DeltaDiscoveryRequest, DeltaDiscoveryResponse, DiscoveryRequest,
-    DiscoveryResponse, Node, RpcStatus,
+    DiscoveryResponse, Node, RouteConfiguration, RpcStatus,
 };
 use quorate_runtime::environment::Environment;
 use quorate_server::config::Settings;
@@ -32,6 +35,7 @@ const QUIET_PERIOD: Duration = Duration::from_millis(200);
 const CLUSTER: &str = "type.googleapis.com/envoy.config.cluster.v3.Cluster";
 const ENDPOINTS: &str = "type.googleapis.com/envoy.config.endpoint.v3.ClusterLoadAssignment";
 const LISTENER: &str = "type.googleapis.com/envoy.config.listener.v3.Listener";
+const ROUTES: &str = "type.googleapis.com/envoy.config.route.v3.RouteConfiguration";
 
 struct Member {
     channel: Channel,
@@ -65,13 +69,30 @@ async fn start() -> Member {
 }
 
 impl Member {
+    /// Registers an instance whose release is named like its id.
     async fn register(&self, service: &str, id: &str, address: &str) {
-        let ports = HashMap::from([("main".to_owned(), 80)]);
-        let instance =
-            Instance { id: id.into(), address: address.into(), ports, weight: Some(1), ..Default::default() };
+        let (ports, version) = (HashMap::from([("main".to_owned(), 80)]), id.to_owned());
+        let instance = Instance {
+            id: id.into(),
+            address: address.into(),
+            ports,
+            version,
+            weight: Some(1),
+            ..Default::default()
+        };
         let request =
             RegisterRequest { service: service.into(), instance: Some(instance), ..Default::default() };
         RegistryClient::new(self.channel.clone()).register(request).await.expect("registered");
+    }
+
+    async fn set_policy(&self, service: &str, policy: Option<Policy>) -> Result<(), tonic::Status> {
+        let request = SetPolicyRequest { service: service.into(), policy, ..Default::default() };
+        RegistryClient::new(self.channel.clone()).set_policy(request).await.map(drop)
+    }
+
+    async fn send_all_traffic_to(&self, service: &str, release: &str) {
+        let split = vec![TrafficSplit { version: release.into(), weight: 1 }];
+        self.set_policy(service, Some(Policy { split, ..Policy::default() })).await.expect("a valid policy");
     }
 
     async fn deregister(&self, service: &str, id: &str) {
@@ -239,4 +260,86 @@ async fn too_many_resource_names_are_rejected_with_the_limit() {
         timeout(WAIT_TIMEOUT, client.responses.message()).await.expect("no timeout").expect_err("too many");
     assert_eq!(rejected.code(), Code::ResourceExhausted);
     assert!(rejected.message().contains("20000"), "{rejected:?}");
+}
+
+fn delta_request(url: &str, subscribe: &[&str]) -> DeltaDiscoveryRequest {
+    let node = Some(Node { user_agent_name: "envoy".into(), ..Default::default() });
+    let resource_names_subscribe = subscribe.iter().map(|name| (*name).to_owned()).collect();
+    DeltaDiscoveryRequest { node, type_url: url.into(), resource_names_subscribe, ..Default::default() }
+}
+
+/// Returns a response's type URL and the names of its resources.
+fn contents(response: &DeltaDiscoveryResponse) -> (&str, Vec<&str>) {
+    (&response.type_url, response.resources.iter().map(|resource| resource.name.as_str()).collect())
+}
+
+#[tokio::test]
+async fn routes_wait_for_their_clusters_and_old_clusters_outlast_their_routes() {
+    let member = start().await;
+    member.register("orders", "v1", "10.0.0.1").await;
+    member.register("orders", "v2", "10.0.0.2").await;
+    member.send_all_traffic_to("orders", "v1").await;
+    let mut client = Client::delta(&member).await;
+    for (url, names) in [(CLUSTER, &[][..]), (ENDPOINTS, &["orders@v1"]), (ROUTES, &["quorate"])] {
+        client.send_request(delta_request(url, names)).await;
+        assert_eq!(client.receive_next().await.type_url, url);
+    }
+
+    member.send_all_traffic_to("orders", "v2").await;
+    let clusters = client.receive_next().await;
+    assert_eq!((contents(&clusters), clusters.removed_resources.len()), ((CLUSTER, vec!["orders@v2"]), 0));
+    client.expect_no_response().await;
+    client.send_request(delta_request(ENDPOINTS, &["orders@v2"])).await;
+    assert_eq!(contents(&client.receive_next().await), (ENDPOINTS, vec!["orders@v2"]));
+    let routes = client.receive_next().await;
+    let encoded = routes.resources[0].resource.as_ref().expect("a resource");
+    let decoded = RouteConfiguration::decode(&encoded.value[..]).expect("a route configuration");
+    assert!(format!("{decoded:?}").contains("orders@v2"), "{decoded:?}");
+
+    // The old cluster has lost its last instance, but requests that still use it must succeed.
+    member.deregister("orders", "v1").await;
+    let fallback = client.receive_next().await.resources.remove(0).resource.expect("a resource");
+    assert_eq!(endpoints(&fallback), ("orders@v1".into(), 1));
+    client
+        .send_request(DeltaDiscoveryRequest { response_nonce: routes.nonce, ..delta_request(ROUTES, &[]) })
+        .await;
+    assert_eq!(client.receive_next().await.removed_resources, ["orders@v1"]);
+}
+
+#[tokio::test]
+async fn a_reconnecting_state_of_the_world_client_keeps_the_clusters_that_its_routes_use() {
+    let member = start().await;
+    member.register("orders", "v2", "10.0.0.2").await;
+    let mut client = Client::whole(&member).await;
+    client
+        .send_request(DiscoveryRequest { version_info: "7".into(), ..discovery_request(CLUSTER, &[]) })
+        .await;
+    client.send_request(discovery_request(ENDPOINTS, &["orders", "orders@v1"])).await;
+    let clusters = client.receive_next().await;
+    assert_eq!((clusters.type_url.as_str(), clusters.resources.len()), (CLUSTER, 2));
+}
+
+#[tokio::test]
+async fn routes_survive_a_policy_change_that_omits_them_and_are_removed_with_the_policy() {
+    let member = start().await;
+    let stored = async || {
+        let request = GetPolicyRequest { service: "orders".into(), ..Default::default() };
+        let response = RegistryClient::new(member.channel.clone()).get_policy(request).await;
+        response.expect("a policy").into_inner().policy.and_then(|policy| policy.routes).unwrap_or_default()
+    };
+    let with_prefix = |prefix: &str| {
+        let split = vec![TrafficSplit { version: "v2".into(), weight: 1 }];
+        Some(RouteList { routes: vec![Route { prefix: prefix.into(), headers: Vec::new(), split }] })
+    };
+    let set = async |routes| member.set_policy("orders", Some(Policy { routes, ..Policy::default() })).await;
+    for prefix in ["/first", "/second"] {
+        set(with_prefix(prefix)).await.expect("valid routes");
+        set(None).await.expect("a valid policy");
+        assert_eq!(Some(stored().await), with_prefix(prefix));
+    }
+    let rejected = set(with_prefix("no-slash")).await.expect_err("an invalid prefix");
+    assert!(rejected.message().contains("policy.routes.prefix"), "{rejected:?}");
+    member.set_policy("orders", None).await.expect("removed");
+    set(None).await.expect("a valid policy");
+    assert_eq!(stored().await, RouteList::default());
 }

@@ -5,12 +5,13 @@
 //! target (`ipv4:a:1,b:2`), gRPC sends the whole list as the HTTP/2 authority, which members reject.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_proto::v1;
 use serde_json::{Value, json};
 
+use super::envoy;
 use crate::api::Call;
 use crate::arguments::TlsArguments;
 use crate::context::Context;
@@ -32,6 +33,10 @@ pub struct BootstrapArguments {
     /// Namespaces whose services are sent to Envoy.
     #[arg(long, value_name = "NAME", value_delimiter = ',', default_value = "default", requires = "envoy")]
     namespaces: Vec<String>,
+    /// File with the CAs that Envoy trusts for instances whose protocol uses TLS, such as https. Without it,
+    /// Envoy encrypts these connections, but accepts any certificate.
+    #[arg(long, value_name = "FILE", requires = "envoy")]
+    instance_ca: Option<PathBuf>,
     /// Node id of the client, as shown by `quorate xds clients`. Defaults to the host name.
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
@@ -69,39 +74,43 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
         id: arguments.node.unwrap_or(name),
         zone: arguments.zone.unwrap_or_default(),
         namespaces: arguments.namespaces,
+        instance_ca: arguments.instance_ca,
     };
+    let has_https = context.api.names().iter().any(|name| name.starts_with("https://"));
+    let tls = Some(context.tls()).filter(|tls| has_https || tls.files().is_some());
     let document = match arguments.envoy {
-        true => envoy(&members, &node, arguments.listen, context.tls())?,
-        false => grpc(&members, &node, context.tls()),
+        true => envoy::configuration(&members, &node, arguments.listen, tls)?,
+        false => grpc(&members, &node, tls),
     };
     let text = serde_json::to_string_pretty(&document).map_err(|error| Failure::other(error.to_string()))?;
     context.output.text(&text)
 }
 
-struct Node {
-    id: String,
-    zone: String,
-    namespaces: Vec<String>,
+/// How the client describes itself to the members.
+pub(super) struct Node {
+    pub id: String,
+    pub zone: String,
+    pub namespaces: Vec<String>,
+    pub instance_ca: Option<PathBuf>,
 }
 
-fn file(path: &Path) -> String {
+pub(super) fn file(path: &Path) -> String {
     // Use an absolute path, because the client may run in another working directory.
     std::path::absolute(path).unwrap_or_else(|_| path.into()).display().to_string()
 }
 
-fn grpc(members: &[String], node: &Node, tls: &TlsArguments) -> Value {
-    let mut files = json!({});
-    if let Some(authority) = &tls.tls_ca {
-        files["ca_certificate_file"] = file(authority).into();
-    }
-    if let Some(certificate) = &tls.tls_cert {
-        files["certificate_file"] = file(certificate).into();
-        files["private_key_file"] = file(tls.tls_key.as_ref().unwrap_or(certificate)).into();
-    }
-    let credentials = match tls.files() {
-        Some(_) => json!({"type": "tls", "config": files}),
-        None => json!({"type": "insecure"}),
-    };
+fn grpc(members: &[String], node: &Node, tls: Option<&TlsArguments>) -> Value {
+    let credentials = tls.map_or(json!({"type": "insecure"}), |tls| {
+        let mut files = json!({});
+        if let Some(authority) = &tls.tls_ca {
+            files["ca_certificate_file"] = file(authority).into();
+        }
+        if let Some(certificate) = &tls.tls_cert {
+            files["certificate_file"] = file(certificate).into();
+            files["private_key_file"] = file(tls.tls_key.as_ref().unwrap_or(certificate)).into();
+        }
+        json!({"type": "tls", "config": files})
+    });
     let server = |member: &String| {
         json!({
             "server_uri": format!("dns:///{member}"),
@@ -114,90 +123,4 @@ fn grpc(members: &[String], node: &Node, tls: &TlsArguments) -> Value {
         "xds_servers": servers,
         "node": {"id": node.id, "locality": {"zone": node.zone}},
     })
-}
-
-fn envoy(members: &[String], node: &Node, listen: SocketAddr, tls: &TlsArguments) -> Outcome<Value> {
-    const TYPE: &str = "type.googleapis.com/envoy";
-    const SERVER: &str = "quorate";
-    let socket = |host: &str, port: u16| json!({"socket_address": {"address": host, "port_value": port}});
-    let endpoint = |member: &String| {
-        let (host, port) = member.rsplit_once(':').unwrap_or((member, "7400"));
-        let port = port.parse().map_err(|_| {
-            Failure::usage(format!("the member address {member} has no valid port; expected HOST:PORT"))
-        })?;
-        let host = host.trim_matches(['[', ']']);
-        Ok(json!({"endpoint": {"address": socket(host, port)}}))
-    };
-    let endpoints = members.iter().map(endpoint).collect::<Outcome<Vec<Value>>>()?;
-    let http2 = json!({
-        "@type": format!("{TYPE}.extensions.upstreams.http.v3.HttpProtocolOptions"),
-        "explicit_http_config": {"http2_protocol_options": {
-            "connection_keepalive": {"interval": "1s", "timeout": "3s"},
-        }},
-    });
-    let mut server = json!({
-        "name": SERVER,
-        "type": "STRICT_DNS",
-        // Use all addresses of a DNS name. By default, Envoy ignores the IPv4 addresses of a name that also
-        // has IPv6 addresses.
-        "dns_lookup_family": "ALL",
-        "connect_timeout": "1s",
-        "typed_extension_protocol_options": {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": http2},
-        "load_assignment": {"cluster_name": SERVER, "endpoints": [{"lb_endpoints": endpoints}]},
-    });
-    if tls.files().is_some() {
-        let mut context = json!({"alpn_protocols": ["h2"]});
-        if let Some(certificate) = &tls.tls_cert {
-            let key = tls.tls_key.as_ref().unwrap_or(certificate);
-            context["tls_certificates"] = json!([{
-                "certificate_chain": {"filename": file(certificate)},
-                "private_key": {"filename": file(key)},
-            }]);
-        }
-        if let Some(authority) = &tls.tls_ca {
-            context["validation_context"] = json!({"trusted_ca": {"filename": file(authority)}});
-        }
-        server["transport_socket"] = json!({
-            "name": "tls",
-            "typed_config": {
-                "@type": format!("{TYPE}.extensions.transport_sockets.tls.v3.UpstreamTlsContext"),
-                "common_tls_context": context,
-                "sni": tls.tls_server_name.as_deref().unwrap_or_default(),
-            },
-        });
-    }
-    let from_server = json!({"ads": {}, "resource_api_version": "V3"});
-    let manager = json!({
-        "@type": format!("{TYPE}.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"),
-        "stat_prefix": SERVER,
-        "rds": {"route_config_name": SERVER, "config_source": from_server},
-        "http_filters": [{
-            "name": "router",
-            "typed_config": {"@type": format!("{TYPE}.extensions.filters.http.router.v3.Router")},
-        }],
-    });
-    Ok(json!({
-        "node": {
-            "id": node.id,
-            "cluster": node.id,
-            "locality": {"zone": node.zone},
-            "metadata": {"namespaces": node.namespaces.join(",")},
-        },
-        "dynamic_resources": {
-            "ads_config": {
-                "api_type": "DELTA_GRPC",
-                "transport_api_version": "V3",
-                "grpc_services": [{"envoy_grpc": {"cluster_name": SERVER}}],
-            },
-            "cds_config": from_server,
-        },
-        "static_resources": {
-            "clusters": [server],
-            "listeners": [{
-                "name": SERVER,
-                "address": socket(&listen.ip().to_string(), listen.port()),
-                "filter_chains": [{"filters": [{"name": "http", "typed_config": manager}]}],
-            }],
-        },
-    }))
 }

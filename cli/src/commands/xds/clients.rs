@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use quorate_core::id::Timestamp;
+use quorate_core::text::escape;
 use quorate_proto::v1;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use serde::Serialize;
@@ -79,18 +80,25 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
                 moment(Some(client.connected_ms)),
                 moment(client.accepted_ms),
             ]);
-            for (resource_type, nack_reason) in &client.refusals {
-                further += &style.bad(&format!("{} rejected (NACK) its {resource_type}: {nack_reason}\n", client.node));
+            let node = escape(&client.node);
+            for (resource_type, reason) in &client.refusals {
+                further +=
+                    &style.bad(&format!("{node} rejected (NACK) its {resource_type}: {}", escape(reason)));
+                further.push('\n');
             }
             for (service, count) in &client.left_out {
+                let cause = "they have host names instead of IP addresses, or lack the policy's port";
                 further += &style.warn(&format!(
-                    "{} does not receive {count} instances of {service}: they have host names, but the client accepts only IP addresses\n",
-                    client.node
+                    "{node} does not receive {count} instances of {}: {cause}",
+                    escape(service)
                 ));
+                further.push('\n');
             }
         }
         for member in &document.silent {
-            further += &style.warn(&format!("member {member} does not respond, so its xDS clients are not listed\n"));
+            further +=
+                &style.warn(&format!("member {member} does not respond, so its xDS clients are not listed"));
+            further.push('\n');
         }
         format!("{}{further}", table.render(style))
     })

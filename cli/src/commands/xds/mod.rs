@@ -2,6 +2,7 @@
 
 mod bootstrap;
 mod clients;
+mod envoy;
 
 use clap::{Args, Subcommand};
 

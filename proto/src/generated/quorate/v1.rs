@@ -4562,6 +4562,41 @@ pub struct Policy {
     /// them. Defaults to 500.
     #[prost(uint32, optional, tag = "14")]
     pub panic_permille: ::core::option::Option<u32>,
+    /// Sends requests to instance versions by their path and headers. Needs cluster version 3. If this field is
+    /// absent in SetPolicy, the service keeps its routes; an empty list removes them.
+    #[prost(message, optional, tag = "15")]
+    pub routes: ::core::option::Option<RouteList>,
+}
+/// The routes of a policy. A request takes the first route that matches it and has an available instance. Any
+/// other request follows the policy's split.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct RouteList {
+    /// At most 64 routes.
+    #[prost(message, repeated, tag = "1")]
+    pub routes: ::prost::alloc::vec::Vec<Route>,
+}
+/// Sends the requests that meet all its conditions to some versions of the service. It needs a prefix or a header.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Route {
+    /// The text that the request's path must start with. Empty matches any path.
+    #[prost(string, tag = "1")]
+    pub prefix: ::prost::alloc::string::String,
+    /// The headers that the request must have; at most 8.
+    #[prost(message, repeated, tag = "2")]
+    pub headers: ::prost::alloc::vec::Vec<HeaderMatch>,
+    /// The instance versions that receive the requests.
+    #[prost(message, repeated, tag = "3")]
+    pub split: ::prost::alloc::vec::Vec<TrafficSplit>,
+}
+/// A condition on a request header.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeaderMatch {
+    /// The header's name, ignoring case. Not `host`, `grpc-*` or `*-bin`.
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    /// The exact value. Absent matches any value.
+    #[prost(string, optional, tag = "2")]
+    pub value: ::core::option::Option<::prost::alloc::string::String>,
 }
 /// One part of a traffic split.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

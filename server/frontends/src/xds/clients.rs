@@ -5,11 +5,15 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use prometheus::{IntCounter, IntGauge};
+use quorate_core::text::escape;
 use quorate_proto::v1;
 
 use super::resources::Kind;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
+
+/// Text from a client is cut off after this many characters.
+const TEXT_CHARS_MAX: usize = 1000;
 
 /// The xDS clients connected to this member. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -78,7 +82,7 @@ impl ClientHandle {
 
     /// Records the client's node id and user agent.
     pub fn name(&self, node: &str, program: &str) {
-        self.update(|client| (client.node, client.program) = (node.into(), program.into()));
+        self.update(|client| (client.node, client.program) = (shortened(node), shortened(program)));
     }
 
     /// Records how many resources of type `kind` the client subscribes to.
@@ -89,7 +93,10 @@ impl ClientHandle {
     /// Records that `count` instances were omitted from the resource `name`, because they lack an IP address
     /// or the policy's port. xDS clients do not accept host names.
     pub fn left_out(&self, name: &str, count: usize) {
-        self.update(|client| _ = client.left_out.insert(name.into(), count as u64));
+        self.update(|client| match count {
+            0 => _ = client.left_out.remove(name),
+            _ => _ = client.left_out.insert(name.into(), count as u64),
+        });
     }
 
     /// Records an ACK, and clears any earlier NACK for this resource type.
@@ -104,17 +111,22 @@ impl ClientHandle {
     /// Records and logs a NACK, with the client's error message.
     pub fn record_nack(&self, kind: Kind, why: &str) {
         self.clients.nacks.inc();
-        let client_error: String = why.chars().take(1000).collect();
+        let client_error = shortened(why);
         self.update(|client| {
             tracing::warn!(
-                node = client.node,
+                node = &*escape(&client.node),
                 address = client.address,
-                "xDS client rejected a {} response (NACK): {client_error}",
-                kind.name()
+                "xDS client rejected a {} response (NACK): {}",
+                kind.name(),
+                escape(&client_error)
             );
             client.refusals.insert(kind.name().into(), client_error.clone());
         });
     }
+}
+
+fn shortened(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
 impl Drop for ClientHandle {

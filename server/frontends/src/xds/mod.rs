@@ -2,31 +2,43 @@
 //! (`xds:///billing`) and for Envoy.
 //!
 //! ```text
-//!   registry ──▶ notifications ──▶ one client's stream ──▶ resources, built for that client
-//!                                    subscriptions: requested names and versions already sent
+//!   registry ──▶ cache: resources, built once ──▶ each client's stream ──▶ responses
+//!            ──▶ notifications ─────────────────▶
 //! ```
 //! - [`names`] maps resource names to services;
-//! - [`resources`] translates a service into xDS resources;
+//! - [`resources`] defines the resource types, and a client's view of a service;
+//! - [`routes`], [`clusters`], [`endpoints`] and [`protocols`] translate that view into resources;
+//! - [`cache`] shares the encoded resources between clients;
 //! - [`subscriptions`] tracks what one client has requested and received;
-//! - [`stream`] serves one client, in the state-of-the-world or the delta protocol;
+//! - [`ordering`] delays changes until they are safe for that client (make before break);
+//! - [`stream`] serves one client, in either of the protocol's [`variants`];
 //! - [`clients`] lists the connected clients and their NACKs.
 //!
 //! This frontend only reads the registry. Updates are coalesced, so a slow client skips intermediate
 //! versions.
 
+pub mod cache;
 pub mod clients;
+pub mod clusters;
+pub mod endpoints;
 pub mod names;
+pub mod ordering;
+pub mod protocols;
 pub mod resources;
+pub mod routes;
 pub mod stream;
 pub mod subscriptions;
+pub mod variants;
 
 use futures_util::stream::unfold;
 use quorate_core::request::Consistency;
 use quorate_proto::xds;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::cache::{Cache, ClientCache};
 use self::clients::Clients;
-use self::stream::{Delta, StateOfTheWorld, Variant, XdsStream};
+use self::stream::XdsStream;
+use self::variants::{Delta, StateOfTheWorld, Variant};
 use crate::grpc::caller::{ServiceContext, caller_of, to_status};
 use crate::grpc::large_responses::{Streamed, streaming};
 
@@ -35,12 +47,13 @@ use crate::grpc::large_responses::{Streamed, streaming};
 pub struct XdsService {
     context: ServiceContext,
     clients: Clients,
+    cache: Cache,
 }
 
 impl XdsService {
     /// Creates the service. Connected clients are recorded in `clients`.
     pub fn new(context: ServiceContext, clients: Clients) -> XdsService {
-        XdsService { context, clients }
+        XdsService { context, clients, cache: Cache::default() }
     }
 
     async fn open<V: Variant>(
@@ -54,7 +67,9 @@ impl XdsService {
         // instances, and the client would then stop sending traffic to it.
         discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
         let client = self.clients.register(caller.address);
-        let stream = XdsStream::<V>::new(discovery, identities, client, request.into_inner());
+        let notifications = discovery.subscribe_all();
+        let cache = ClientCache::new(self.cache.clone(), discovery, identities);
+        let stream = XdsStream::<V>::new(cache, notifications, client, request.into_inner());
         let responses = unfold(Some(stream), |stream| async move {
             let mut stream = stream?;
             match stream.next().await {

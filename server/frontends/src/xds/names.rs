@@ -1,10 +1,13 @@
-//! Parses xDS resource names: a service (`shop/billing`), optionally with a release (`shop/billing@2.0`).
+//! Parses xDS resource names: a service (`shop/billing`), optionally with a release (`shop/billing@2.0`), or
+//! the target of a gRPC channel (`billing.shop`).
 
 use std::fmt;
 
 use quorate_core::registry::ServiceName;
+use quorate_core::registry::names::to_label;
 
-/// Name of the route configuration that covers all services in an Envoy node's namespaces.
+/// Name of the route configuration that covers all services in an Envoy node's namespaces. Envoy's
+/// bootstrap also has a static cluster with this name.
 pub const ALL_ROUTES: &str = "quorate";
 
 /// The parsed name of a cluster or of its endpoint assignment.
@@ -32,19 +35,39 @@ impl fmt::Display for ClusterName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.release {
             Some(release) => write!(f, "{}@{release}", self.service),
+            // The short name of this service is taken, both as a cluster and as a route configuration.
+            None if self.service.to_string() == ALL_ROUTES => {
+                write!(f, "{}/{ALL_ROUTES}", self.service.namespace())
+            }
             None => self.service.fmt(f),
         }
     }
 }
 
-/// Parses the service name in a gRPC target `xds:///NAME`. A trailing `:PORT` is ignored, so that a target
-/// written for another resolver also works.
+/// Returns the service's name as a host name: `billing.shop`.
+pub fn authority(service: &ServiceName) -> String {
+    format!("{}.{}", service.service(), service.namespace())
+}
+
+/// Parses the service name in a gRPC target `xds:///NAME`: `billing`, `billing.shop`, `billing.shop.svc.DOMAIN`
+/// or `shop/billing`. A trailing `:PORT` is ignored, so that a target written for another resolver also works.
 pub fn target(name: &str) -> Option<ServiceName> {
     let name = match name.rsplit_once(':') {
         Some((name, port)) if port.parse::<u16>().is_ok() => name,
         _ => name,
     };
-    name.parse().ok()
+    let (namespace, service) = match (name.split_once('/'), &name.splitn(4, '.').collect::<Vec<_>>()[..]) {
+        (Some(parts), _) => parts,
+        (None, &[service]) => ("", service),
+        (None, &([service, namespace] | [service, namespace, "svc", ..])) => (namespace, service),
+        _ => return None,
+    };
+    // Accept the spellings that are valid in an authority, such as `Order_Service`.
+    let is_valid = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    if service.is_empty() || !service.bytes().all(is_valid) {
+        return None;
+    }
+    ServiceName::new(namespace, &to_label(service)).ok()
 }
 
 #[cfg(test)]
@@ -53,14 +76,24 @@ mod tests {
 
     #[test]
     fn names_parse_as_services_and_releases() {
-        for name in ["billing", "shop/billing", "shop/billing@2.0/x@y", "billing@"] {
+        for name in ["billing", "shop/billing", "shop/billing@2.0/x@y", "billing@", "default/quorate"] {
             assert_eq!(ClusterName::parse(name).expect("valid name").to_string(), name);
         }
         assert_eq!(ClusterName::parse("default/billing").expect("valid name").to_string(), "billing");
         for name in ["", "Billing", "a/b/c", "@2"] {
             assert_eq!(ClusterName::parse(name), None, "{name}");
         }
-        assert_eq!(target("shop/billing:8080").map(|name| name.to_string()), Some("shop/billing".into()));
-        assert_eq!(target("billing:http"), None);
+    }
+
+    #[test]
+    fn a_target_names_a_service_as_a_path_or_as_a_host() {
+        for name in
+            ["shop/billing:8080", "billing.shop", "Billing.shop:80", "billing.shop.svc.quorate.internal"]
+        {
+            assert_eq!(target(name).map(|name| name.to_string()), Some("shop/billing".into()), "{name}");
+        }
+        for name in ["billing:http", "billing.shop.example", ".shop", "a/b/c", ""] {
+            assert_eq!(target(name), None, "{name}");
+        }
     }
 }

@@ -18,7 +18,10 @@ pub struct Subscriptions {
     pub sent: BTreeMap<String, u64>,
     /// The nonce of the last response.
     pub nonce: u64,
-    has_begun: bool,
+    /// Whether the client has accepted (ACKed) the last response.
+    pub is_accepted: bool,
+    /// Whether the client has sent a request for this type.
+    pub has_begun: bool,
     has_named: bool,
 }
 
@@ -93,24 +96,17 @@ impl Subscriptions {
         if self.names.len() > NAMES_MAX { Err(TooManyNames) } else { Ok(Change { is_first, is_new }) }
     }
 
-    /// Returns the subscribed names that refer to one of `services` or to one of their releases.
-    pub fn of_services<'a>(
-        &'a self,
-        services: &'a BTreeSet<ServiceName>,
-    ) -> impl Iterator<Item = String> + 'a {
-        services.iter().flat_map(spellings).flat_map(|name| {
+    /// Returns the subscribed names that refer to `service` or to one of its releases.
+    pub fn of_service(&self, service: &ServiceName) -> impl Iterator<Item = String> + use<'_> {
+        spellings(service).into_iter().flat_map(|name| {
             let following = self.names.range(format!("{name}@")..);
             with_releases(self.names.get(&name), following, name)
         })
     }
 
-    /// Returns the names already sent to the client that refer to one of `services` or to one of their
-    /// releases.
-    pub fn sent_of_services<'a>(
-        &'a self,
-        services: &'a BTreeSet<ServiceName>,
-    ) -> impl Iterator<Item = String> + 'a {
-        services.iter().flat_map(spellings).flat_map(|name| {
+    /// Returns the names already sent to the client that refer to `service` or to one of its releases.
+    pub fn sent_of_service(&self, service: &ServiceName) -> impl Iterator<Item = String> + use<'_> {
+        spellings(service).into_iter().flat_map(|name| {
             let following = self.sent.range(format!("{name}@")..).map(|(sent, _)| sent);
             with_releases(self.sent.get_key_value(&name).map(|(sent, _)| sent), following, name)
         })
@@ -168,8 +164,10 @@ mod tests {
         let requested = ["bills", "default/bills", "bills@1", "bills@2", "bills-2", "shop/bills"];
         some.change(names(&requested), vec![]).expect("within the limit");
         let found = |name: &str| {
-            let services = BTreeSet::from([name.parse().expect("valid name")]);
-            some.of_services(&services).collect::<BTreeSet<_>>().into_iter().collect::<Vec<_>>()
+            some.of_service(&name.parse().expect("valid name"))
+                .collect::<BTreeSet<_>>()
+                .into_iter()
+                .collect::<Vec<_>>()
         };
         assert_eq!(found("bills"), ["bills", "bills@1", "bills@2", "default/bills"]);
         assert_eq!(found("shop/bills"), ["shop/bills"]);

@@ -200,6 +200,47 @@ pub struct VirtualHost {
     pub domains: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(message, repeated, tag = "3")]
     pub routes: ::prost::alloc::vec::Vec<Route>,
+    #[prost(map = "string, message", tag = "15")]
+    pub typed_per_filter_config: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost_types::Any,
+    >,
+}
+/// envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit: limits the request rate of one proxy.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct LocalRateLimit {
+    #[prost(string, tag = "1")]
+    pub stat_prefix: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub token_bucket: ::core::option::Option<TokenBucket>,
+    #[prost(message, optional, tag = "4")]
+    pub filter_enabled: ::core::option::Option<RuntimeFractionalPercent>,
+    #[prost(message, optional, tag = "5")]
+    pub filter_enforced: ::core::option::Option<RuntimeFractionalPercent>,
+    #[prost(bool, tag = "15")]
+    pub rate_limited_as_resource_exhausted: bool,
+}
+/// The capacity and refill rate of a rate limiter.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TokenBucket {
+    #[prost(uint32, tag = "1")]
+    pub max_tokens: u32,
+    #[prost(message, optional, tag = "2")]
+    pub tokens_per_fill: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "3")]
+    pub fill_interval: ::core::option::Option<::prost_types::Duration>,
+}
+/// The share of requests that a setting applies to.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct RuntimeFractionalPercent {
+    #[prost(message, optional, tag = "1")]
+    pub default_value: ::core::option::Option<FractionalPercent>,
+}
+/// A fraction, in hundredths.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct FractionalPercent {
+    #[prost(uint32, tag = "1")]
+    pub numerator: u32,
 }
 /// A request matcher and the action for matching requests.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -210,8 +251,10 @@ pub struct Route {
     pub route: ::core::option::Option<RouteAction>,
 }
 /// Selects the requests that a route applies to.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RouteMatch {
+    #[prost(message, repeated, tag = "6")]
+    pub headers: ::prost::alloc::vec::Vec<HeaderMatcher>,
     #[prost(oneof = "route_match::PathSpecifier", tags = "1")]
     pub path_specifier: ::core::option::Option<route_match::PathSpecifier>,
 }
@@ -222,6 +265,32 @@ pub mod route_match {
         #[prost(string, tag = "1")]
         Prefix(::prost::alloc::string::String),
     }
+}
+/// A condition on a request header.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct HeaderMatcher {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(oneof = "header_matcher::HeaderMatchSpecifier", tags = "7, 13")]
+    pub header_match_specifier: ::core::option::Option<
+        header_matcher::HeaderMatchSpecifier,
+    >,
+}
+/// Nested message and enum types in `HeaderMatcher`.
+pub mod header_matcher {
+    #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
+    pub enum HeaderMatchSpecifier {
+        #[prost(bool, tag = "7")]
+        PresentMatch(bool),
+        #[prost(message, tag = "13")]
+        StringMatch(super::StringMatcher),
+    }
+}
+/// A condition on a string.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct StringMatcher {
+    #[prost(string, tag = "1")]
+    pub exact: ::prost::alloc::string::String,
 }
 /// The target cluster and call settings of a route.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -266,12 +335,24 @@ pub struct MaxStreamDuration {
     pub max_stream_duration: ::core::option::Option<::prost_types::Duration>,
 }
 /// Which failures are retried, and how many times.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RetryPolicy {
     #[prost(string, tag = "1")]
     pub retry_on: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub num_retries: ::core::option::Option<u32>,
+    #[prost(message, repeated, tag = "5")]
+    pub retry_host_predicate: ::prost::alloc::vec::Vec<Plugin>,
+    #[prost(int64, tag = "6")]
+    pub host_selection_retry_max_attempts: i64,
+}
+/// A retry host predicate or a transport socket, which have the same form.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Plugin {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "3")]
+    pub typed_config: ::core::option::Option<::prost_types::Any>,
 }
 /// A weighted traffic split between clusters.
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -315,6 +396,44 @@ pub struct Cluster {
     >,
     #[prost(message, optional, tag = "41")]
     pub load_balancing_policy: ::core::option::Option<LoadBalancingPolicy>,
+    #[prost(message, repeated, tag = "43")]
+    pub transport_socket_matches: ::prost::alloc::vec::Vec<TransportSocketMatch>,
+}
+/// The transport socket for the endpoints whose metadata matches.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct TransportSocketMatch {
+    #[prost(string, tag = "1")]
+    pub name: ::prost::alloc::string::String,
+    #[prost(message, optional, tag = "2")]
+    pub r#match: ::core::option::Option<::prost_types::Struct>,
+    #[prost(message, optional, tag = "3")]
+    pub transport_socket: ::core::option::Option<Plugin>,
+}
+/// envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext: connects to endpoints over TLS.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct UpstreamTlsContext {
+    #[prost(message, optional, tag = "1")]
+    pub common_tls_context: ::core::option::Option<CommonTlsContext>,
+    #[prost(string, tag = "2")]
+    pub sni: ::prost::alloc::string::String,
+}
+/// The TLS settings that clients and servers have in common.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CommonTlsContext {
+    #[prost(message, optional, tag = "3")]
+    pub validation_context: ::core::option::Option<CertificateValidationContext>,
+}
+/// How to verify the peer's certificate.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CertificateValidationContext {
+    #[prost(message, optional, tag = "1")]
+    pub trusted_ca: ::core::option::Option<DataSource>,
+}
+/// A file on the xDS client's machine.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct DataSource {
+    #[prost(string, tag = "1")]
+    pub filename: ::prost::alloc::string::String,
 }
 /// The ring size for RING_HASH. The hash function is XXH64.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -349,9 +468,11 @@ pub struct Percent {
 pub struct CircuitBreakers {
     #[prost(message, repeated, tag = "1")]
     pub thresholds: ::prost::alloc::vec::Vec<Thresholds>,
+    #[prost(message, repeated, tag = "2")]
+    pub per_host_thresholds: ::prost::alloc::vec::Vec<Thresholds>,
 }
 /// The circuit breaker limits for one request priority.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
 pub struct Thresholds {
     #[prost(message, optional, tag = "2")]
     pub max_connections: ::core::option::Option<u32>,
@@ -361,6 +482,16 @@ pub struct Thresholds {
     pub max_requests: ::core::option::Option<u32>,
     #[prost(message, optional, tag = "5")]
     pub max_retries: ::core::option::Option<u32>,
+    #[prost(message, optional, tag = "8")]
+    pub retry_budget: ::core::option::Option<RetryBudget>,
+}
+/// Limits the retries in flight to a share of the requests in flight.
+#[derive(Clone, Copy, PartialEq, ::prost::Message)]
+pub struct RetryBudget {
+    #[prost(message, optional, tag = "1")]
+    pub budget_percent: ::core::option::Option<Percent>,
+    #[prost(message, optional, tag = "2")]
+    pub min_retry_concurrency: ::core::option::Option<u32>,
 }
 /// The conditions for ejecting a failing endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -434,12 +565,23 @@ pub struct LocalityLbEndpoints {
     pub priority: u32,
 }
 /// An endpoint with its load balancing weight.
-#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+#[derive(Clone, PartialEq, ::prost::Message)]
 pub struct LbEndpoint {
     #[prost(message, optional, tag = "1")]
     pub endpoint: ::core::option::Option<Endpoint>,
+    #[prost(message, optional, tag = "3")]
+    pub metadata: ::core::option::Option<Metadata>,
     #[prost(message, optional, tag = "4")]
     pub load_balancing_weight: ::core::option::Option<u32>,
+}
+/// An endpoint's attributes, by the name of the component that reads them.
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct Metadata {
+    #[prost(map = "string, message", tag = "1")]
+    pub filter_metadata: ::std::collections::HashMap<
+        ::prost::alloc::string::String,
+        ::prost_types::Struct,
+    >,
 }
 /// An upstream host.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -464,16 +606,24 @@ pub struct SocketAddress {
 /// envoy.extensions.upstreams.http.v3.HttpProtocolOptions: the HTTP version to use with an endpoint.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HttpProtocolOptions {
+    #[prost(message, optional, tag = "3")]
+    pub explicit_http_config: ::core::option::Option<HttpVersions>,
     #[prost(message, optional, tag = "4")]
-    pub use_downstream_protocol_config: ::core::option::Option<DownstreamProtocol>,
+    pub use_downstream_protocol_config: ::core::option::Option<HttpVersions>,
 }
-/// Uses the same HTTP version as the downstream caller.
+/// The options of each HTTP version. An explicit configuration has exactly one.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct DownstreamProtocol {
+pub struct HttpVersions {
     #[prost(message, optional, tag = "1")]
     pub http_protocol_options: ::core::option::Option<Empty>,
     #[prost(message, optional, tag = "2")]
-    pub http2_protocol_options: ::core::option::Option<Empty>,
+    pub http2_protocol_options: ::core::option::Option<Http2ProtocolOptions>,
+}
+/// The options of HTTP/2 connections.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Http2ProtocolOptions {
+    #[prost(message, optional, tag = "2")]
+    pub max_concurrent_streams: ::core::option::Option<u32>,
 }
 /// The xDS API version of resources.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]

@@ -1,0 +1,148 @@
+//! Builds the Envoy configuration that `quorate xds bootstrap --envoy` prints.
+
+use std::collections::BTreeSet;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+
+use serde_json::{Value, json};
+
+use super::bootstrap::{Node, file};
+use crate::arguments::TlsArguments;
+use crate::failure::{Failure, Outcome};
+
+const TYPE: &str = "type.googleapis.com/envoy";
+/// The name of the static cluster of the members, and of the route configuration of all services.
+const SERVER: &str = "quorate";
+/// Where Debian, Red Hat and macOS keep the system's CAs. Envoy has no default.
+const SYSTEM_CA_FILES: [&str; 3] =
+    ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
+
+/// Builds a configuration that gets its routes and clusters from `members`, and listens on `listen`.
+pub(super) fn configuration(
+    members: &[String],
+    node: &Node,
+    listen: SocketAddr,
+    tls: Option<&TlsArguments>,
+) -> Outcome<Value> {
+    let socket = |host: &str, port: u16| json!({"socket_address": {"address": host, "port_value": port}});
+    let members = members.iter().map(|member| host_and_port(member)).collect::<Outcome<Vec<_>>>()?;
+    let endpoints: Vec<Value> =
+        members.iter().map(|(host, port)| json!({"endpoint": {"address": socket(host, *port)}})).collect();
+    let http2 = json!({
+        "@type": format!("{TYPE}.extensions.upstreams.http.v3.HttpProtocolOptions"),
+        "explicit_http_config": {"http2_protocol_options": {
+            "connection_keepalive": {"interval": "1s", "timeout": "3s"},
+        }},
+    });
+    let mut server = json!({
+        "name": SERVER,
+        "type": "STRICT_DNS",
+        // Use all addresses of a DNS name. By default, Envoy ignores the IPv4 addresses of a name that also
+        // has IPv6 addresses.
+        "dns_lookup_family": "ALL",
+        "connect_timeout": "1s",
+        "typed_extension_protocol_options": {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": http2},
+        "load_assignment": {"cluster_name": SERVER, "endpoints": [{"lb_endpoints": endpoints}]},
+    });
+    if let Some(tls) = tls {
+        server["transport_socket"] = transport_socket(members.iter().map(|(host, _)| *host), tls)?;
+    }
+    let mut metadata = json!({"namespaces": node.namespaces.join(",")});
+    if let Some(path) = &node.instance_ca {
+        metadata["instance_ca"] = file(path).into();
+    }
+    let from_server = json!({"ads": {}, "resource_api_version": "V3"});
+    let manager = json!({
+        "@type": format!("{TYPE}.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager"),
+        "stat_prefix": SERVER,
+        "rds": {"route_config_name": SERVER, "config_source": from_server},
+        "upgrade_configs": [{"upgrade_type": "websocket"}],
+        // By default Envoy resets a stream that is idle for 300 s, such as a watch. That default also limits
+        // how long a client may take to send its headers, so they need a timeout of their own.
+        "stream_idle_timeout": "0s",
+        "request_headers_timeout": "60s",
+        "http_filters": [{
+            // This filter limits nothing by itself. The routes of a service carry its policy's limit.
+            "name": "envoy.filters.http.local_ratelimit",
+            "typed_config": {
+                "@type": format!("{TYPE}.extensions.filters.http.local_ratelimit.v3.LocalRateLimit"),
+                "stat_prefix": SERVER,
+            },
+        }, {
+            "name": "router",
+            "typed_config": {"@type": format!("{TYPE}.extensions.filters.http.router.v3.Router")},
+        }],
+    });
+    Ok(json!({
+        "node": {
+            "id": node.id,
+            "cluster": node.id,
+            "locality": {"zone": node.zone},
+            "metadata": metadata,
+        },
+        "dynamic_resources": {
+            "ads_config": {
+                "api_type": "DELTA_GRPC",
+                "transport_api_version": "V3",
+                "grpc_services": [{"envoy_grpc": {"cluster_name": SERVER}}],
+            },
+            "cds_config": from_server,
+        },
+        "static_resources": {
+            "clusters": [server],
+            "listeners": [{
+                "name": SERVER,
+                "address": socket(&listen.ip().to_string(), listen.port()),
+                "filter_chains": [{"filters": [{"name": "http", "typed_config": manager}]}],
+            }],
+        },
+    }))
+}
+
+/// Builds the TLS settings for connections to the members at `hosts`.
+fn transport_socket<'a>(hosts: impl Iterator<Item = &'a str>, tls: &'a TlsArguments) -> Outcome<Value> {
+    let system_files = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from).into_iter();
+    let mut system_files = system_files.chain(SYSTEM_CA_FILES.map(PathBuf::from));
+    let authority = tls.tls_ca.clone().or_else(|| system_files.find(|path| path.exists()));
+    let authority = authority
+        .ok_or_else(|| Failure::usage("Envoy needs a CA file to verify the members; pass --tls-ca"))?;
+    // Envoy accepts any certificate of the CA, such as a client's, unless it is given names to check.
+    let names: BTreeSet<&str> =
+        tls.tls_server_name.as_deref().map_or_else(|| hosts.collect(), |name| [name].into());
+    let matcher = |name: &&str| match name.parse::<IpAddr>() {
+        Ok(address) => json!({"san_type": "IP_ADDRESS", "matcher": {"exact": address.to_string()}}),
+        Err(_) => json!({"san_type": "DNS", "matcher": {"exact": name}}),
+    };
+    let mut context = json!({
+        "alpn_protocols": ["h2"],
+        "validation_context": {
+            "trusted_ca": {"filename": file(&authority)},
+            "match_typed_subject_alt_names": names.iter().map(matcher).collect::<Vec<_>>(),
+        },
+    });
+    if let Some(certificate) = &tls.tls_cert {
+        let key = tls.tls_key.as_ref().unwrap_or(certificate);
+        context["tls_certificates"] = json!([{
+            "certificate_chain": {"filename": file(certificate)},
+            "private_key": {"filename": file(key)},
+        }]);
+    }
+    let server_name = names.first().filter(|name| names.len() == 1 && name.parse::<IpAddr>().is_err());
+    Ok(json!({
+        "name": "tls",
+        "typed_config": {
+            "@type": format!("{TYPE}.extensions.transport_sockets.tls.v3.UpstreamTlsContext"),
+            "common_tls_context": context,
+            "sni": server_name.copied().unwrap_or_default(),
+        },
+    }))
+}
+
+/// Splits a member's address into its host and port.
+fn host_and_port(member: &str) -> Outcome<(&str, u16)> {
+    let (host, port) = member.rsplit_once(':').unwrap_or((member, "7400"));
+    let port = port.parse().map_err(|_| {
+        Failure::usage(format!("the member address {member} has no valid port; expected HOST:PORT"))
+    })?;
+    Ok((host.trim_matches(['[', ']']), port))
+}

@@ -1,0 +1,57 @@
+"""An HTTP/1.1 backend, and a client that calls it through Envoy."""
+
+import http.client
+import threading
+import time
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+
+class Backend(ThreadingHTTPServer):
+    """Responds with its own port, and accepts WebSockets. Requests for /held wait until `released` is set."""
+
+    def __init__(self, tls=None):
+        super().__init__(("127.0.0.1", 0), Handler)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True)
+        self.held, self.released = [], threading.Event()
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def handle_error(self, *_):
+        pass  # Envoy may close its connections abruptly
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_GET(self):
+        if self.headers["Upgrade"] == "websocket":
+            self.wfile.write(b"HTTP/1.1 101 Switching Protocols\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n\r\n")
+            self.wfile.write(self.rfile.readline())
+            return
+        if self.path == "/held":
+            self.server.held.append(self)
+            self.server.released.wait(60)
+        body = str(self.server.server_port).encode()
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: %d\r\n\r\n%s" % (len(body), body))
+
+    def log_message(self, *_):
+        pass
+
+
+def get(proxy, host, path="/"):
+    """Returns the port of the backend that responded, or the HTTP status as a string if it is an error."""
+    connection = http.client.HTTPConnection("127.0.0.1", proxy.port, timeout=60)
+    try:
+        connection.request("GET", path, headers={"Host": host})
+        response = connection.getresponse()
+        return int(response.read()) if response.status == 200 else str(response.status)
+    finally:
+        connection.close()
+
+
+def wait_for(expected, poll):
+    """Polls until the result equals `expected`. Fails after 30 s."""
+    deadline = time.monotonic() + 30
+    while (found := poll()) != expected:
+        assert time.monotonic() < deadline, f"expected {expected}, got {found}"
+        time.sleep(0.02)

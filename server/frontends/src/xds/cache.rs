@@ -1,0 +1,253 @@
+//! Builds and encodes each resource once, for all clients that would get the same bytes.
+//!
+//! Clients share a service's resources if they have the same [properties](ClientInfo) and may read all of the
+//! service. Each client's permissions are still checked for each version. The shared [`Cache`] holds only weak
+//! references, so resources are freed when no stream uses them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+
+use prost::Message;
+use quorate_core::acl::Identity;
+use quorate_core::id::Zxid;
+use quorate_core::registry::locality::Locale;
+use quorate_core::registry::{Policy, ServiceName};
+use quorate_proto::xds;
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::resources::{ClientInfo, ServiceView};
+use super::routes::Routing;
+use super::{clusters, endpoints, routes};
+use quorate_discovery::Discovery;
+
+/// The node metadata key with which an Envoy selects the namespaces whose services it receives. The value is
+/// a comma-separated list.
+const NAMESPACES: &str = "namespaces";
+/// The node metadata key for [`ClientInfo::instance_ca`].
+const INSTANCE_CA: &str = "instance_ca";
+/// The maximum length of a client's zone and of its CA file's path, in characters. Each service's view has a copy.
+const PROPERTY_CHARS_MAX: usize = 1024;
+
+/// An encoded resource.
+#[derive(Debug)]
+pub struct Resource {
+    /// A hash of the bytes, so it is equal on all members.
+    pub version: u64,
+    /// The encoded message.
+    pub value: Vec<u8>,
+    /// For an endpoint assignment, the number of [omitted instances](endpoints::left_out).
+    pub left_out: usize,
+}
+
+impl From<Vec<u8>> for Resource {
+    fn from(value: Vec<u8>) -> Resource {
+        Resource { version: xxh3_64(&value), value, left_out: 0 }
+    }
+}
+
+/// The resources of one view of a service. Each is built when it is first needed.
+#[derive(Debug)]
+pub struct ServiceResources {
+    view: ServiceView,
+    routing: OnceLock<Arc<Routing>>,
+    /// The resources of each of the service's clusters, by name.
+    clusters: BTreeMap<String, ClusterResources>,
+}
+
+#[derive(Debug, Default)]
+struct ClusterResources {
+    cluster: OnceLock<Arc<Resource>>,
+    assignment: OnceLock<Arc<Resource>>,
+}
+
+impl ServiceResources {
+    fn new(view: ServiceView) -> Arc<ServiceResources> {
+        let clusters = view.cluster_names().map(|name| (name, ClusterResources::default())).collect();
+        Arc::new(ServiceResources { view, routing: OnceLock::new(), clusters })
+    }
+
+    /// Returns the names of the service's clusters.
+    pub fn cluster_names(&self) -> impl Iterator<Item = &String> {
+        self.clusters.keys()
+    }
+
+    /// Returns the service's routes.
+    pub fn routing(&self) -> Arc<Routing> {
+        self.routing.get_or_init(|| Arc::new(routes::routing(&self.view))).clone()
+    }
+
+    /// Returns the cluster `name`. A name that is not one of [`Self::cluster_names`] is served, but not cached.
+    pub fn cluster(&self, name: &str, release: Option<&str>) -> Arc<Resource> {
+        let build = || Arc::new(Resource::from(clusters::cluster(&self.view, name, release).encode_to_vec()));
+        self.clusters.get(name).map_or_else(build, |cached| cached.cluster.get_or_init(build).clone())
+    }
+
+    /// Returns the endpoint assignment of the cluster `name`.
+    pub fn assignment(&self, name: &str, release: Option<&str>) -> Arc<Resource> {
+        let build = || {
+            let value = endpoints::assignment(&self.view, name, release).encode_to_vec();
+            Arc::new(Resource { left_out: endpoints::left_out(&self.view, release), ..value.into() })
+        };
+        self.clusters.get(name).map_or_else(build, |cached| cached.assignment.get_or_init(build).clone())
+    }
+}
+
+/// The resources that streams share. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct Cache {
+    table: Arc<Mutex<Table>>,
+}
+
+#[derive(Debug, Default)]
+struct Table {
+    latest: BTreeMap<(ServiceName, ClientInfo), Weak<ServiceResources>>,
+    /// The size of `latest` at which its dead references are next removed.
+    sweep_at: usize,
+}
+
+impl Cache {
+    /// Returns the resources of `view`, which must not hide any part of its service.
+    fn share(&self, view: ServiceView) -> Arc<ServiceResources> {
+        let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
+        if table.latest.len() >= table.sweep_at {
+            table.latest.retain(|_, resources| resources.strong_count() > 0);
+            table.sweep_at = 2 * table.latest.len() + 64;
+        }
+        let latest = table.latest.entry((view.service.name().clone(), view.client.clone())).or_default();
+        let known = latest.upgrade().filter(|known| Arc::ptr_eq(&known.view.service, &view.service));
+        let resources = known.unwrap_or_else(|| ServiceResources::new(view));
+        *latest = Arc::downgrade(&resources);
+        resources
+    }
+}
+
+/// A service as one client sees it.
+#[derive(Clone, Debug)]
+pub struct Snapshot {
+    /// The service's resources.
+    pub resources: Arc<ServiceResources>,
+    /// Whether wildcard subscriptions include the service: it exists, is in one of the client's namespaces,
+    /// and is not hidden from the client.
+    pub is_listed: bool,
+}
+
+/// The services that one client uses. A service keeps its version here until it is invalidated, so that its
+/// clusters, endpoints and routes agree with each other.
+#[derive(Debug)]
+pub struct ClientCache {
+    shared: Cache,
+    discovery: Discovery,
+    identities: Vec<Identity>,
+    client: ClientInfo,
+    namespaces: BTreeSet<String>,
+    snapshots: BTreeMap<ServiceName, Snapshot>,
+}
+
+impl ClientCache {
+    /// Creates the cache of a client with these identities.
+    pub fn new(shared: Cache, discovery: Discovery, identities: Vec<Identity>) -> ClientCache {
+        let (client, namespaces, snapshots) = Default::default();
+        ClientCache { shared, discovery, identities, client, namespaces, snapshots }
+    }
+
+    /// Sets the client's properties from its description of itself.
+    pub fn set_node(&mut self, node: &xds::Node) {
+        let metadata = |key: &str| match node.metadata.as_ref()?.fields.get(key)?.kind.as_ref()? {
+            prost_types::value::Kind::StringValue(text) => Some(text.as_str()),
+            _ => None,
+        };
+        let bounded = |text: &str| text.chars().take(PROPERTY_CHARS_MAX).collect::<String>();
+        let zone = node.locality.as_ref().map(|locality| bounded(&locality.zone)).unwrap_or_default();
+        self.client = ClientInfo {
+            is_envoy: node.user_agent_name == "envoy",
+            locale: Locale { zone, cluster: String::new() },
+            instance_ca: metadata(INSTANCE_CA).map(bounded),
+        };
+        let namespaces = metadata(NAMESPACES).unwrap_or("default").split(',');
+        self.namespaces = namespaces.map(|name| name.trim().to_owned()).collect();
+        self.snapshots.clear();
+    }
+
+    /// Returns whether wildcard subscriptions cover the service's namespace.
+    pub fn covers(&self, service: &ServiceName) -> bool {
+        self.namespaces.contains(service.namespace())
+    }
+
+    /// Returns the names of all services that wildcard subscriptions [cover](Self::covers).
+    pub fn covered_services(&self) -> BTreeSet<ServiceName> {
+        let services = self.discovery.services();
+        services.iter().map(|service| service.name()).filter(|name| self.covers(name)).cloned().collect()
+    }
+
+    /// Returns a service. One that is not registered has no instances.
+    pub fn snapshot(&mut self, name: &ServiceName) -> Snapshot {
+        if let Some(snapshot) = self.snapshots.get(name) {
+            return snapshot.clone();
+        }
+        let snapshot = self.load(name);
+        self.snapshots.insert(name.clone(), snapshot.clone());
+        snapshot
+    }
+
+    /// Makes the next [`Self::snapshot`] of a service read its current version.
+    pub fn invalidate(&mut self, name: &ServiceName) {
+        self.snapshots.remove(name);
+    }
+
+    /// Invalidates all services, if there are more than `count`.
+    pub fn invalidate_beyond(&mut self, count: usize) {
+        if self.snapshots.len() > count {
+            self.snapshots.clear();
+        }
+    }
+
+    fn load(&self, name: &ServiceName) -> Snapshot {
+        let service = self.discovery.service(name);
+        let entries = self.discovery.visible(name, service.entries(), &self.identities);
+        let entries: Vec<_> = entries.into_iter().cloned().collect();
+        let is_policy_hidden =
+            service.policy_entry().is_some() && !self.discovery.may_read_policy(name, &self.identities);
+        let is_complete = entries.len() == service.entries().len();
+        let is_listed = service.version() > Zxid(0)
+            && self.covers(name)
+            && (is_complete || !entries.is_empty())
+            && self.discovery.check_readable(name, &self.identities).is_ok();
+        let (policy, routes) = match is_policy_hidden {
+            true => (Policy::default(), Vec::new()),
+            false => (service.policy(), service.routes().to_vec()),
+        };
+        let view = ServiceView { service, entries, policy, routes, client: self.client.clone() };
+        let resources = if is_complete && !is_policy_hidden {
+            self.shared.share(view)
+        } else {
+            ServiceResources::new(view)
+        };
+        Snapshot { resources, is_listed }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::registry::Service;
+
+    use super::*;
+
+    #[test]
+    fn equal_clients_share_the_resources_of_one_version() {
+        let version = |zxid| Arc::new(Service::empty("orders".parse().expect("a valid name"), Zxid(zxid)));
+        let cache = Cache::default();
+        let resources = |service: &Arc<Service>, is_envoy| {
+            let (service, policy) = (service.clone(), Policy::default());
+            let client = ClientInfo { is_envoy, ..ClientInfo::default() };
+            cache.share(ServiceView { service, entries: Vec::new(), policy, routes: Vec::new(), client })
+        };
+        let (old, new) = (version(1), version(2));
+        let first = resources(&old, true);
+        let is_shared = |other: Arc<ServiceResources>| {
+            Arc::ptr_eq(&first.assignment("orders", None), &other.assignment("orders", None))
+        };
+        assert!(is_shared(resources(&old, true)));
+        assert!(!is_shared(resources(&old, false)));
+        assert!(!is_shared(resources(&new, true)));
+    }
+}

@@ -1,0 +1,111 @@
+//! Builds endpoint assignments (EDS): a cluster's instances, with one priority for each failover tier.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use quorate_core::registry::{Balancing, Entry, Instance, Policy};
+use quorate_proto::xds;
+
+use super::protocols::tls_metadata;
+use super::resources::ServiceView;
+
+/// A locality's region, zone and sub-zone.
+type LocalityKey = (String, String, String);
+
+/// Returns the failover tiers of the cluster for one release, or for the whole service.
+///
+/// A release without available instances gets the tiers of the whole service. Its cluster is therefore never
+/// empty while the service has instances, and no request fails if a client applies new endpoints before the
+/// routes that stop using the cluster.
+pub fn tiers<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<&'a Arc<Entry>>> {
+    let selection = view.select();
+    if release.is_some()
+        && let tiers = selection.tiers_of(release)
+        && !tiers.is_empty()
+    {
+        return tiers;
+    }
+    let mut tiers = selection.tiers;
+    // Listeners that users write refer to this cluster directly. It cannot express a split's weights, but it
+    // omits the releases that the split excludes.
+    if selection.pools.iter().any(|pool| pool.version.is_some()) {
+        let is_included = |entry: &&Arc<Entry>| {
+            view.policy.split.iter().any(|part| part.weight > 0 && part.version == entry.instance.version)
+        };
+        tiers.iter_mut().for_each(|tier| tier.retain(is_included));
+        tiers.retain(|tier| !tier.is_empty());
+    }
+    tiers
+}
+
+/// Returns how many of a cluster's usable instances are omitted, because they lack an IP address or the
+/// policy's port.
+pub fn left_out(view: &ServiceView, release: Option<&str>) -> usize {
+    let instances = view.entries.iter().map(|entry| &entry.instance);
+    let members = instances.filter(|instance| release.is_none_or(|release| instance.version == release));
+    members
+        .filter(|instance| instance.status().is_usable() && address(instance, &view.policy).is_none())
+        .count()
+}
+
+/// Builds the endpoint assignment of the cluster `name`.
+pub fn assignment(view: &ServiceView, name: &str, release: Option<&str>) -> xds::ClusterLoadAssignment {
+    let mut addresses = BTreeSet::new();
+    let mut endpoints = Vec::new();
+    for tier in tiers(view, release) {
+        let mut localities: BTreeMap<(LocalityKey, u32), Vec<xds::LbEndpoint>> = BTreeMap::new();
+        for instance in tier.iter().map(|entry| &entry.instance) {
+            // Clients reject an assignment that contains a duplicate address.
+            let Some((ip, port)) = address(instance, &view.policy).filter(|found| addresses.insert(*found))
+            else {
+                continue;
+            };
+            let (locality, weight) = locality(instance, &view.policy);
+            let socket_address =
+                Some(xds::SocketAddress { address: ip.to_string(), port_value: port.into() });
+            localities.entry(locality).or_default().push(xds::LbEndpoint {
+                endpoint: Some(xds::Endpoint { address: Some(xds::Address { socket_address }) }),
+                metadata: tls_metadata(instance).filter(|_| view.client.is_envoy),
+                load_balancing_weight: (weight > 0).then_some(weight),
+            });
+        }
+        let priority = endpoints.last().map_or(0, |last: &xds::LocalityLbEndpoints| last.priority + 1);
+        endpoints.extend(localities.into_iter().map(|(((region, zone, sub_zone), share), lb_endpoints)| {
+            xds::LocalityLbEndpoints {
+                locality: Some(xds::Locality { region, zone, sub_zone }),
+                // gRPC ignores a locality that has no weight.
+                load_balancing_weight: Some(share.saturating_mul(lb_endpoints.len() as u32).max(1)),
+                lb_endpoints,
+                priority,
+            }
+        }));
+    }
+    xds::ClusterLoadAssignment { cluster_name: name.into(), endpoints }
+}
+
+fn address(instance: &Instance, policy: &Policy) -> Option<(IpAddr, u16)> {
+    instance.address.parse().ok().zip(instance.port(&policy.port))
+}
+
+/// Returns `((locality, share), endpoint_weight)` for an instance. The locality's weight is `share` times its
+/// number of endpoints, or 1 if `share` is 0. An `endpoint_weight` of 0 means that the endpoint's weight is
+/// left unset.
+fn locality(instance: &Instance, policy: &Policy) -> ((LocalityKey, u32), u32) {
+    let at = &instance.locality;
+    let locality_key = |sub_zone: String| (at.region.clone(), at.zone.clone(), sub_zone);
+    match policy.balancing {
+        // gRPC multiplies each endpoint's weight by its locality's weight, which would distort the hash
+        // ring. So put all instances in one locality of weight 1.
+        Balancing::RingHash | Balancing::Maglev => {
+            (((String::new(), String::new(), "ring".into()), 0), instance.weight)
+        }
+        // With these algorithms, gRPC honours only locality weights. So give each distinct instance
+        // weight its own locality.
+        Balancing::WeightedRoundRobin | Balancing::WeightedRandom => {
+            let sub_zone = format!("{}w{}", at.sub_zone, instance.weight);
+            ((locality_key(sub_zone), instance.weight), instance.weight)
+        }
+        _ => ((locality_key(at.sub_zone.clone()), 1), 0),
+    }
+}

@@ -1,0 +1,176 @@
+//! Builds listeners (LDS) and route configurations (RDS).
+//!
+//! Protocol buffers merge when they are concatenated. So each service's virtual host is encoded once, as a route
+//! configuration that has no other field, and a route configuration is a header followed by such parts.
+
+use std::collections::HashMap;
+
+use prost::Message;
+use quorate_core::registry::policy::RateLimit;
+use quorate_core::registry::routes::{HeaderMatch, Route};
+use quorate_core::registry::selection::Pool;
+use quorate_core::registry::{Policy, ServiceName};
+use quorate_proto::xds;
+use quorate_proto::xds::header_matcher::HeaderMatchSpecifier;
+use quorate_proto::xds::route_action::ClusterSpecifier;
+use quorate_proto::xds::route_match::PathSpecifier;
+
+use super::names::{ALL_ROUTES, ClusterName, authority};
+use super::resources::{ServiceView, ads_source, any, duration};
+
+/// The request header that carries the hash key, for policies that balance by key.
+pub const KEY_HEADER: &str = "quorate-key";
+/// The name of the filter that applies rate limits, in the listener that `quorate xds bootstrap` prints.
+const RATE_LIMIT_FILTER: &str = "envoy.filters.http.local_ratelimit";
+/// How often Envoy picks again for a retry, if it has picked an instance that has already failed.
+const RETRY_PICKS_MAX: i64 = 5;
+
+/// The routes of one service.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Routing {
+    /// The encoded virtual host for the service's own route configuration. It matches any host name.
+    pub alone: Vec<u8>,
+    /// The encoded virtual host for the route configuration of all services. It matches the service's names.
+    pub among_all: Vec<u8>,
+    /// The clusters that the routes refer to.
+    pub clusters: Vec<String>,
+}
+
+/// Builds the API listener for a gRPC client's target. It only points to the route configuration.
+pub fn listener(name: &str, service: &ServiceName) -> xds::Listener {
+    let router = any("envoy.extensions.filters.http.router.v3.Router", &xds::Empty {});
+    let route_config_name = ClusterName { service: service.clone(), release: None }.to_string();
+    let manager = xds::HttpConnectionManager {
+        stat_prefix: service.to_string(),
+        rds: Some(xds::Rds { config_source: ads_source(), route_config_name }),
+        http_filters: vec![xds::HttpFilter { name: "router".into(), typed_config: Some(router) }],
+    };
+    let url = "envoy.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager";
+    let api_listener = Some(xds::ApiListener { api_listener: Some(any(url, &manager)) });
+    xds::Listener { name: name.into(), api_listener }
+}
+
+/// Encodes the route configuration `name` from encoded virtual hosts.
+pub fn configuration<'a>(name: &str, hosts: impl IntoIterator<Item = &'a [u8]>) -> Vec<u8> {
+    let header = xds::RouteConfiguration {
+        name: name.into(),
+        virtual_hosts: Vec::new(),
+        ignore_port_in_host_matching: name == ALL_ROUTES,
+    };
+    let mut encoded = header.encode_to_vec();
+    hosts.into_iter().for_each(|host| encoded.extend_from_slice(host));
+    encoded
+}
+
+/// Builds a service's routes: those of its policy that have available instances, then one for all other
+/// requests.
+pub fn routing(view: &ServiceView) -> Routing {
+    let selection = view.select();
+    let mut targets: Vec<(Option<&Route>, Vec<Pool<'_>>)> =
+        view.routes.iter().map(|route| (Some(route), route.pools(&selection))).collect();
+    targets.retain(|(_, pools)| !pools.is_empty());
+    targets.push((None, selection.pools));
+    let (mut routes, mut clusters) = (Vec::new(), Vec::new());
+    for (route, pools) in targets {
+        let weighted = pools.iter().filter(|pool| pool.version.is_some()).map(|pool| xds::ClusterWeight {
+            name: view.cluster_name(pool.version.as_deref()),
+            weight: Some(pool.weight),
+        });
+        let weighted: Vec<xds::ClusterWeight> = weighted.collect();
+        clusters.extend(weighted.iter().map(|cluster| cluster.name.clone()));
+        let target = if weighted.is_empty() {
+            clusters.push(view.cluster_name(None));
+            ClusterSpecifier::Cluster(view.cluster_name(None))
+        } else {
+            ClusterSpecifier::WeightedClusters(xds::WeightedCluster { clusters: weighted })
+        };
+        routes.push(xds::Route { r#match: Some(matcher(route)), route: Some(action(view, target)) });
+    }
+    let name = view.service.name();
+    let limit = view.policy.rate_limit.filter(|_| view.client.is_envoy);
+    let filters: HashMap<_, _> =
+        limit.map(|limit| (RATE_LIMIT_FILTER.to_owned(), rate_limit(name, limit))).into_iter().collect();
+    let encode = |domains: Vec<String>| {
+        let host = xds::VirtualHost {
+            name: name.to_string(),
+            domains,
+            routes: routes.clone(),
+            typed_per_filter_config: filters.clone(),
+        };
+        xds::RouteConfiguration { virtual_hosts: vec![host], ..Default::default() }.encode_to_vec()
+    };
+    let mut domains = vec![authority(name), format!("{}.svc.*", authority(name))];
+    if name.to_string() == name.service() {
+        domains.push(name.service().into());
+    }
+    Routing { alone: encode(vec!["*".into()]), among_all: encode(domains), clusters }
+}
+
+/// Builds the conditions of a route. `None` matches all requests.
+fn matcher(route: Option<&Route>) -> xds::RouteMatch {
+    let header = |header: &HeaderMatch| xds::HeaderMatcher {
+        name: header.name.clone(),
+        header_match_specifier: Some(match &header.value {
+            Some(value) => HeaderMatchSpecifier::StringMatch(xds::StringMatcher { exact: value.clone() }),
+            None => HeaderMatchSpecifier::PresentMatch(true),
+        }),
+    };
+    xds::RouteMatch {
+        path_specifier: Some(PathSpecifier::Prefix(
+            route.map(|route| route.prefix.clone()).unwrap_or_default(),
+        )),
+        headers: route.iter().flat_map(|route| &route.headers).map(header).collect(),
+    }
+}
+
+fn action(view: &ServiceView, target: ClusterSpecifier) -> xds::RouteAction {
+    let timeout = Some(duration(view.policy.timeout_ms));
+    let by_key = xds::HashPolicy { header: Some(xds::HashHeader { header_name: KEY_HEADER.into() }) };
+    xds::RouteAction {
+        cluster_specifier: Some(target),
+        // Always set `timeout`, because Envoy defaults to 15 s. gRPC reads `max_stream_duration` instead, which
+        // in Envoy would also end WebSockets.
+        timeout,
+        max_stream_duration: (view.policy.timeout_ms > 0 && !view.client.is_envoy)
+            .then_some(xds::MaxStreamDuration { max_stream_duration: timeout }),
+        retry_policy: retry_policy(&view.policy, view.client.is_envoy),
+        hash_policy: view.is_keyed().then_some(by_key).into_iter().collect(),
+    }
+}
+
+fn retry_policy(policy: &Policy, is_envoy: bool) -> Option<xds::RetryPolicy> {
+    let budget = policy.retry_budget;
+    if budget.attempts_max <= 1 || (budget.permille == 0 && budget.per_second_min == 0) {
+        return None;
+    }
+    let mut retries = xds::RetryPolicy {
+        retry_on: "connect-failure,refused-stream,unavailable".into(),
+        num_retries: Some(budget.attempts_max - 1),
+        ..Default::default()
+    };
+    if is_envoy {
+        let url = "envoy.extensions.retry.host.previous_hosts.v3.PreviousHostsPredicate";
+        let name = "envoy.retry_host_predicates.previous_hosts".into();
+        retries.retry_host_predicate.push(xds::Plugin { name, typed_config: Some(any(url, &xds::Empty {})) });
+        retries.host_selection_retry_max_attempts = RETRY_PICKS_MAX;
+    }
+    Some(retries)
+}
+
+fn rate_limit(service: &ServiceName, limit: RateLimit) -> prost_types::Any {
+    let always = Some(xds::RuntimeFractionalPercent {
+        default_value: Some(xds::FractionalPercent { numerator: 100 }),
+    });
+    let filter = xds::LocalRateLimit {
+        stat_prefix: authority(service),
+        token_bucket: Some(xds::TokenBucket {
+            max_tokens: limit.burst,
+            tokens_per_fill: Some(limit.per_second),
+            fill_interval: Some(duration(1000)),
+        }),
+        filter_enabled: always,
+        filter_enforced: always,
+        rate_limited_as_resource_exhausted: true,
+    };
+    any("envoy.extensions.filters.http.local_ratelimit.v3.LocalRateLimit", &filter)
+}
