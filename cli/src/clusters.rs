@@ -10,7 +10,8 @@
 //! tls_cert = "prod/ann.pem"
 //! tls_key = "prod/ann-key.pem"
 //! ```
-//! Command-line options and environment variables override the file.
+//! Command-line options override the file. So do environment variables, unless `--cluster` names the cluster: an
+//! explicit flag wins over the environment.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -22,6 +23,8 @@ use serde::Deserialize;
 
 use crate::arguments::GlobalArguments;
 use crate::failure::{Failure, Outcome};
+use crate::home::expand_home;
+use crate::output::Output;
 
 /// The contents of `config.toml`.
 #[derive(Debug, Default, Deserialize)]
@@ -50,6 +53,9 @@ struct Cluster {
 
 /// Fills in unset global options from the cluster selected by `--cluster` or by `current` in the file.
 pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Outcome {
+    if is_flag(given, "gzip") && !is_flag(given, "zstd") {
+        global.zstd = false;
+    }
     // If endpoints were given explicitly, ignore the file's default cluster (`current`). A cluster named with
     // `--cluster` is always looked up in the file.
     if global.cluster.is_none() && is_given(given, "endpoints") {
@@ -76,10 +82,26 @@ pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Ou
     };
     let cluster = find(&text, global.cluster.as_deref())
         .map_err(|problem| Failure::usage(format!("{}: {problem}", path.display())))?;
-    if let Some(cluster) = cluster {
-        fill(global, cluster, path.parent().unwrap_or(Path::new("")), |name| is_given(given, name));
+    let Some(cluster) = cluster else { return Ok(()) };
+    if let Some(name) = &global.cluster
+        && overrides(given, "endpoints")
+        && !is_flag(given, "endpoints")
+        && global.endpoints != cluster.endpoints
+    {
+        Output::new(global.output).warn(&format!(
+            "QUORATE_ENDPOINTS overrides the endpoints of QUORATE_CLUSTER={name}; unset it, or pass --cluster {name}"
+        ));
     }
-    Ok(())
+    fill(global, cluster, path.parent().unwrap_or(Path::new("")), given)
+}
+
+/// Returns whether the option `name` takes precedence over the file.
+fn overrides(given: &ArgMatches, name: &str) -> bool {
+    if is_flag(given, "named_cluster") { is_flag(given, name) } else { is_given(given, name) }
+}
+
+fn is_flag(given: &ArgMatches, name: &str) -> bool {
+    given.value_source(name) == Some(ValueSource::CommandLine)
 }
 
 fn is_given(given: &ArgMatches, name: &str) -> bool {
@@ -107,22 +129,30 @@ fn find(text: &str, name: Option<&str>) -> Result<Option<Cluster>, String> {
     }
 }
 
-fn fill(global: &mut GlobalArguments, cluster: Cluster, directory: &Path, is_given: impl Fn(&str) -> bool) {
-    if !is_given("endpoints") {
+fn fill(global: &mut GlobalArguments, cluster: Cluster, directory: &Path, given: &ArgMatches) -> Outcome {
+    if !overrides(given, "endpoints") {
         global.endpoints = cluster.endpoints;
     }
     if !global.gzip && !global.zstd {
         (global.gzip, global.zstd) = (cluster.gzip, cluster.zstd);
     }
     let tls = &mut global.tls;
-    let file = |path: Option<PathBuf>| path.map(|path| directory.join(path));
-    tls.tls_ca = tls.tls_ca.take().or(file(cluster.tls_ca));
+    let file = |path: PathBuf| expand_home(&path).map(|path| directory.join(path));
+    if let Some(ca) = cluster.tls_ca.filter(|_| !overrides(given, "tls_ca")) {
+        tls.tls_ca = Some(file(ca)?);
+    }
     // Use the file's private key only together with the file's certificate. That key would not match a
     // certificate given on the command line.
-    if tls.tls_cert.is_none() {
-        (tls.tls_cert, tls.tls_key) = (file(cluster.tls_cert), file(cluster.tls_key));
+    if let Some(certificate) = cluster.tls_cert.filter(|_| !overrides(given, "tls_cert")) {
+        tls.tls_cert = Some(file(certificate)?);
+        if !is_flag(given, "tls_key") {
+            tls.tls_key = cluster.tls_key.map(file).transpose()?;
+        }
     }
-    tls.tls_server_name = tls.tls_server_name.take().or(cluster.tls_server_name);
+    if let Some(name) = cluster.tls_server_name.filter(|_| !overrides(given, "tls_server_name")) {
+        tls.tls_server_name = Some(name);
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -136,12 +166,12 @@ mod tests {
                         [clusters.prod]\nendpoints = [\"p:1\", \"p:2\"]\ntls_ca = \"ca.pem\"\ntls_cert = \"/a/own.pem\"\n";
 
     fn completed(line: &str) -> GlobalArguments {
-        let given = Arguments::command().try_get_matches_from(line.split(' ')).expect("parses");
+        // Ignore the environment of the test process.
+        let command = Arguments::command().mut_args(|argument| argument.env(None::<&str>));
+        let given = command.try_get_matches_from(line.split(' ')).expect("parses");
         let mut global = Arguments::from_arg_matches(&given).expect("complete").global;
         let cluster = find(FILE, global.cluster.as_deref()).expect("the file is valid").expect("a cluster");
-        fill(&mut global, cluster, Path::new("/c"), |name| {
-            given.value_source(name) == Some(ValueSource::CommandLine)
-        });
+        fill(&mut global, cluster, Path::new("/c"), &given).expect("the paths are valid");
         global
     }
 

@@ -13,6 +13,7 @@ mod commands;
 mod context;
 mod failure;
 mod fence;
+mod home;
 mod job;
 mod outage;
 mod output;
