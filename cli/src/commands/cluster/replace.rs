@@ -1,7 +1,11 @@
 //! `quorate cluster replace`: replaces a member that has lost its disk, under a new id.
 
+use std::convert::Infallible;
+use std::time::Duration;
+
 use clap::Args;
 use quorate_proto::v1;
+use tokio::time::sleep;
 
 use super::{Addresses, CATCH_UP_TIMEOUT, MemberJson, MembershipJson, settings_of, start_steps, steps_text};
 use crate::api::Call;
@@ -10,8 +14,14 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome, UNAVAILABLE};
 use crate::values::parse_member_id;
 
+/// How often the membership is fetched until it lists the new member.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// How long the leader may take to reject a request that resumes an earlier replacement.
+const RESUME_DELAY: Duration = Duration::from_secs(2);
+
 /// Replace a member that has lost its disk. The replacement needs a new id: the old member's record of its
-/// Raft votes is lost, so reusing its id could cast two votes in one term.
+/// Raft votes is lost, so reusing its id could cast two votes in one term. The new member takes over the old
+/// member's role: voter or observer.
 #[derive(Args, Debug)]
 pub struct ReplaceArguments {
     /// Id of the member to replace.
@@ -30,16 +40,11 @@ pub struct ReplaceArguments {
 pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome {
     let ReplaceArguments { old, new, allow_healthy, addresses } = arguments;
     let known = members(context).await?;
+    let is_resumed = known.iter().any(|member| member.id == new);
     let staying: Vec<MemberJson> = known.into_iter().filter(|member| member.id != old).collect();
     let security = crate::commands::policy::security_settings(context).await?;
     let settings = settings_of(new, &addresses, &staying) + &security;
-    // Print the instructions for starting the new member before sending the request, because the request
-    // blocks until that member is running and has caught up.
-    if context.output.format == Format::Table {
-        let steps = steps_text(&start_steps(), Some(&settings));
-        context.output.text(&format!("Start member {new} now, unless it is already running:\n{steps}"))?;
-        context.output.note(&format!("waiting until member {new} has caught up…"));
-    }
+    let mut polling = context.duplicate()?;
     context.api.extend_timeout(CATCH_UP_TIMEOUT);
     let request = v1::ReplaceMemberRequest {
         old_id: old,
@@ -50,16 +55,45 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
     };
     let response = context
         .api
-        .cluster(Call::MultiStepWrite, async |client| client.replace_member(request.clone()).await)
-        .await;
+        .cluster(Call::MultiStepWrite, async |client| client.replace_member(request.clone()).await);
+    let response = tokio::select! {
+        response = response => response,
+        printed = print_steps_once_accepted(&mut polling, new, is_resumed, &settings) => match printed? {},
+    };
     let response = match response {
         Ok(response) => response.into_inner(),
         Err(failure) => return Err(with_resume_hint(context, failure, new).await),
     };
     let members = response.members.iter().map(Into::into).collect();
-    let next = vec![format!("Do not restart member {old}. Delete its data directory if it still exists.")];
+    let mut next =
+        vec![format!("Do not restart member {old}. Delete its data directory if it still exists.")];
+    if response.members.iter().any(|member| member.id == new && member.role() == v1::MemberRole::Learner) {
+        next.push(format!(
+            "Member {new} is an observer. If it should vote, run: quorate cluster promote {new}"
+        ));
+    }
     let settings = Some(settings).filter(|_| context.output.format == Format::Json);
     MembershipJson { members, settings, next }.show(context)
+}
+
+/// Prints how to start the new member once the leader has accepted the request and added that member. The request
+/// itself returns only after the member has caught up.
+async fn print_steps_once_accepted(
+    context: &mut Context,
+    new: u64,
+    is_resumed: bool,
+    settings: &str,
+) -> Outcome<Infallible> {
+    if context.output.format == Format::Table {
+        sleep(if is_resumed { RESUME_DELAY } else { POLL_INTERVAL }).await;
+        while !members(context).await.is_ok_and(|members| members.iter().any(|member| member.id == new)) {
+            sleep(POLL_INTERVAL).await;
+        }
+        let steps = steps_text(&start_steps(), Some(settings));
+        context.output.text(&format!("Start member {new} now, unless it is already running:\n{steps}"))?;
+        context.output.note(&format!("waiting until member {new} has caught up…"));
+    }
+    std::future::pending().await
 }
 
 /// Fetches the current membership.
