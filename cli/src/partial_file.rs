@@ -38,7 +38,6 @@ impl PartialFile {
     }
 
     /// Returns the path of the temporary file.
-    #[cfg(feature = "s3")]
     pub fn path(&self) -> &Path {
         &self.path
     }

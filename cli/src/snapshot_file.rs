@@ -2,17 +2,20 @@
 //! Writing is used for states rebuilt from a backup.
 //!
 //! [`quorate_core::record_file`] defines the file format, and docs/formats.md describes the metadata in the
-//! header. This module reads only two parts of the metadata: the cluster version at its start, and the
-//! 16-byte state digest that precedes its final 4-byte checksum.
+//! header. This module reads only three parts of the metadata: the cluster version at its start, the log id after it,
+//! and the 16-byte state digest that precedes its final 4-byte checksum.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
+use quorate_core::cluster::ClusterRecord;
 use quorate_core::cluster_version;
+use quorate_core::id::Timestamp;
 use quorate_core::record_file::{
     self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
 };
+use quorate_core::snapshot_summary::SnapshotSummary;
 use quorate_core::state::{Digest, State, StateLoader};
 
 use crate::failure::{Failure, Outcome};
@@ -24,6 +27,8 @@ pub struct Snapshot {
     pub bytes: u64,
     pub chunks: u64,
     pub records: u64,
+    /// The log index that the state was taken at.
+    pub applied_index: u64,
     /// The state digest from the header, which matches the records.
     pub digest: Digest,
     pub state: State,
@@ -34,10 +39,33 @@ pub struct Snapshot {
 /// # Errors
 /// Returns exit code 2 if the file cannot be read, and 1 if it is corrupt or not a snapshot.
 pub fn read(path: &Path) -> Outcome<Snapshot> {
+    read_with(path, Pieces::read_all)
+}
+
+/// Verifies a file's checksums, and returns its time and cluster record. Does not load the state.
+///
+/// # Errors
+/// As for [`read`].
+pub fn summarize(path: &Path) -> Outcome<(Timestamp, ClusterRecord)> {
+    read_with(path, |pieces| {
+        let mut summary = SnapshotSummary::default();
+        pieces.header()?;
+        pieces.visit_records(|key, value| {
+            summary.push(key, value);
+            Ok(())
+        })?;
+        summary.finish().or_else(|error| damaged(error.to_string()))
+    })
+}
+
+fn read_with<T>(
+    path: &Path,
+    read: impl FnOnce(&mut Pieces<BufReader<File>>) -> Result<T, Problem>,
+) -> Outcome<T> {
     let file = File::open(path)
         .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))?;
     let mut pieces = Pieces { input: BufReader::with_capacity(1 << 20, file), bytes: 0 };
-    pieces.read_all().map_err(|problem| match problem {
+    read(&mut pieces).map_err(|problem| match problem {
         Problem::Damaged(detail) => Failure::other(format!("{} is damaged: {detail}", path.display())),
         Problem::Foreign(detail) => {
             Failure::other(format!("{} is not a snapshot file: {detail}", path.display()))
@@ -51,7 +79,12 @@ pub fn read(path: &Path) -> Outcome<Snapshot> {
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn write(state: &State, partial: &mut PartialFile) -> Outcome {
-    let meta = meta_of(state);
+    write_at(state, 1, partial)
+}
+
+/// Like [`write()`], for a state that was taken at the log index `applied_index`.
+pub fn write_at(state: &State, applied_index: u64, partial: &mut PartialFile) -> Outcome {
+    let meta = meta_of(state, applied_index);
     let mut output = BufWriter::with_capacity(1 << 20, &partial.file);
     let mut written = output.write_all(&record_file::encode_header(Kind::Snapshot, &meta));
     let mut writer = ChunkWriter::new(1 << 20);
@@ -70,20 +103,19 @@ pub fn write(state: &State, partial: &mut PartialFile) -> Outcome {
     written.map_err(|error| partial.failed(&error))
 }
 
-/// Encodes the header metadata. The log id and membership are placeholders, because a restored cluster gets
+/// Encodes the header metadata. The leader and membership are placeholders, because a restored cluster gets
 /// its own.
-fn meta_of(state: &State) -> Vec<u8> {
+fn meta_of(state: &State, applied_index: u64) -> Vec<u8> {
     let mut meta = Vec::new();
     cluster_version::encode_version_prefix(state.cluster_version(), &mut meta);
-    // Encode the placeholders. The log id is term 1, member 1, index 1. The membership has no log id, no
-    // voters and no addresses.
-    meta.extend([1, 1, 1, 0, 0, 0]);
-    let mut zxid = state.zxid().0;
-    while zxid >= 0x80 {
-        meta.push(zxid as u8 | 0x80);
-        zxid >>= 7;
+    // The log id has term 1 and member 1. The membership has no log id, no voters and no addresses.
+    for mut number in [1, 1, applied_index, 0, 0, 0, state.zxid().0] {
+        while number >= 0x80 {
+            meta.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        meta.push(number as u8);
     }
-    meta.push(zxid as u8);
     meta.extend(state.digest().0.to_le_bytes());
     meta.extend(crc32fast::hash(&meta).to_le_bytes());
     meta
@@ -118,43 +150,57 @@ struct Pieces<R> {
 
 impl<R: Read> Pieces<R> {
     fn read_all(&mut self) -> Result<Snapshot, Problem> {
-        let digest = self.header()?;
+        let (applied_index, digest) = self.header()?;
+        let mut loader = StateLoader::new();
+        let (chunks, records) = self.visit_records(|key, value| {
+            loader.push(key, value).or_else(|error| damaged(error.to_string()))
+        })?;
+        let state = loader.finish().or_else(|error| damaged(error.to_string()))?;
+        if state.recompute_digest() != digest {
+            return damaged("the records do not match the digest in the header");
+        }
+        Ok(Snapshot { bytes: self.bytes, chunks, records, applied_index, digest, state })
+    }
+
+    /// Passes each record after the header to `visit`. Returns the number of chunks and records.
+    fn visit_records(
+        &mut self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Problem>,
+    ) -> Result<(u64, u64), Problem> {
         let (mut chunks, mut records) = (0, 0);
         let mut reader = PieceReader::default();
-        let mut loader = StateLoader::new();
         while let Piece::Chunk(body) = reader.accept(self.piece()?.into())? {
             chunks += 1;
             for record in record_file::records(&body) {
                 let (key, Some(value)) = record? else {
                     return damaged("the file contains a tombstone record, which is not valid in a snapshot");
                 };
-                loader.push(key, value).or_else(|error| damaged(error.to_string()))?;
+                visit(key, value)?;
                 records += 1;
             }
         }
         match self.input.read(&mut [0]) {
-            Ok(0) => {}
-            Ok(_) => return damaged("the file has unexpected data after the footer"),
-            Err(error) => return Err(Problem::Unreadable(error)),
+            Ok(0) => Ok((chunks, records)),
+            Ok(_) => damaged("the file has unexpected data after the footer"),
+            Err(error) => Err(Problem::Unreadable(error)),
         }
-        let state = loader.finish().or_else(|error| damaged(error.to_string()))?;
-        if state.recompute_digest() != digest {
-            return damaged("the records do not match the digest in the header");
-        }
-        Ok(Snapshot { bytes: self.bytes, chunks, records, digest, state })
     }
 
-    /// Reads the header and returns the state digest stored in it.
-    fn header(&mut self) -> Result<Digest, Problem> {
+    /// Reads the header and returns the log index and the state digest stored in it.
+    fn header(&mut self) -> Result<(u64, Digest), Problem> {
         let foreign = || Problem::Foreign("the file has no snapshot header".into());
         let mut header = self.take(HEADER).map_err(|_| foreign())?;
         let length = record_file::meta_length(&header).map_err(|_| foreign())?;
         header.extend(self.take(length)?);
         let meta = record_file::decode_header(&header, Kind::Snapshot)?;
-        cluster_version::decode_version_prefix(meta).map_err(|error| Problem::Foreign(error.to_string()))?;
+        let (_, log_id) = cluster_version::decode_version_prefix(meta)
+            .map_err(|error| Problem::Foreign(error.to_string()))?;
+        // The log id is three varints: term, member and index.
+        let index = log_id.split_inclusive(|byte| *byte < 0x80).nth(2).unwrap_or_default();
+        let index = index.iter().rev().fold(0, |index: u64, byte| (index << 7) | u64::from(byte & 0x7f));
         let digest = meta.split_last_chunk::<4>().and_then(|(before, _checksum)| before.last_chunk());
         let Some(digest) = digest else { return damaged("the header metadata is truncated") };
-        Ok(Digest(u128::from_le_bytes(*digest)))
+        Ok((index, Digest(u128::from_le_bytes(*digest))))
     }
 
     /// Reads the next chunk or the footer, without verifying it.

@@ -1,7 +1,10 @@
 #!/usr/bin/env bash
-# Tests S3 backups against moto: run, list, verify and restore; recovery from an S3 outage; and the errors for a missing
-# bucket and an unreachable endpoint. Cleans up on exit. Requires python3 with venv, and a package index for pip.
+# Tests S3 backups against moto: run, list, verify and restore; recovery from an S3 outage; nested prefixes; a large
+# snapshot on a slow network; and the errors for bad settings. Cleans up on exit. Requires python3 with venv, and a package
+# index for pip.
 #
+# SNAPSHOT_MB=10    the size of the large snapshot
+# TRANSFER_S=3      how long its upload and its download each take
 # QUORATED=path     use this server instead of target/debug/quorated
 # QUORATE=path      use this CLI, which must be built with the default features
 set -euo pipefail
@@ -49,7 +52,7 @@ quorate backup restore --from "$location" --at "$zxid" --subtree /kept
 
 # An S3 outage must not lose entries: the backup uploads them once S3 is reachable again.
 relay() {
-  python3 "$root/compat-tests/s3/relay.py" "$((port + 1000))" "$port" 2>>"$work/relay.log" &
+  python3 "$root/compat-tests/s3/relay.py" "$((port + 1000))" "$port" "$@" 2>>"$work/relay.log" &
   relay_pid=$!
   processes+=("$relay_pid")
   wait_for_listener "the relay" "$relay_pid" "$((port + 1000))"
@@ -75,6 +78,26 @@ wait_until_backed_up /meanwhile
 kill "$run"
 wait_for_exit "$run"
 
+# A backup under a longer prefix is separate, and so is the empty object with which web consoles create a folder.
+before=$(quorate --output json backup list --from "$location")
+curl --max-time 30 --silent --show-error --fail --request PUT "$AWS_ENDPOINT/backups/production/" >/dev/null
+quorate backup run --once --to "$location/nested"
+quorate backup run --once --to S3://backups/production
+[[ $(quorate --output json backup list --from "$location") == "$before" ]] || fail "a nested backup's files are listed"
+quorate backup verify --from s3://backups/production
+
+# A transfer may take any time, and a download resumes after each of ten interruptions. AWS_TIMEOUT shortens object_store's
+# default limit of 30 s for a whole transfer, so that a short test fails too if that limit applies.
+megabytes=${SNAPSHOT_MB:-10}
+head --bytes 1M /dev/urandom >"$work/value"
+for node in $(seq "$megabytes"); do quorate create --parents "/large/$node" "@$work/value" >/dev/null; done
+kill "$relay_pid"
+wait_for_exit "$relay_pid" || true
+relay --rate "$(((megabytes << 20) / ${TRANSFER_S:-3}))" --cut-after "$(((megabytes << 20) / 10))"
+throttled() { AWS_ENDPOINT=http://127.0.0.1:$((port + 1000)) AWS_TIMEOUT=1s quorate "$@"; }
+throttled backup run --once --to s3://backups/large
+throttled backup verify --from s3://backups/large
+
 expect_error() {
   local message=$1
   shift
@@ -84,4 +107,6 @@ expect_error() {
 expect_error "the bucket does not exist" quorate backup run --once --to s3://missing/x
 expect_error "no backup found" quorate backup list --from s3://backups/elsewhere
 AWS_ENDPOINT=http://127.0.0.1:1 expect_error "cannot" quorate backup list --from "$location"
+(unset AWS_ALLOW_HTTP && expect_error "set AWS_ALLOW_HTTP=true" quorate backup list --from "$location")
+[[ $(AWS_PROFILE=production quorate backup list --from "$location" 2>&1) == *"AWS_PROFILE is ignored"* ]] || fail "no warning"
 echo "passed: backup to S3"

@@ -19,10 +19,22 @@ const RESTORE_POINTS: u64 = 10;
 const WRITES: u64 = 100;
 
 /// A `quorate backup run` process, which is killed on drop.
-struct Archiver(Child);
+pub struct Archiver(Child);
 
 impl Archiver {
-    fn start(cluster: &Cluster, location: &str) -> Result<Archiver, Failure> {
+    /// Waits for the process to exit by itself.
+    pub async fn exit_code(&mut self) -> Result<Option<i32>, Failure> {
+        let began = Instant::now();
+        loop {
+            if let Some(status) = self.0.try_wait()? {
+                return Ok(status.code());
+            }
+            assert!(began.elapsed() < TIMEOUT, "the backup is still running");
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    pub fn start(cluster: &Cluster, location: &str) -> Result<Archiver, Failure> {
         let endpoints = cluster.endpoints().join(",");
         let mut command = Command::new(Binaries::find()?.quorate);
         command.args(["--endpoints", &endpoints, "-o", "json"]);
@@ -39,11 +51,11 @@ impl Drop for Archiver {
     }
 }
 
-fn quorate(arguments: &[&str]) -> Result<Output, Failure> {
+pub fn quorate(arguments: &[&str]) -> Result<Output, Failure> {
     Ok(Command::new(Binaries::find()?.quorate).args(arguments).output()?)
 }
 
-fn output_text(output: &Output) -> String {
+pub fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
@@ -73,7 +85,7 @@ async fn restore_point(cluster: &Cluster) -> Result<RestorePoint, Failure> {
 }
 
 /// Waits for the backup's first snapshot. Every later point in time must be restorable.
-async fn wait_for_snapshot(location: &Path) {
+pub async fn wait_for_snapshot(location: &Path) {
     let began = Instant::now();
     let exists = || {
         let mut files = std::fs::read_dir(location).into_iter().flatten().flatten();
@@ -260,6 +272,20 @@ fn invalid_backups_and_restores_fail_without_overwriting() -> Result<(), Failure
         let output = restore(&["--snapshot", &new.replace("new", "file")])?;
         assert!(
             output.status.code() == Some(1) && output_text(&output).contains("a gap"),
+            "{}",
+            output_text(&output)
+        );
+        let output = quorate(&["backup", "verify", "--from", &location])?;
+        assert!(
+            output.status.code() == Some(1) && output_text(&output).contains("still restorable"),
+            "{}",
+            output_text(&output)
+        );
+        // The next run takes a snapshot, because the files after the gap cannot be restored.
+        assert!(output_text(&run(&location)?).contains("taking a new snapshot"));
+        let output = quorate(&["backup", "verify", "--from", &location])?;
+        assert!(
+            output.status.success() && output_text(&output).contains("1 gaps"),
             "{}",
             output_text(&output)
         );

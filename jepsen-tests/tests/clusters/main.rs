@@ -4,6 +4,7 @@
 
 mod alarms;
 mod backup;
+mod backup_ownership;
 mod bad_input;
 mod client_failover;
 mod close;
@@ -26,6 +27,7 @@ mod long_faults;
 mod lost_disk;
 mod many_services;
 mod observers;
+mod operator_mistakes;
 mod registry;
 mod registry_bad_input;
 mod relay;

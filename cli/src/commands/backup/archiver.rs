@@ -2,7 +2,8 @@
 //!
 //! The archiver streams the log from one member. If that member stops or loses its quorum, the archiver fails
 //! over to another, and entries received twice are stored twice. Members retain their log for only a few
-//! minutes, so a longer interruption leaves a gap and the backup continues with a new snapshot.
+//! minutes, so a longer interruption leaves a gap and the backup continues with a new snapshot. Every
+//! connection is checked for [continuity](super::continuity) first.
 
 use std::time::Duration;
 
@@ -12,23 +13,23 @@ use indicatif::ProgressBar;
 use quorate::failover::Connection;
 use quorate_core::batch::Batch;
 use quorate_core::error::ErrorKind;
-use quorate_core::id::Timestamp;
 use quorate_proto::v1;
 use serde::Serialize;
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::Streaming;
 
-use super::objects::{Entries, EntriesMeta, Object};
-use super::store::Store;
-use crate::api::{Call, stream_failure};
-use crate::commands::snapshot::save::{SavedJson, download};
+use super::continuity::{Tail, check_ids};
+use super::log_stream::{current_status, next_part, respond, until_stale};
+use super::objects::{ClusterIds, Entries, EntriesMeta, Object};
+use super::ranges::{exact_time, gap_after_last_range};
+use super::snapshots;
+use super::store::{Store, StoredObject};
+use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
 use crate::outage::Outage;
-use crate::output::human::{duration, instant, now_ms, size};
+use crate::output::human::{duration, now_ms, size};
 use crate::output::json::hex;
-use crate::partial_file::PartialFile;
 use crate::values::parse_duration;
 
 /// The buffer size, in bytes, at which log entries are flushed to the store. The buffer can exceed this size
@@ -45,12 +46,6 @@ const LOG_PER_SNAPSHOT: u64 = 4;
 const LOG_MIN: u64 = 256 << 20;
 /// The pause after a failed request to the cluster or the store.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How often the archiver checks that the member streaming the log still has a quorum. The check is needed
-/// because members of older releases keep the stream open during a network partition.
-const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout for the streaming member to confirm a quorum. It is longer than a leader election, so that an
-/// election does not cause a failover.
-const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Back up the cluster continuously, until Ctrl-C.
 #[derive(Args, Debug)]
@@ -72,6 +67,13 @@ pub struct RunArguments {
     /// Back up the current state, then exit.
     #[arg(long)]
     once: bool,
+    /// Take a snapshot at the start, even if none is due. Use this after `backup verify` has found damage.
+    #[arg(long)]
+    new_snapshot: bool,
+    /// Continue a backup that may be of another cluster. Only needed if release 0.1.0 bootstrapped the cluster
+    /// and the cluster has no record of the backup.
+    #[arg(long)]
+    adopt: bool,
     /// Name of this backup in `cluster status` and in metrics.
     #[arg(long, default_value = "main")]
     name: String,
@@ -89,9 +91,10 @@ enum EventJson {
 
 pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
     let (_, status) = current_status(context).await?;
-    let store = Store::prepare(&arguments.to, &status.cluster_id).await?;
+    let store =
+        Store::prepare(&arguments.to, &ClusterIds::new(&status.cluster_id, &status.unique_id)).await?;
     let mut signals = Signals::new()?;
-    let mut archiver = Archiver::new(arguments, store, status, context).await?;
+    let mut archiver = Archiver::new(arguments, &store, status.applied_index, context).await?;
     // With --once, the command fails over at most once per endpoint, and then exits with an error instead of
     // waiting for the cluster.
     let mut failovers_left = archiver.context.api.names().len();
@@ -123,60 +126,15 @@ pub async fn run(arguments: RunArguments, context: &mut Context) -> Outcome {
     archiver.print_coverage()
 }
 
-/// Returns a member that has just confirmed a quorum, and its status.
-async fn current_status(context: &mut Context) -> Outcome<(Connection, v1::StatusResponse)> {
-    let mut retries = context.api.names().len();
-    loop {
-        let (member, _) = context.api.current_member().await?;
-        let mut client = context.api.admin_client(&member);
-        let failure = match respond(&member, context.timeout(), client.status(v1::StatusRequest {})).await {
-            Ok(status) => return Ok((member, status)),
-            Err(failure) => failure,
-        };
-        if !failure.is_unavailable() || retries == 0 {
-            return Err(failure);
-        }
-        retries -= 1;
-        context.api.abandon(&member);
-    }
-}
-
-/// Waits for one member's response.
-async fn respond<T>(
-    member: &Connection,
-    timeout: Duration,
-    response: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-) -> Outcome<T> {
-    match member.unless_stalled(timeout, response).await {
-        Some(response) => {
-            response.map(tonic::Response::into_inner).map_err(|status| stream_failure(&status, ""))
-        }
-        None => Err(Failure::unavailable("timed out waiting for the member to respond")),
-    }
-}
-
-/// Checks periodically that the member has a quorum. Returns the failure of the first check that does not
-/// succeed.
-async fn until_stale(member: &Connection) -> Failure {
-    loop {
-        sleep(SYNC_INTERVAL).await;
-        match member.unless_stalled(SYNC_TIMEOUT, member.sync()).await {
-            Some(Ok(_)) => {}
-            Some(Err(status)) => return stream_failure(&status, ""),
-            None => return Failure::unavailable("the member that streams the log cannot confirm a quorum"),
-        }
-    }
-}
-
 /// The state of a running backup.
 struct Archiver<'a> {
     arguments: RunArguments,
-    store: Store,
+    store: &'a Store,
     context: &'a mut Context,
     bar: ProgressBar,
-    cluster_id: String,
-    /// The cluster's applied log index when the command started. With `--once`, the command exits after
-    /// archiving this index.
+    tail: Tail,
+    /// The cluster's applied log index when the command started, or the index of a later snapshot. With
+    /// `--once`, the command exits after archiving this index.
     target_index: u64,
     /// The next log index to request. If `None`, streaming starts at the next entry that the cluster applies.
     next: Option<u64>,
@@ -184,6 +142,9 @@ struct Archiver<'a> {
     coverage: Option<Coverage>,
     reported: Option<Instant>,
     snapshot: LastSnapshot,
+    /// Whether the newest log segments cannot be restored until there is a new snapshot.
+    needs_snapshot: bool,
+    download: Option<SnapshotDownload<'a>>,
     outage: Outage,
 }
 
@@ -217,14 +178,7 @@ struct Coverage {
 }
 
 /// A snapshot download in progress.
-type SnapshotDownload = LocalBoxFuture<'static, Outcome<Snapshot>>;
-
-/// A downloaded snapshot that is not yet in the store.
-struct Snapshot {
-    saved: SavedJson,
-    partial: PartialFile,
-    time_ms: i64,
-}
+type SnapshotDownload<'a> = LocalBoxFuture<'a, Outcome<StoredObject>>;
 
 /// Statistics of the last snapshot, which determine when the next one is due.
 struct LastSnapshot {
@@ -232,13 +186,15 @@ struct LastSnapshot {
     bytes: u64,
     /// Bytes of log archived since the last snapshot.
     log_bytes: u64,
+    /// Whether this process took the snapshot.
+    is_own: bool,
 }
 
 impl<'a> Archiver<'a> {
     async fn new(
         arguments: RunArguments,
-        store: Store,
-        status: v1::StatusResponse,
+        store: &'a Store,
+        target_index: u64,
         context: &'a mut Context,
     ) -> Outcome<Archiver<'a>> {
         let stored = store.list().await?;
@@ -248,15 +204,22 @@ impl<'a> Archiver<'a> {
             .iter()
             .filter(|stored| newest.is_some_and(|newest| newest.object.last() < stored.object.last()));
         let snapshot = LastSnapshot {
-            last_ms: newest.map_or(0, |newest| newest.object.time_ms()),
+            last_ms: newest.filter(|_| !arguments.new_snapshot).map_or(0, |newest| newest.object.time_ms()),
             bytes: newest.map_or(0, |newest| newest.bytes),
             log_bytes: later_files.map(|stored| stored.bytes).sum(),
+            is_own: false,
         };
+        let gap = gap_after_last_range(&stored);
+        if let Some(gap) = &gap {
+            context.output.warn(&format!("{gap}; taking a new snapshot"));
+        }
         let bar = context.output.progress("{spinner} {msg}");
         bar.enable_steady_tick(Duration::from_millis(200));
         Ok(Archiver {
-            cluster_id: status.cluster_id,
-            target_index: status.applied_index,
+            tail: Tail::read(store, &stored, arguments.adopt).await?,
+            target_index,
+            needs_snapshot: newest.is_none() || gap.is_some(),
+            download: None,
             next: newest.and(last).map(|last| last + 1),
             arguments,
             store,
@@ -276,15 +239,10 @@ impl<'a> Archiver<'a> {
             current = current_status(self.context) => current?,
             _ = signals.next() => return Ok(FollowEnd::Done),
         };
-        if status.cluster_id != self.cluster_id {
-            let message = format!(
-                "backup stopped: the endpoints now belong to cluster {}, but the backup is of cluster {}",
-                status.cluster_id, self.cluster_id
-            );
-            return Err(
-                Failure::conflict(message).with_hint("a restored cluster needs a new backup directory")
-            );
+        if let Err(failure) = self.tail.check(self.store, self.context, &member, &status).await {
+            return self.interrupted(&member, failure).await;
         }
+        self.store.record_unique_id(&status.unique_id).await?;
         let request = v1::LogRequest { from_index: *self.next.get_or_insert(status.applied_index + 1) };
         let mut client = self.context.api.admin_client(&member);
         let mut parts = match respond(&member, self.context.timeout(), client.log(request)).await {
@@ -293,14 +251,14 @@ impl<'a> Archiver<'a> {
         };
         self.bar.suspend(|| self.outage.end(&self.context.output));
         let mut stale = std::pin::pin!(until_stale(&member));
-        let mut snapshot: Option<SnapshotDownload> = None;
         loop {
-            if snapshot.is_none() && self.is_snapshot_due() {
-                snapshot = Some(self.begin_snapshot()?);
+            if self.download.is_none() && self.is_snapshot_due() {
+                self.download = Some(self.begin_snapshot()?);
             }
             // With --once, finish as soon as the target index has been received. Waiting for another entry
             // could take up to a minute on an idle cluster.
-            if self.arguments.once && snapshot.is_none() && self.next > Some(self.target_index) {
+            if self.arguments.once && self.download.is_none() && self.next > Some(self.target_index) {
+                self.reported = None;
                 self.flush_and_report().await?;
                 return Ok(FollowEnd::Done);
             }
@@ -309,13 +267,13 @@ impl<'a> Archiver<'a> {
                 biased;
                 _ = signals.next() => return Ok(FollowEnd::Done),
                 () = sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => self.flush_and_report().await?,
-                taken = wait_for(&mut snapshot) => {
-                    snapshot = None;
+                taken = wait_for(&mut self.download) => {
+                    self.download = None;
                     self.finish_snapshot(taken?).await?;
                 }
                 failure = &mut stale => return self.interrupted(&member, failure).await,
-                part = next(&mut parts) => match part {
-                    Ok(part) => self.buffer_entries(part),
+                part = next_part(&mut parts) => match part {
+                    Ok(part) => self.buffer_entries(part).await?,
                     Err(failure) => return self.interrupted(&member, failure).await,
                 },
             }
@@ -342,14 +300,22 @@ impl<'a> Archiver<'a> {
     async fn record_gap(&mut self, gap_cause: &str) -> Outcome {
         self.store_pending().await?;
         self.next = None;
-        self.snapshot.last_ms = 0;
+        // A snapshot in progress may be from before the gap.
+        (self.needs_snapshot, self.download) = (true, None);
         let detail = format!("some points in time before the next snapshot cannot be restored: {gap_cause}");
         self.bar.suspend(|| {
             self.context.output.show(&EventJson::Gap { detail: detail.clone() }, |style| style.warn(&detail))
         })
     }
 
-    fn buffer_entries(&mut self, part: v1::LogPart) {
+    async fn buffer_entries(&mut self, part: v1::LogPart) -> Outcome {
+        // A proxy or a reconnect may have taken this stream to another member than the one that was checked.
+        // Release 0.2.0 sends no ids.
+        if !part.cluster_id.is_empty() {
+            check_ids(&self.store.cluster(), &ClusterIds::new(&part.cluster_id, &part.unique_id))?;
+            self.store.record_unique_id(&part.unique_id).await?;
+        }
+        self.tail.advance(&part);
         let pending = &mut self.pending;
         if pending.since.is_none() {
             pending.since = Some(Instant::now());
@@ -359,6 +325,7 @@ impl<'a> Archiver<'a> {
         pending.entries.extend(part.entries);
         (pending.through, pending.mark) = (part.through_index, part.mark);
         self.next = Some(part.through_index + 1);
+        Ok(())
     }
 
     /// Returns when the buffered entries must be flushed, or `None` if there are none.
@@ -379,7 +346,7 @@ impl<'a> Archiver<'a> {
             entries.last().and_then(|entry| Some(Batch::parse(&entry.commands).ok()?.0.time.0));
         let time_ms = mark.as_ref().map(|mark| mark.time_ms).or(entry_time_ms).unwrap_or_default().max(0);
         let meta = EntriesMeta {
-            cluster_id: self.cluster_id.clone(),
+            cluster: self.store.cluster(),
             first: *first,
             last: *through,
             digest: mark.as_ref().map(|mark| hex(&mark.digest)),
@@ -392,8 +359,8 @@ impl<'a> Archiver<'a> {
         self.snapshot.log_bytes += size_stored;
         let mark = std::mem::take(&mut self.pending).mark;
         if let Some(mark) = mark {
-            self.coverage = Some(Coverage { time_ms: mark.time_ms, zxid: mark.zxid });
-            let backed_up_time = instant(Timestamp(mark.time_ms));
+            self.coverage = self.coverage.max(Some(Coverage { time_ms: mark.time_ms, zxid: mark.zxid }));
+            let backed_up_time = exact_time(mark.time_ms);
             let log_size = size(self.snapshot.log_bytes);
             self.bar.set_message(format!(
                 "backed up to {backed_up_time}, transaction {}; {log_size} of log since the last snapshot",
@@ -405,7 +372,7 @@ impl<'a> Archiver<'a> {
 
     async fn flush_and_report(&mut self) -> Outcome {
         self.store_pending().await?;
-        let Some(coverage) = self.coverage else { return Ok(()) };
+        let Some(coverage) = self.restorable() else { return Ok(()) };
         if self.reported.is_some_and(|at| at.elapsed() < REPORT_INTERVAL) {
             return Ok(());
         }
@@ -416,7 +383,12 @@ impl<'a> Archiver<'a> {
             place: self.store.location(),
             is_inherited: false,
         };
-        let request = v1::ReportBackupRequest { backup: Some(backup), ..Default::default() };
+        let ClusterIds { cluster_id, unique_id } = self.store.cluster();
+        let request = v1::ReportBackupRequest {
+            backup: Some(backup),
+            cluster_id,
+            unique_id: unique_id.unwrap_or_default(),
+        };
         self.context
             .api
             .cluster(Call::IdempotentWrite, async |client| client.report_backup(request.clone()).await)
@@ -425,77 +397,57 @@ impl<'a> Archiver<'a> {
         Ok(())
     }
 
+    /// Returns the latest point that this process has made restorable.
+    fn restorable(&self) -> Option<Coverage> {
+        self.coverage.filter(|_| !self.needs_snapshot)
+    }
+
     fn is_snapshot_due(&self) -> bool {
+        if self.needs_snapshot || self.arguments.once && self.snapshot.is_own {
+            return self.needs_snapshot;
+        }
         let age = now_ms().saturating_sub(self.snapshot.last_ms);
         let is_old = age >= i64::try_from(self.arguments.snapshot_every.as_millis()).unwrap_or(i64::MAX);
         is_old || self.snapshot.log_bytes > LOG_MIN.max(self.snapshot.bytes * LOG_PER_SNAPSHOT)
     }
 
-    /// Starts a snapshot download, which runs concurrently with the log stream. If the stream paused instead,
-    /// the member could purge the entries that follow the snapshot before they are archived.
-    fn begin_snapshot(&self) -> Outcome<SnapshotDownload> {
-        let mut context = self.context.duplicate()?;
-        let mut partial = self.store.begin()?;
-        Ok(Box::pin(async move {
-            let saved = download(&mut context, &mut partial, &ProgressBar::hidden()).await?;
-            // Read the cluster time after the download, so that the snapshot's timestamp is later than every
-            // change that it contains.
-            let time_ms = context.api.time_ms().await?;
-            Ok(Snapshot { saved, partial, time_ms })
-        }))
+    /// Starts taking a snapshot, concurrently with the log stream. If the stream paused instead, the member
+    /// could purge the entries that follow the snapshot before they are archived.
+    fn begin_snapshot(&self) -> Outcome<SnapshotDownload<'a>> {
+        let (store, mut context) = (self.store, self.context.duplicate()?);
+        Ok(Box::pin(async move { snapshots::take(store, &mut context).await }))
     }
 
-    async fn finish_snapshot(&mut self, snapshot: Snapshot) -> Outcome {
-        let Snapshot { saved, partial, time_ms } = snapshot;
-        let object = Object::Snapshot { index: saved.applied_index, zxid: saved.zxid, time_ms };
-        self.store.finish(partial, &object).await?;
-        self.snapshot = LastSnapshot { last_ms: now_ms(), bytes: saved.bytes, log_bytes: 0 };
-        self.coverage = self.coverage.max(Some(Coverage { time_ms, zxid: saved.zxid }));
-        let event = EventJson::Snapshot { time_ms, zxid: saved.zxid, bytes: saved.bytes };
+    async fn finish_snapshot(&mut self, StoredObject { object, bytes }: StoredObject) -> Outcome {
+        let Object::Snapshot { index, zxid, time_ms } = object else { return Ok(()) };
+        self.snapshot = LastSnapshot { last_ms: now_ms(), bytes, log_bytes: 0, is_own: true };
+        self.needs_snapshot = false;
+        // With the log up to this snapshot, the previous snapshot can stand in for it.
+        self.target_index = self.target_index.max(index);
+        self.coverage = self.coverage.max(Some(Coverage { time_ms, zxid }));
         self.bar.suspend(|| {
-            self.context.output.show(&event, |_| {
-                let at = instant(Timestamp(time_ms));
-                format!("{at}  snapshot of transaction {}, {}", saved.zxid, size(saved.bytes))
+            self.context.output.show(&EventJson::Snapshot { time_ms, zxid, bytes }, |_| {
+                format!("{}  snapshot of transaction {zxid}, {}", exact_time(time_ms), size(bytes))
             })
         })?;
-        self.prune().await
-    }
-
-    /// Deletes the files that are not needed to restore any point within `--keep`.
-    async fn prune(&mut self) -> Outcome {
+        self.flush_and_report().await?;
         let Some(keep) = self.arguments.keep else { return Ok(()) };
-        let stored = self.store.list().await?;
-        let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
-        // Keep the last snapshot before the retention window, and everything after it.
-        let mut snapshots = stored.iter().map(|stored| &stored.object).filter(|object| object.is_snapshot());
-        let Some(needed) = snapshots.rfind(|object| object.time_ms() <= oldest) else {
-            return Ok(());
-        };
-        let to_delete = stored.iter().filter(|stored| match stored.object.is_snapshot() {
-            true => stored.object.last() < needed.last(),
-            false => stored.object.last() <= needed.last(),
-        });
-        let (mut files, mut bytes) = (0, 0);
-        for stored in to_delete {
-            self.store.remove(&stored.object).await?;
-            (files, bytes) = (files + 1, bytes + stored.bytes);
-        }
+        let (files, bytes) = snapshots::prune(self.store, keep).await?;
         if files == 0 {
             return Ok(());
         }
         self.bar.suspend(|| {
-            let event = EventJson::Deleted { files, bytes };
             let retention = duration(u64::try_from(keep.as_millis()).unwrap_or(u64::MAX));
-            self.context.output.show(&event, |_| {
+            self.context.output.show(&EventJson::Deleted { files, bytes }, |_| {
                 format!("deleted {files} files ({}) that are older than {retention}", size(bytes))
             })
         })
     }
 
     fn print_coverage(&self) -> Outcome {
-        let Some(Coverage { time_ms, zxid }) = self.coverage else { return Ok(()) };
+        let Some(Coverage { time_ms, zxid }) = self.restorable() else { return Ok(()) };
         self.context.output.show(&EventJson::Reaches { time_ms, zxid }, |_| {
-            format!("backed up to {} UTC, transaction {zxid}", instant(Timestamp(time_ms)))
+            format!("backed up to {} UTC, transaction {zxid}", exact_time(time_ms))
         })
     }
 }
@@ -504,21 +456,9 @@ impl<'a> Archiver<'a> {
 ///
 /// # Cancel safety
 /// Cancel safe: the download continues on the next call.
-async fn wait_for(snapshot: &mut Option<SnapshotDownload>) -> Outcome<Snapshot> {
+async fn wait_for(snapshot: &mut Option<SnapshotDownload<'_>>) -> Outcome<StoredObject> {
     match snapshot {
         Some(snapshot) => snapshot.await,
         None => std::future::pending().await,
-    }
-}
-
-/// Receives the next part of the log stream.
-///
-/// # Cancel safety
-/// Cancel safe: no part is lost.
-async fn next(parts: &mut Streaming<v1::LogPart>) -> Outcome<v1::LogPart> {
-    match parts.message().await {
-        Ok(Some(part)) => Ok(part),
-        Ok(None) => Err(Failure::unavailable("the member closed the log stream")),
-        Err(status) => Err(stream_failure(&status, "")),
     }
 }

@@ -1,14 +1,14 @@
 //! `quorate backup list`: prints the time ranges that a backup can restore. Reads only file names.
 
 use clap::Args;
-use quorate_core::id::Timestamp;
 use serde::Serialize;
 
-use super::objects::Object;
-use super::store::{Store, StoredObject};
+use super::objects::{ClusterIds, Object};
+use super::ranges::{Range, exact_time, gap_after_last_range, ranges};
+use super::store::Store;
 use crate::context::Context;
 use crate::failure::Outcome;
-use crate::output::human::{instant, size};
+use crate::output::human::size;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
@@ -20,24 +20,10 @@ pub struct ListArguments {
     from: String,
 }
 
-/// A time range in which every point can be restored.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Range {
-    /// The start of the range, in milliseconds since the Unix epoch.
-    pub from_ms: i64,
-    pub to_ms: i64,
-    /// The zxid at the start of the range.
-    pub from_zxid: u64,
-    /// The first log index of the range.
-    #[serde(skip)]
-    pub first: u64,
-    #[serde(skip)]
-    pub last: u64,
-}
-
 #[derive(Debug, Serialize)]
 struct ListJson {
-    cluster_id: String,
+    #[serde(flatten)]
+    cluster: ClusterIds,
     bytes: u64,
     ranges: Vec<Range>,
     snapshots: Vec<SnapshotJson>,
@@ -58,72 +44,27 @@ pub async fn run(arguments: &ListArguments, context: &mut Context) -> Outcome {
         Object::Entries { .. } => None,
     });
     let document = ListJson {
-        cluster_id: archive.cluster_id,
+        cluster: archive.cluster,
         bytes: stored.iter().map(|stored| stored.bytes).sum(),
         ranges: ranges(&stored),
         snapshots: snapshots.collect(),
     };
-    context.output.show(&document, |style| render(style, &document))
-}
-
-/// Returns the restorable ranges. Each starts at a snapshot and extends to the next gap in the log.
-pub fn ranges(stored: &[StoredObject]) -> Vec<Range> {
-    let mut ranges: Vec<Range> = Vec::new();
-    for snapshot in stored {
-        let Object::Snapshot { index, zxid, time_ms } = snapshot.object else { continue };
-        if ranges.last().is_some_and(|range| range.last >= index) {
-            continue; // the previous range already covers this snapshot
-        }
-        let mut range =
-            Range { from_ms: time_ms, to_ms: time_ms, from_zxid: zxid, first: index, last: index };
-        for entries in stored {
-            if let Object::Entries { first, last, time_ms } = entries.object
-                && first <= range.last + 1
-                && last > range.last
-            {
-                (range.last, range.to_ms) = (last, range.to_ms.max(time_ms));
-            }
-        }
-        ranges.push(range);
+    if let Some(gap) = gap_after_last_range(&stored) {
+        context.output.warn(&format!("{gap}, so the later files cannot be restored"));
     }
-    ranges
+    context.output.show(&document, |style| render(style, &document))
 }
 
 fn render(style: &Style, document: &ListJson) -> String {
     let mut table = Table::new(&["RESTORABLE FROM", "TO", "FROM TRANSACTION"]);
     for range in &document.ranges {
         table.row(vec![
-            Cell::text(instant(Timestamp(range.from_ms))),
-            Cell::text(instant(Timestamp(range.to_ms))).painted(Style::good),
+            Cell::text(exact_time(range.from_ms)),
+            Cell::text(exact_time(range.to_ms)).painted(Style::good),
             Cell::number(range.from_zxid),
         ]);
     }
     let snapshots = document.snapshots.len();
     let total = format!("{snapshots} snapshot(s), {} in total; times in UTC", size(document.bytes));
     format!("{}{}", table.render(style), style.dim(&total))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_log_gaps_split_restorable_ranges() {
-        let snapshot = |index: u64| Object::Snapshot { index, zxid: index, time_ms: index as i64 };
-        let entries = |first, last| Object::Entries { first, last, time_ms: last as i64 };
-        let objects = [
-            snapshot(10),
-            snapshot(25),
-            snapshot(50),
-            entries(11, 20),
-            entries(18, 30),
-            entries(45, 60),
-            entries(61, 70),
-        ];
-        let stored: Vec<StoredObject> =
-            objects.into_iter().map(|object| StoredObject { object, bytes: 1 }).collect();
-        let found: Vec<(i64, i64)> =
-            ranges(&stored).iter().map(|range| (range.from_ms, range.to_ms)).collect();
-        assert_eq!(found, [(10, 30), (50, 70)]);
-    }
 }

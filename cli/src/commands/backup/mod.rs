@@ -1,14 +1,23 @@
 //! `quorate backup`: continuous backup with point-in-time restore. Each subcommand has its own file.
 //!
-//! - [`archiver`] implements `run`, [`objects`] defines the backup files, and [`store`] stores them.
-//! - [`replay`] rebuilds the state at a restore point ([`restore_point`]).
+//! - [`objects`] defines the backup files, [`store`] stores them, and [`ranges`] derives what they can restore.
+//! - [`archiver`] implements `run`, with [`log_stream`], [`snapshots`] and [`continuity`].
+//! - [`load`] checks one file, and [`replay`] rebuilds the state at a restore point ([`restore_point`]).
 
 mod archiver;
+mod continuity;
+#[cfg(test)]
+mod damage_tests;
 mod list;
+mod load;
+mod log_stream;
 pub mod objects;
+mod ranges;
 mod replay;
 mod restore;
 pub mod restore_point;
+mod retire;
+mod snapshots;
 mod store;
 mod verify;
 
@@ -33,6 +42,7 @@ enum BackupCommand {
     List(list::ListArguments),
     Verify(verify::VerifyArguments),
     Restore(restore::RestoreArguments),
+    Retire(retire::RetireArguments),
 }
 
 pub async fn run(arguments: BackupArguments, context: &mut Context) -> Outcome {
@@ -41,5 +51,6 @@ pub async fn run(arguments: BackupArguments, context: &mut Context) -> Outcome {
         BackupCommand::List(arguments) => list::run(&arguments, context).await,
         BackupCommand::Verify(arguments) => verify::run(&arguments, context).await,
         BackupCommand::Restore(arguments) => restore::run(arguments, context).await,
+        BackupCommand::Retire(arguments) => retire::run(arguments, context).await,
     }
 }

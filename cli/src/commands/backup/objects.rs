@@ -1,7 +1,8 @@
 //! The files of a backup: snapshots and the log segments between them. File names describe their contents.
 //!
 //! ```text
-//! archive.json                                   the format and the cluster id
+//! archive.json                                   the format and the cluster's ids
+//! unique-id.json                                 the same, if the cluster got its unique id later
 //! snapshot-INDEX-ZXID-TIME.qsnap                 a full state, as written by `quorate snapshot save`
 //! entries-FIRST-LAST-TIME.qlog                   log entries from FIRST to LAST
 //! ```
@@ -13,12 +14,11 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
+use quorate_core::cluster::ClusterRecord;
 use quorate_core::record_file::{
     self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader, meta_length,
 };
 use serde::{Deserialize, Serialize};
-
-use crate::failure::{Failure, Outcome};
 
 /// The maximum number of bytes of a log entry stored in one record. Longer entries are split across several
 /// records, because the file format limits the record size.
@@ -51,15 +51,27 @@ impl Object {
         let kind = parts.next()?;
         let (one, two): (u64, u64) = (parts.next()?.parse().ok()?, parts.next()?.parse().ok()?);
         let time_ms = parts.next()?.parse().ok()?;
-        match (kind, ending, parts.next()) {
-            ("snapshot", "qsnap", None) => Some(Object::Snapshot { index: one, zxid: two, time_ms }),
-            ("entries", "qlog", None) => Some(Object::Entries { first: one, last: two, time_ms }),
-            _ => None,
-        }
+        let object = match (kind, ending) {
+            ("snapshot", "qsnap") => Object::Snapshot { index: one, zxid: two, time_ms },
+            ("entries", "qlog") if (1..=two).contains(&one) => {
+                Object::Entries { first: one, last: two, time_ms }
+            }
+            _ => return None,
+        };
+        // Readers compute the index after a file's last.
+        (object.name() == name && object.last() < u64::MAX).then_some(object)
     }
 
     pub fn is_snapshot(&self) -> bool {
         matches!(self, Object::Snapshot { .. })
+    }
+
+    /// Returns the first log index that the file covers.
+    pub fn first(&self) -> u64 {
+        match self {
+            Object::Snapshot { .. } => 0,
+            Object::Entries { first, .. } => *first,
+        }
     }
 
     /// Returns the last log index that the file covers.
@@ -77,22 +89,59 @@ impl Object {
     }
 }
 
-/// The contents of `archive.json`.
+/// The ids of the cluster that a backup or one of its files belongs to, in hexadecimal.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ClusterIds {
+    pub cluster_id: String,
+    /// Absent before cluster version 3.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unique_id: Option<String>,
+}
+
+impl ClusterIds {
+    /// Takes the ids from a response, in which an absent unique id is empty.
+    pub fn new(cluster_id: &str, unique_id: &str) -> ClusterIds {
+        ClusterIds {
+            cluster_id: cluster_id.into(),
+            unique_id: (!unique_id.is_empty()).then(|| unique_id.into()),
+        }
+    }
+
+    /// Takes the ids from a state. Returns `None` at cluster version 1, which stores none.
+    pub fn of_record(record: &ClusterRecord) -> Option<ClusterIds> {
+        let hex = |id: u128| format!("{id:032x}");
+        (record.id != 0)
+            .then(|| ClusterIds { cluster_id: hex(record.id), unique_id: record.unique_id.map(hex) })
+    }
+
+    /// Returns this cluster's id and `other`'s, if an id that both have differs.
+    pub fn difference<'a>(&'a self, other: &'a ClusterIds) -> Option<(&'a str, &'a str)> {
+        let unique_ids = self.unique_id.as_deref().zip(other.unique_id.as_deref());
+        let ids = (self.cluster_id.as_str(), other.cluster_id.as_str());
+        std::iter::once(ids).chain(unique_ids).find(|(own, other)| own != other)
+    }
+}
+
+/// The contents of `archive.json` and `unique-id.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Archive {
     pub format: u32,
-    pub cluster_id: String,
+    #[serde(flatten)]
+    pub cluster: ClusterIds,
 }
 
 impl Archive {
     pub const NAME: &str = "archive.json";
+    /// The file that adds the unique id to an older backup, whose files are never modified.
+    pub const UNIQUE_ID_NAME: &str = "unique-id.json";
     pub const FORMAT: u32 = 1;
 }
 
 /// The metadata in the header of a log segment.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EntriesMeta {
-    pub cluster_id: String,
+    #[serde(flatten)]
+    pub cluster: ClusterIds,
     pub first: u64,
     pub last: u64,
     /// The state digest after the last entry, in hexadecimal. Absent if it was unknown.
@@ -130,20 +179,17 @@ impl Entries {
     /// Reads a segment file and verifies its checksums.
     ///
     /// # Errors
-    /// Returns exit code 1, naming the file, if it is unreadable or corrupt.
-    pub fn read(path: &Path, name: &str) -> Outcome<Entries> {
-        let bytes =
-            std::fs::read(path).map_err(|error| Failure::other(format!("cannot read {name}: {error}")))?;
-        Entries::decode(bytes.into()).map_err(|error| {
-            Failure::other(match error {
-                PieceError::Damaged(corruption) => format!("the backup file {name} is damaged: {corruption}"),
-                PieceError::Version(version) => {
-                    format!(
-                        "{name} has unsupported format version {version}; this release supports {}",
-                        record_file::VERSION
-                    )
-                }
-            })
+    /// Returns what is wrong with the file, as a phrase that follows its name.
+    pub fn read(path: &Path) -> Result<Entries, String> {
+        let bytes = std::fs::read(path).map_err(|error| format!("cannot be read: {error}"))?;
+        Entries::decode(bytes.into()).map_err(|error| match error {
+            PieceError::Damaged(corruption) => format!("is damaged: {corruption}"),
+            PieceError::Version(version) => {
+                format!(
+                    "has unsupported format version {version}; this release supports {}",
+                    record_file::VERSION
+                )
+            }
         })
     }
 
@@ -187,7 +233,7 @@ mod tests {
 
     fn entries() -> Entries {
         let digest = Some("00ff".into());
-        let meta = EntriesMeta { cluster_id: "c".into(), first: 3, last: 9, digest };
+        let meta = EntriesMeta { cluster: ClusterIds::new("c", "u"), first: 3, last: 9, digest };
         let commands = [(3, Bytes::from_static(b"one")), (7, vec![7; 3 * PIECE_BYTES + 1].into())];
         Entries { meta, commands: commands.into() }
     }

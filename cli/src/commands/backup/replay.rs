@@ -1,4 +1,4 @@
-//! Rebuilds the state at a restore point: loads the last snapshot before it and replays the log from there.
+//! Rebuilds the state at a restore point: loads the last intact snapshot before it and replays the log from there.
 //!
 //! Each log entry is applied with the semantics of the cluster version that was active when the entry was
 //! committed. The result is therefore byte-identical to the cluster's state, which the digests stored with
@@ -11,13 +11,14 @@ use quorate_core::batch::Batch;
 use quorate_core::command::{Command, EntryHeader};
 use quorate_core::state::State;
 
+use super::load::{Damage, intact, load_segment, load_snapshot};
 use super::objects::{Entries, Object};
+use super::ranges::{describe, exact_time, gap_after, ranges};
 use super::restore_point::RestorePoint;
 use super::store::{Store, StoredObject};
 use crate::failure::{Failure, Outcome};
-use crate::output::human::instant;
+use crate::output::Output;
 use crate::output::json::hex;
-use crate::snapshot_file;
 
 /// A state that is being rebuilt from the log.
 #[derive(Debug)]
@@ -25,66 +26,82 @@ pub struct Replay {
     pub state: State,
     /// The last applied log index.
     pub index: u64,
+    /// The log index of the snapshot that the replay started from.
+    start: u64,
     /// Checksums of applied entries by log index, to compare with duplicates in later segments.
     seen: BTreeMap<u64, u32>,
 }
 
 impl Replay {
-    /// Starts a replay from a snapshot in the backup.
-    pub async fn begin(store: &Store, snapshot: &Object) -> Outcome<Replay> {
-        let read = snapshot_file::read(&store.fetch(snapshot).await?.path)?;
-        Ok(Replay { state: read.state, index: snapshot.last(), seen: BTreeMap::new() })
+    /// Starts a replay from the state of a snapshot at log entry `index`.
+    pub fn new(state: State, index: u64) -> Replay {
+        Replay { state, index, start: index, seen: BTreeMap::new() }
     }
 
-    /// Applies the new entries of a segment. Returns true once the restore point is reached.
+    /// Applies a segment's new entries up to the index `through`. Returns true once `until` is reached. Segments
+    /// must be applied in the order of their names, without gaps.
     ///
     /// # Errors
-    /// Returns exit code 1 if there is a gap before the segment, an entry differs from its duplicate in an
-    /// earlier segment, or the digest does not match the cluster's.
-    pub fn apply_segment(&mut self, entries: &Entries, name: &str, until: RestorePoint) -> Outcome<bool> {
-        let first = entries.meta.first;
-        if first > self.index + 1 {
-            return Err(gap(self.index + 1, first - 1));
-        }
-        self.seen = self.seen.split_off(&first);
-        for (index, commands) in &entries.commands {
-            let checksum = crc32fast::hash(commands);
-            if *index <= self.index {
-                if self.seen.get(index).is_some_and(|seen| *seen != checksum) {
-                    let what =
-                        format!("{name}: entry {index} differs from its copy in an earlier backup file");
-                    return Err(Failure::other(what)
-                        .with_hint("restore to a point before this entry, or after a later snapshot"));
-                }
-                continue;
-            }
+    /// The segment contradicts an earlier one, or its own digest or name. The replay is then unusable.
+    pub fn apply_segment(
+        &mut self,
+        object: &Object,
+        entries: &Entries,
+        through: u64,
+        until: RestorePoint,
+    ) -> Result<bool, Damage> {
+        self.compare_duplicates(object, entries)?;
+        let applied = self.index;
+        for (index, commands) in
+            entries.commands.range(applied + 1..).take_while(|(index, _)| **index <= through)
+        {
             // Compare the entry's timestamp with the restore point before decoding its commands. An entry
             // after the restore point is not needed, so it must not fail the restore if it is corrupt or
             // requires a newer release.
             if Batch::parse(commands).is_ok_and(|(header, _)| until.is_before(header.time)) {
                 return Ok(true);
             }
-            let (header, commands) = Batch::decode_all(commands).map_err(|error| {
-                Failure::other(format!("{name}: entry {index} cannot be applied: {error}"))
+            let (header, decoded) = Batch::decode_all(commands).map_err(|error| {
+                Damage::new(object, format!("cannot be applied at entry {index}: {error}"))
             })?;
-            if self.apply(&header, &commands, until) {
+            if self.apply(&header, &decoded, until) {
                 return Ok(true);
             }
-            self.seen.insert(*index, checksum);
+            self.seen.insert(*index, crc32fast::hash(commands));
             self.index = *index;
         }
-        self.index = self.index.max(entries.meta.last);
+        self.index = self.index.max(through);
         if self.index == entries.meta.last
-            && let Some(expected) = &entries.meta.digest
-            && *expected != self.digest()
+            && entries.meta.digest.as_ref().is_some_and(|digest| *digest != self.digest())
         {
-            let what =
-                format!("{name}: the state digest after entry {} does not match the cluster's", self.index);
-            return Err(
-                Failure::other(what).with_hint("this backup file is damaged; restore to an earlier point")
+            let cause = format!(
+                "is damaged: the state digest after entry {} does not match the cluster's",
+                self.index
             );
+            return Err(Damage::new(object, cause));
         }
-        Ok(false)
+        if self.index >= entries.meta.last && object.time_ms() > self.state.time().0 {
+            return Err(Damage::new(object, "does not match its name: its entries end at an earlier time"));
+        }
+        Ok(until.is_reached(&self.state))
+    }
+
+    /// Checks that the segment has the same entries as earlier segments, where they overlap.
+    fn compare_duplicates(&mut self, object: &Object, entries: &Entries) -> Result<(), Damage> {
+        self.seen = self.seen.split_off(&entries.meta.first);
+        let overlap = entries.meta.first.max(self.start + 1)..=entries.meta.last.min(self.index);
+        if overlap.is_empty() {
+            return Ok(());
+        }
+        let own =
+            entries.commands.range(overlap.clone()).map(|(index, entry)| (*index, crc32fast::hash(entry)));
+        match own.eq(self.seen.range(overlap).map(|(index, checksum)| (*index, *checksum))) {
+            true => Ok(()),
+            false => Err(Damage::new(
+                object,
+                "is damaged: its entries differ from their copies in an earlier file",
+            )),
+        }
     }
 
     /// Applies the commands of one entry. Returns true if it stopped early at the restore point.
@@ -98,65 +115,158 @@ impl Replay {
         false
     }
 
-    pub fn digest(&self) -> String {
+    fn digest(&self) -> String {
         hex(&self.state.digest().0.to_be_bytes())
     }
 }
 
-fn gap(first: u64, last: u64) -> Failure {
-    Failure::other(format!("the backup has a gap: log entries {first} to {last} are missing"))
-        .with_hint("`quorate backup list` shows which time ranges can be restored")
-}
-
-/// Rebuilds the state at a restore point.
+/// Rebuilds the state at a restore point, and warns about the damaged files that it had to skip.
 ///
 /// # Errors
-/// Returns exit code 3 if the backup does not cover that point.
-pub async fn state_at(store: &Store, point: RestorePoint, bar: &ProgressBar) -> Outcome<Replay> {
-    let stored = store.list().await?;
-    let snapshots = stored.iter().rev().map(|stored| &stored.object).filter(|object| object.is_snapshot());
-    let mut before = snapshots.filter(|object| point.is_at_or_after(object));
-    let Some(snapshot) = before.next() else {
-        let first = stored.iter().map(|stored| &stored.object).find(|object| object.is_snapshot());
-        let backup_start = first.map_or("the backup has no snapshot".into(), |first| {
-            let zxid = if let Object::Snapshot { zxid, .. } = first { *zxid } else { 0 };
-            format!(
-                "the backup starts at {} with transaction {zxid}",
-                instant(quorate_core::id::Timestamp(first.time_ms()))
-            )
-        });
-        return Err(Failure::not_found(format!("the backup does not cover {point}: {backup_start}")));
-    };
-    bar.set_message("reading a snapshot");
-    let mut replay = Replay::begin(store, snapshot).await?;
-    let later_files: Vec<&StoredObject> =
-        stored.iter().filter(|stored| has_entries_after(&stored.object, replay.index)).collect();
-    bar.set_length(later_files.iter().map(|stored| stored.bytes).sum());
-    let mut is_reached = point.is_reached(&replay.state);
-    for stored in later_files {
-        if is_reached {
-            break;
-        }
-        let name = stored.object.name();
-        bar.set_message("applying the log");
-        is_reached = replay.apply_segment(
-            &Entries::read(&store.fetch(&stored.object).await?.path, &name)?,
-            &name,
-            point,
-        )?;
-        bar.inc(stored.bytes);
-    }
+/// Returns exit code 3 if the point is outside the backup, and 1 if damage or a gap makes it unrestorable.
+pub async fn state_at(
+    store: &Store,
+    point: RestorePoint,
+    bar: &ProgressBar,
+    output: &Output,
+) -> Outcome<Replay> {
+    let rebuilt = rebuild(store, point, bar).await;
     bar.finish_and_clear();
-    if !is_reached && point != RestorePoint::Newest && !point.is_reached(&replay.state) {
-        let (end_time, zxid) = (instant(replay.state.time()), replay.state.zxid());
-        return Err(Failure::not_found(format!(
-            "the backup does not cover {point}: the backup ends at {end_time} with transaction {zxid}"
-        )));
-    }
+    let (replay, warnings) = rebuilt?;
+    warnings.iter().for_each(|warning| output.warn(warning));
     Ok(replay)
 }
 
-/// Returns whether `object` is a log segment with entries after `index`.
-fn has_entries_after(object: &Object, index: u64) -> bool {
-    !object.is_snapshot() && object.last() > index
+/// Returns the state at a restore point, with warnings for the operator.
+pub(super) async fn rebuild(
+    store: &Store,
+    point: RestorePoint,
+    bar: &ProgressBar,
+) -> Outcome<(Replay, Vec<String>)> {
+    let stored = store.list().await?;
+    let point = point.within(&ranges(&stored));
+    let mut attempt = Attempt { store, stored: &stored, point, bar, damage: Vec::new() };
+    let mut replay = attempt.load_newest_snapshot().await?;
+    let is_reached = attempt.replay_log(&mut replay).await? || attempt.ends_at_point(&replay);
+    let mut warnings: Vec<String> =
+        attempt.damage.iter().map(|damage| format!("{damage}; skipped")).collect();
+    if !is_reached {
+        if !attempt.has_fallen_back(&replay) {
+            return Err(attempt.failure(gap_after(&stored, replay.index)));
+        }
+        warnings.push(format!(
+            "the latest point is lost with that snapshot: changes after {} UTC are NOT restored",
+            exact_time(replay.state.time().0)
+        ));
+    }
+    if !warnings.is_empty() {
+        warnings.push(attempt.still_restorable());
+    }
+    Ok((replay, warnings))
+}
+
+/// An attempt to restore one point.
+struct Attempt<'a> {
+    store: &'a Store,
+    stored: &'a [StoredObject],
+    point: RestorePoint,
+    bar: &'a ProgressBar,
+    /// The damaged files found so far.
+    damage: Vec<Damage>,
+}
+
+impl Attempt<'_> {
+    /// Starts a replay from the newest intact snapshot that is not after the restore point.
+    async fn load_newest_snapshot(&mut self) -> Outcome<Replay> {
+        self.bar.set_message("reading a snapshot");
+        for StoredObject { object, .. } in self.stored.iter().rev() {
+            if object.is_snapshot() && self.point.is_at_or_after(object) {
+                match load_snapshot(self.store, object).await? {
+                    Ok(state) => return Ok(Replay::new(state, object.last())),
+                    Err(damage) => self.damage.push(damage),
+                }
+            }
+        }
+        Err(self.failure(None))
+    }
+
+    /// Applies segments up to the restore point or the next gap. Returns whether the point was reached.
+    async fn replay_log(&mut self, replay: &mut Replay) -> Outcome<bool> {
+        let later = self.stored.iter().filter(|stored| !stored.object.is_snapshot());
+        let later: Vec<&StoredObject> = later.filter(|stored| stored.object.last() > replay.index).collect();
+        self.bar.set_message("applying the log");
+        self.bar.set_length(later.iter().map(|stored| stored.bytes).sum());
+        let mut is_reached = self.point.is_reached(&replay.state);
+        for StoredObject { object, bytes } in later {
+            if is_reached || object.first() > replay.index + 1 {
+                break;
+            }
+            self.bar.inc(*bytes);
+            if object.last() <= replay.index {
+                continue;
+            }
+            match load_segment(self.store, object).await? {
+                Ok(entries) => match replay.apply_segment(object, &entries, object.last(), self.point) {
+                    Ok(reached) => is_reached = reached,
+                    Err(damage) => {
+                        self.damage.push(damage);
+                        return Err(self.failure(None));
+                    }
+                },
+                // A later segment may hold the same entries.
+                Err(damage) => self.damage.push(damage),
+            }
+        }
+        Ok(is_reached)
+    }
+
+    /// Returns whether a replay that has run out of log has the state at the restore point.
+    fn ends_at_point(&self, replay: &Replay) -> bool {
+        let mut objects = self.stored.iter().map(|stored| &stored.object);
+        match self.point {
+            RestorePoint::Newest => objects.all(|object| object.last() <= replay.index),
+            // Release 0.2.0 named a snapshot after the end of its download, which is later than its state's time.
+            RestorePoint::Time(time) => {
+                time <= replay.state.time().0
+                    || objects.any(|object| {
+                        object.is_snapshot() && object.last() <= replay.index && time <= object.time_ms()
+                    })
+            }
+            RestorePoint::Zxid(_) => false,
+        }
+    }
+
+    /// Returns whether the latest point was requested, and only damaged snapshots keep the replay from reaching it.
+    fn has_fallen_back(&self, replay: &Replay) -> bool {
+        let mut later = self.damage.iter().filter(|damage| damage.object.last() > replay.index).peekable();
+        self.point == RestorePoint::Newest
+            && later.peek().is_some()
+            && later.all(|damage| damage.object.is_snapshot())
+    }
+
+    /// Returns the error for a point that cannot be restored. `gap` is the gap at which the replay has stopped.
+    fn failure(&self, gap: Option<String>) -> Failure {
+        let point = self.point;
+        let damage: Vec<String> = self.damage.iter().map(Damage::to_string).collect();
+        match (damage.is_empty(), gap) {
+            (true, None) => Failure::not_found(format!(
+                "the backup does not cover {point}; restorable: {}",
+                describe(&ranges(self.stored))
+            )),
+            (true, Some(gap)) => {
+                Failure::other(format!("cannot restore {point}: {gap}; {}", self.still_restorable()))
+                    .with_hint("choose a restorable time with --at")
+            }
+            (false, _) => Failure::other(format!(
+                "cannot restore {point}: {}; {}",
+                damage.join("; "),
+                self.still_restorable()
+            ))
+            .with_hint("choose a restorable time with --at; `quorate backup verify` checks the other files"),
+        }
+    }
+
+    fn still_restorable(&self) -> String {
+        format!("still restorable: {}", describe(&ranges(&intact(self.stored, &self.damage))))
+    }
 }

@@ -8,7 +8,7 @@ use clap::Args;
 use super::PROGRESS_TEMPLATE;
 use super::replay::{Replay, state_at};
 use super::restore_point::RestorePoint;
-use super::store::Store;
+use super::store::{LOST_AND_FOUND, Store};
 use crate::commands::mirror;
 use crate::commands::snapshot::restore::run_server;
 use crate::context::Context;
@@ -61,7 +61,8 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     }
     let (store, _) = Store::open(&from).await?;
     let bar = context.output.progress(PROGRESS_TEMPLATE);
-    let Replay { state, .. } = state_at(&store, at.unwrap_or(RestorePoint::Newest), &bar).await?;
+    let Replay { state, .. } =
+        state_at(&store, at.unwrap_or(RestorePoint::Newest), &bar, &context.output).await?;
     let (restored_time, zxid) = (instant(state.time()), state.zxid());
     context.output.note(&format!("restoring the state as of {restored_time} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
@@ -89,5 +90,6 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
 }
 
 fn is_non_empty(directory: &std::path::Path) -> bool {
-    std::fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
+    std::fs::read_dir(directory)
+        .is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != LOST_AND_FOUND))
 }

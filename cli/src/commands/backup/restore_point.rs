@@ -8,7 +8,8 @@ use quorate_core::id::Timestamp;
 use quorate_core::state::State;
 
 use super::objects::Object;
-use crate::output::human::{instant, now_ms};
+use super::ranges::{Range, exact_time};
+use crate::output::human::now_ms;
 use crate::values::parse_duration;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +23,18 @@ pub enum RestorePoint {
 }
 
 impl RestorePoint {
+    /// Moves a whole second that no range contains to the start of a range within that second. A time from
+    /// `backup list` is then accepted without its milliseconds too.
+    pub fn within(self, ranges: &[Range]) -> RestorePoint {
+        let RestorePoint::Time(time) = self else { return self };
+        match ranges.iter().find(|range| time <= range.to_ms) {
+            Some(range) if time == range.from_ms - range.from_ms.rem_euclid(1000) => {
+                RestorePoint::Time(range.from_ms)
+            }
+            _ => self,
+        }
+    }
+
     /// Returns whether an entry with timestamp `time` lies after the restore point.
     pub fn is_before(self, time: Timestamp) -> bool {
         matches!(self, RestorePoint::Time(until) if time.0 > until)
@@ -47,7 +60,7 @@ impl fmt::Display for RestorePoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             RestorePoint::Newest => f.write_str("the latest point"),
-            RestorePoint::Time(time) => f.write_str(&instant(Timestamp(*time))),
+            RestorePoint::Time(time) => f.write_str(&exact_time(*time)),
             RestorePoint::Zxid(zxid) => write!(f, "transaction {zxid}"),
         }
     }

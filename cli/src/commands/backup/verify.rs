@@ -1,19 +1,26 @@
-//! `quorate backup verify`: replays a whole backup and checks its digests.
+//! `quorate backup verify`: reads every file of a backup, and replays each range that `backup list` prints.
+//!
+//! A backup is valid if no file is damaged and its newest file can be restored. A gap between two ranges is only
+//! a warning: an interrupted backup leaves one, and no later backup can close it.
+
+use std::collections::BTreeSet;
 
 use clap::Args;
 use indicatif::ProgressBar;
 use serde::Serialize;
 
 use super::PROGRESS_TEMPLATE;
-use super::list::{Range, ranges};
-use super::objects::Entries;
+use super::load::{Damage, intact, load_segment, load_snapshot};
+use super::objects::Object;
+use super::ranges::{Range, describe, gap_after, gap_after_last_range, ranges};
 use super::replay::Replay;
 use super::restore_point::RestorePoint;
 use super::store::{Store, StoredObject};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::style::Style;
-use crate::snapshot_file;
+
+/// The maximum number of damaged files that the error lists.
+const LISTED_MAX: usize = 50;
 
 /// Verify a backup by replaying it and comparing digests with those recorded from the cluster.
 #[derive(Args, Debug)]
@@ -23,98 +30,177 @@ pub struct VerifyArguments {
     from: String,
 }
 
+/// The result of reading a whole backup.
 #[derive(Debug, Default, Serialize)]
-struct VerifiedJson {
+pub(super) struct Verified {
     snapshots: u64,
     entries: u64,
     /// The number of digests that matched the cluster's.
     digests: u64,
     gaps: usize,
+    /// The ranges that were replayed.
+    pub ranges: Vec<Range>,
+    /// A description of each gap between the ranges.
+    #[serde(skip)]
+    gap_descriptions: Vec<String>,
+    #[serde(skip)]
+    pub damage: Vec<Damage>,
+    /// The gap that cuts off the newest files, if there is one.
+    #[serde(skip)]
+    last_gap: Option<String>,
 }
 
 pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome {
     let (store, _) = Store::open(&arguments.from).await?;
+    let bar = context.output.progress(PROGRESS_TEMPLATE);
+    let verified = verify(&store, &bar).await;
+    bar.finish_and_clear();
+    let verified = verified?;
+    verified.verdict()?;
+    context.output.show(&verified, |style| {
+        let Verified { snapshots, entries, digests, gaps, .. } = &verified;
+        let mut lines = vec![
+            format!(
+                "{}: {snapshots} snapshot(s), {entries} entries; verified {digests} digests against the cluster",
+                style.good("valid")
+            ),
+            format!("restorable: {}", describe(&verified.ranges)),
+        ];
+        if *gaps > 0 {
+            lines.push(style.warn(&format!("{gaps} gaps between these ranges cannot be restored:")));
+            lines.extend(verified.gap_descriptions.iter().map(|gap| format!("  {gap}")));
+        }
+        lines.join("\n")
+    })
+}
+
+impl Verified {
+    /// Fails unless the backup is valid. The error names the files and the ranges that are left.
+    pub(super) fn verdict(&self) -> Outcome {
+        let mut problems: Vec<String> = self.damage.iter().take(LISTED_MAX).map(Damage::to_string).collect();
+        if self.damage.len() > LISTED_MAX {
+            problems.push(format!("{} more files are damaged", self.damage.len() - LISTED_MAX));
+        }
+        problems.extend(self.last_gap.clone());
+        if problems.is_empty() {
+            return Ok(());
+        }
+        let what = format!("{}\nstill restorable: {}", problems.join("\n"), describe(&self.ranges));
+        Err(Failure::other(what).with_hint(
+            "replace damaged or missing files from a copy; otherwise move the damaged files out of the backup, and \
+             run `quorate backup run --new-snapshot`",
+        ))
+    }
+}
+
+/// Reads and replays the whole backup.
+///
+/// # Errors
+/// Fails if the store does, or has no snapshot. Damage is part of the result.
+pub(super) async fn verify(store: &Store, bar: &ProgressBar) -> Outcome<Verified> {
     let stored = store.list().await?;
-    let ranges = ranges(&stored);
-    if ranges.is_empty() {
+    if ranges(&stored).is_empty() {
         return Err(Failure::not_found(format!(
             "{} has no snapshot: nothing can be restored",
             store.location()
         )));
     }
-    let bar = context.output.progress(PROGRESS_TEMPLATE);
     bar.set_length(stored.iter().map(|stored| stored.bytes).sum());
-    let mut verified = VerifiedJson { gaps: ranges.len() - 1, ..VerifiedJson::default() };
-    for range in &ranges {
-        verify(&store, &stored, range, &mut verified, &bar).await?;
+    let mut verifier = Verifier { store, bar, read: BTreeSet::new(), verified: Verified::default() };
+    let mut proven = None;
+    loop {
+        let mut files = intact(&stored, &verifier.verified.damage);
+        files.retain(|file| Some(file.object.last()) > proven);
+        let Some(first) = files.first().filter(|file| file.object.is_snapshot()) else { break };
+        proven = verifier.replay_range(first, &files[1..]).await?.or(proven);
     }
-    bar.finish_and_clear();
-    context.output.show(&verified, |style| {
-        let VerifiedJson { snapshots, entries, digests, gaps } = verified;
-        let gaps = match gaps {
-            0 => String::new(),
-            gaps => format!("\n{}", style.warn(&format!("the backup has {gaps} gaps that cannot be restored; `quorate backup list` shows the restorable ranges"))),
-        };
-        let verdict = Style::good(style, "valid");
-        format!(
-            "{verdict}: {snapshots} snapshot(s), {entries} entries; verified {digests} digests against the cluster{gaps}"
-        )
-    })
+    // The remaining segments precede a snapshot or follow a gap.
+    for file in &stored {
+        if !verifier.read.contains(&file.object) {
+            let loaded = load_segment(store, &file.object).await?;
+            verifier.record(file, loaded);
+        }
+    }
+    let mut verified = verifier.verified;
+    verified.ranges = ranges(&intact(&stored, &verified.damage));
+    verified.gaps = verified.ranges.len().saturating_sub(1);
+    let before_gaps = verified.ranges[..verified.gaps].iter();
+    verified.gap_descriptions = before_gaps.filter_map(|range| gap_after(&stored, range.last)).collect();
+    verified.last_gap = gap_after_last_range(&stored);
+    Ok(verified)
 }
 
-/// Replays and verifies one gap-free range.
-async fn verify(
-    store: &Store,
-    stored: &[StoredObject],
-    range: &Range,
-    verified: &mut VerifiedJson,
-    bar: &ProgressBar,
-) -> Outcome {
-    let within = |stored: &&StoredObject| (range.first..=range.last).contains(&stored.object.last());
-    let mut snapshots = stored.iter().filter(|stored| stored.object.is_snapshot());
-    let Some(first) = snapshots.by_ref().find(within) else { return Ok(()) };
-    bar.set_message("reading a snapshot");
-    let mut replay = Replay::begin(store, &first.object).await?;
-    bar.inc(first.bytes);
-    verified.snapshots += 1;
-    let mut later = snapshots.filter(within).peekable();
-    let begin = replay.index;
-    for entries in stored.iter().filter(|stored| !stored.object.is_snapshot()) {
-        if entries.object.last() <= begin || entries.object.last() > range.last {
-            continue;
+struct Verifier<'a> {
+    store: &'a Store,
+    bar: &'a ProgressBar,
+    /// The files that have been read.
+    read: BTreeSet<Object>,
+    verified: Verified,
+}
+
+impl Verifier<'_> {
+    /// Replays from the snapshot `first` to the next gap in the `later` files, and returns the last log index.
+    /// Returns `None` if damage ended the replay, which must then be repeated without the damaged file.
+    async fn replay_range(&mut self, first: &StoredObject, later: &[StoredObject]) -> Outcome<Option<u64>> {
+        self.bar.set_message("reading a snapshot");
+        let loaded = load_snapshot(self.store, &first.object).await?;
+        let Some(state) = self.record(first, loaded) else { return Ok(None) };
+        self.verified.snapshots += 1;
+        let mut replay = Replay::new(state, first.object.last());
+        let (snapshots, segments) = later.split_at(later.partition_point(|file| file.object.is_snapshot()));
+        let mut snapshots = snapshots.iter().peekable();
+        while let Some(snapshot) = snapshots.next_if(|snapshot| snapshot.object.last() == replay.index) {
+            self.compare(snapshot, &replay).await?;
         }
-        let name = entries.object.name();
-        let whole = Entries::read(&store.fetch(&entries.object).await?.path, &name)?;
-        // Split the segment at each snapshot's index, to compare the snapshot with the replayed state.
-        while let Some(snapshot) = later.next_if(|snapshot| snapshot.object.last() <= whole.meta.last) {
-            let index = snapshot.object.last();
-            let mut before = whole.clone();
-            before.commands.split_off(&(index + 1));
-            (before.meta.last, before.meta.digest) = (index, None);
-            if index > replay.index {
-                replay.apply_segment(&before, &name, RestorePoint::Newest)?;
+        for segment in segments.iter().filter(|segment| segment.object.last() > first.object.last()) {
+            let object = &segment.object;
+            if object.first() > replay.index + 1 {
+                break;
             }
-            bar.set_message("reading a snapshot");
-            let read = snapshot_file::read(&store.fetch(&snapshot.object).await?.path)?;
-            bar.inc(snapshot.bytes);
-            if replay.index == index {
-                if read.digest != replay.state.digest() {
-                    let what = format!(
-                        "the backup is inconsistent: snapshot {} does not match the state replayed from the preceding log",
-                        snapshot.object.name()
-                    );
-                    return Err(Failure::other(what));
+            self.bar.set_message("applying the log");
+            let loaded = load_segment(self.store, object).await?;
+            let Some(entries) = self.record(segment, loaded) else { continue };
+            self.verified.entries += entries.commands.range(replay.index + 1..).count() as u64;
+            self.verified.digests += u64::from(object.last() > replay.index && entries.meta.digest.is_some());
+            // Stop at each snapshot within the segment, to compare it with the replayed state.
+            loop {
+                let snapshot = snapshots.next_if(|snapshot| snapshot.object.last() <= object.last());
+                let through = snapshot.unwrap_or(segment).object.last();
+                if let Err(damage) = replay.apply_segment(object, &entries, through, RestorePoint::Newest) {
+                    self.verified.damage.push(damage);
+                    return Ok(None);
                 }
-                verified.digests += 1;
+                let Some(snapshot) = snapshot else { break };
+                self.compare(snapshot, &replay).await?;
             }
-            verified.snapshots += 1;
         }
-        bar.set_message("applying the log");
-        let is_new = whole.meta.last > replay.index;
-        verified.entries += whole.commands.range(replay.index + 1..).count() as u64;
-        replay.apply_segment(&whole, &name, RestorePoint::Newest)?;
-        verified.digests += u64::from(is_new && whole.meta.digest.is_some());
-        bar.inc(entries.bytes);
+        Ok(Some(replay.index))
     }
-    Ok(())
+
+    /// Compares a snapshot with the state that was replayed up to its log index.
+    async fn compare(&mut self, snapshot: &StoredObject, replay: &Replay) -> Outcome {
+        self.bar.set_message("reading a snapshot");
+        let compared = load_snapshot(self.store, &snapshot.object).await?.and_then(|state| {
+            match state.digest() == replay.state.digest() {
+                true => Ok(()),
+                false => Err(Damage::new(
+                    &snapshot.object,
+                    "does not match the state replayed from the preceding log",
+                )),
+            }
+        });
+        if self.record(snapshot, compared).is_some() {
+            self.verified.snapshots += 1;
+            self.verified.digests += 1;
+        }
+        Ok(())
+    }
+
+    /// Records that a file was read. Returns its contents unless it is damaged.
+    fn record<T>(&mut self, file: &StoredObject, loaded: Result<T, Damage>) -> Option<T> {
+        if self.read.insert(file.object.clone()) {
+            self.bar.inc(file.bytes);
+        }
+        loaded.map_err(|damage| self.verified.damage.push(damage)).ok()
+    }
 }

@@ -2,6 +2,9 @@
 //!
 //! Credentials, region and endpoint come from the standard AWS environment variables (AWS_ACCESS_KEY_ID,
 //! AWS_REGION, AWS_ENDPOINT …) or from the instance's IAM role.
+//!
+//! object_store's default timeout covers a whole transfer, so it is disabled. A download fails when it stops making
+//! progress. The HTTP client does not report the progress of an upload, whose deadline therefore follows from its size.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,39 +12,69 @@ use std::path::Path;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use object_store::aws::{AmazonS3, AmazonS3Builder};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path as Key;
-use object_store::{Error, ObjectStore, ObjectStoreExt, PutMode, PutOptions, RetryConfig, WriteMultipart};
+use object_store::{
+    ClientConfigKey, Error, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode, PutOptions,
+    RetryConfig, WriteMultipart,
+};
 
+use crate::arguments::Format;
 use crate::failure::{Failure, Outcome};
+use crate::output::Output;
 use crate::partial_file::PartialFile;
 
 /// The part size of multipart uploads, in bytes. S3 allows at most 10,000 parts.
-const PART_BYTES: usize = 16 << 20;
+const PART_BYTES: usize = 8 << 20;
 /// The maximum number of parts uploaded concurrently.
 const CONCURRENCY: usize = 4;
 /// How long a failing S3 request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
+/// A request fails after this long without a byte of its response.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// An upload fails if it is slower than this, in bytes per second.
+const UPLOAD_RATE_MIN: usize = 64 << 10;
+/// The value for a timeout that must never fire. The builder cannot unset one without dropping the other options
+/// from the environment.
+const NO_TIMEOUT: &str = "365d";
 
 /// A backup store under one prefix of a bucket.
 #[derive(Debug)]
 pub struct Bucket {
     store: AmazonS3,
+    /// A client without a read timeout, which would run while a request is still being sent.
+    uploads: AmazonS3,
     prefix: Key,
     location: String,
 }
 
 impl Bucket {
-    /// Creates the client without sending a request. `path` is the part of the URL after `s3://`.
-    pub fn new(location: &str, path: &str) -> Outcome<Bucket> {
-        let (name, prefix) = path.split_once('/').unwrap_or((path, ""));
+    /// Creates the client without sending a request.
+    pub fn new(location: &str, name: &str, prefix: &str) -> Outcome<Bucket> {
         // rustls requires the application to install a crypto provider. Ignore the error, which only means
         // that a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let retry = RetryConfig { max_retries: 5, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-        let store = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry).build();
-        let store = store.map_err(|error| Failure::usage(format!("{location}: {error}")))?;
-        Ok(Bucket { store, prefix: Key::from(prefix), location: location.to_owned() })
+        let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);
+        check_environment(&builder)?;
+        let build = |builder: AmazonS3Builder| {
+            builder
+                .build()
+                .map_err(|error| Failure::usage(format!("cannot open {location}: {}", root_cause(&error))))
+        };
+        let uploads = builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), NO_TIMEOUT);
+        let read_timeout = AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout);
+        let store = match uploads.get_config_value(&read_timeout) {
+            Some(_) => uploads.clone(),
+            None => uploads.clone().with_config(read_timeout, format!("{}s", STALL_TIMEOUT.as_secs())),
+        };
+        let uploads = uploads.with_config(read_timeout, NO_TIMEOUT);
+        Ok(Bucket {
+            store: build(store)?,
+            uploads: build(uploads)?,
+            prefix: Key::from(prefix),
+            location: location.to_owned(),
+        })
     }
 
     fn key(&self, name: &str) -> Key {
@@ -61,54 +94,94 @@ impl Bucket {
         found.map(|bytes| Some(bytes.to_vec())).map_err(|error| self.failed("read", &error))
     }
 
+    /// Lists the objects directly under the prefix. Those under a longer prefix may be another backup.
     pub async fn names(&self) -> Outcome<Vec<(String, u64)>> {
-        let listed: Vec<_> = self
-            .store
-            .list(Some(&self.prefix))
-            .try_collect()
-            .await
-            .map_err(|error| self.failed("list", &error))?;
-        let named = listed.into_iter();
-        Ok(named.filter_map(|found| Some((found.location.filename()?.to_owned(), found.size))).collect())
+        let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
+        let listed = listed.map_err(|error| self.failed("list", &error))?.objects.into_iter();
+        // Web consoles create a folder as an empty object that is named after the prefix.
+        let files = listed.filter(|found| found.location != self.prefix);
+        Ok(files.filter_map(|found| Some((found.location.filename()?.to_owned(), found.size))).collect())
     }
 
     pub async fn put(&self, name: &str, bytes: Vec<u8>) -> Outcome {
         let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
-        match self.store.put_opts(&self.key(name), bytes.into(), options).await {
-            Ok(_) | Err(Error::AlreadyExists { .. }) => Ok(()),
-            Err(error) => Err(self.failed("write to", &error)),
-        }
+        self.send(bytes.len(), async {
+            match self.uploads.put_opts(&self.key(name), bytes.into(), options).await {
+                Ok(_) | Err(Error::AlreadyExists { .. }) => Ok(()),
+                Err(error) => Err(error),
+            }
+        })
+        .await
     }
 
     /// Uploads a local file with a multipart upload.
     pub async fn upload(&self, name: &str, path: &Path) -> Outcome {
-        let failed = |error: &dyn std::fmt::Display| {
-            Failure::other(format!("cannot read {}: {error}", path.display()))
-        };
-        let mut file = File::open(path).map_err(|error| failed(&error))?;
-        let upload = self.store.put_multipart(&self.key(name)).await;
-        let upload = upload.map_err(|error| self.failed("write to", &error))?;
+        let upload = self.send(0, self.uploads.put_multipart(&self.key(name))).await?;
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
-        let mut part = vec![0; PART_BYTES];
-        loop {
-            let count = file.read(&mut part).map_err(|error| failed(&error))?;
-            if count == 0 {
-                break;
-            }
-            upload.wait_for_capacity(CONCURRENCY).await.map_err(|error| self.failed("write to", &error))?;
-            upload.write(&part[..count]);
+        if let Err(failure) = self.upload_parts(&mut upload, path).await {
+            // Best effort: the bucket keeps the parts of an upload that is neither completed nor aborted.
+            let _ = self.send(0, upload.abort()).await;
+            return Err(failure);
         }
-        upload.finish().await.map(drop).map_err(|error| self.failed("write to", &error))
+        self.send((CONCURRENCY + 1) * PART_BYTES, upload.finish()).await.map(drop)
     }
 
-    /// Downloads an object into `copy`.
-    pub async fn download(&self, name: &str, copy: &mut PartialFile) -> Outcome {
-        let found = self.store.get(&self.key(name)).await.map_err(|error| self.failed("read", &error))?;
-        let mut parts = found.into_stream();
-        while let Some(part) = parts.try_next().await.map_err(|error| self.failed("read", &error))? {
-            copy.file.write_all(&part).map_err(|error| copy.failed(&error))?;
+    async fn upload_parts(&self, upload: &mut WriteMultipart, path: &Path) -> Outcome {
+        let failed =
+            |error: std::io::Error| Failure::other(format!("cannot read {}: {error}", path.display()));
+        let mut file = File::open(path).map_err(failed)?;
+        let mut part = vec![0; PART_BYTES];
+        loop {
+            let count = file.read(&mut part).map_err(failed)?;
+            if count == 0 {
+                return Ok(());
+            }
+            self.send(CONCURRENCY * PART_BYTES, upload.wait_for_capacity(CONCURRENCY)).await?;
+            upload.write(&part[..count]);
         }
-        Ok(())
+    }
+
+    /// Waits for a request that sends up to `bytes`.
+    async fn send<T>(&self, bytes: usize, request: impl Future<Output = Result<T, Error>>) -> Outcome<T> {
+        let limit = STALL_TIMEOUT + Duration::from_secs((bytes / UPLOAD_RATE_MIN) as u64);
+        match tokio::time::timeout(limit, request).await {
+            Ok(sent) => sent.map_err(|error| self.failed("write to", &error)),
+            Err(_) => Err(Failure::unavailable(format!(
+                "cannot write to {}: no response within {} s",
+                self.location,
+                limit.as_secs()
+            ))),
+        }
+    }
+
+    /// Downloads an object into `copy`. An interrupted download resumes for as long as each attempt makes progress;
+    /// object_store resumes only within [`RETRY_TIMEOUT`] of the start.
+    pub async fn download(&self, name: &str, copy: &mut PartialFile) -> Outcome {
+        let mut received = 0;
+        loop {
+            let start = received;
+            let range = (start > 0).then_some(GetRange::Offset(start));
+            let found = match self
+                .store
+                .get_opts(&self.key(name), GetOptions { range, ..GetOptions::default() })
+                .await
+            {
+                Err(Error::NotFound { .. }) => return Err(super::deleted(name)),
+                found => found.map_err(|error| self.failed("read", &error))?,
+            };
+            let mut parts = found.into_stream();
+            loop {
+                match parts.try_next().await {
+                    Ok(Some(part)) => {
+                        copy.file.write_all(&part).map_err(|error| copy.failed(&error))?;
+                        received += part.len() as u64;
+                    }
+                    Ok(None) => return Ok(()),
+                    Err(_) if received > start => break,
+                    Err(error) => return Err(self.failed("read", &error)),
+                }
+            }
+        }
     }
 
     pub async fn remove(&self, name: &str) -> Outcome {
@@ -137,12 +210,7 @@ impl Bucket {
                 Failure::other(format!("cannot {action} {location}: the bucket does not exist"))
             }
             error => {
-                // Report the root cause. The outer errors only repeat the request.
-                let mut cause: &dyn std::error::Error = error;
-                while let Some(inner) = cause.source() {
-                    cause = inner;
-                }
-                let message = cause.to_string();
+                let message = root_cause(error);
                 if message.contains("NoSuchBucket") {
                     return Failure::other(format!("cannot {action} {location}: the bucket does not exist"));
                 }
@@ -152,5 +220,35 @@ impl Bucket {
                 Failure::unavailable(format!("cannot {action} {location}: {message}"))
             }
         }
+    }
+}
+
+/// Returns the innermost error's message. The outer errors only repeat the request.
+fn root_cause(error: &Error) -> String {
+    let mut cause: &dyn std::error::Error = error;
+    while let Some(inner) = cause.source() {
+        cause = inner;
+    }
+    cause.to_string()
+}
+
+/// Reports the settings in the environment that do not have the effect that they have in the AWS CLI.
+fn check_environment(builder: &AmazonS3Builder) -> Outcome {
+    if let Some(variable) =
+        ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find(|name| std::env::var_os(name).is_some())
+    {
+        Output::new(Format::Table).warn(&format!(
+            "{variable} is ignored, because the files in ~/.aws are not read; to use the profile's credentials, run: \
+             eval \"$(aws configure export-credentials --format env)\""
+        ));
+    }
+    let value = |key| builder.get_config_value(&key);
+    let endpoint = value(AmazonS3ConfigKey::S3Endpoint).or_else(|| value(AmazonS3ConfigKey::Endpoint));
+    let allows_http =
+        value(AmazonS3ConfigKey::Client(ClientConfigKey::AllowHttp)).is_some_and(|allows| allows != "false");
+    match endpoint.filter(|endpoint| endpoint.starts_with("http://") && !allows_http) {
+        Some(endpoint) => Err(Failure::usage(format!("the S3 endpoint {endpoint} does not use TLS"))
+            .with_hint("use https://, or set AWS_ALLOW_HTTP=true to send the backup unencrypted")),
+        None => Ok(()),
     }
 }

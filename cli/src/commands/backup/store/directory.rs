@@ -8,6 +8,9 @@ use crate::commands::backup::objects::Archive;
 use crate::failure::{Failure, Outcome};
 use crate::partial_file::PartialFile;
 
+/// The directory that mkfs creates on a new file system. It does not count as content.
+pub const LOST_AND_FOUND: &str = "lost+found";
+
 /// A backup store in a local directory.
 #[derive(Debug)]
 pub struct Directory {
@@ -17,8 +20,8 @@ pub struct Directory {
 }
 
 impl Directory {
-    pub fn new(path: &str) -> Directory {
-        Directory { path: path.into(), lock: None }
+    pub fn new(path: PathBuf) -> Directory {
+        Directory { path, lock: None }
     }
 
     pub fn create_all(&self) -> Outcome {
@@ -58,7 +61,7 @@ impl Directory {
             // Skip files that were removed concurrently.
             Some((entry.file_name().into_string().ok()?, entry.metadata().ok()?.len()))
         });
-        Ok(named.filter(|(name, _)| !name.ends_with(".partial")).collect())
+        Ok(named.filter(|(name, _)| !name.ends_with(".partial") && name != LOST_AND_FOUND).collect())
     }
 
     pub fn put(&self, name: &str, bytes: &[u8]) -> Outcome {

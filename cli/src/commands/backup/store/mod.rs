@@ -3,13 +3,17 @@
 #[cfg(feature = "s3")]
 mod bucket;
 mod directory;
+mod location;
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 
 #[cfg(feature = "s3")]
 use self::bucket::Bucket;
 use self::directory::Directory;
-use super::objects::{Archive, Object};
+pub use self::directory::LOST_AND_FOUND;
+use self::location::Location;
+use super::objects::{Archive, ClusterIds, Object};
 use crate::failure::{Failure, Outcome};
 use crate::partial_file::PartialFile;
 
@@ -17,6 +21,8 @@ use crate::partial_file::PartialFile;
 #[derive(Debug)]
 pub struct Store {
     location: Backend,
+    /// The backup's cluster. It can gain a unique id while the backup runs.
+    cluster: RefCell<ClusterIds>,
 }
 
 #[derive(Debug)]
@@ -49,7 +55,10 @@ impl Store {
     pub async fn open(location: &str) -> Outcome<(Store, Archive)> {
         let store = Store::at(location)?;
         match store.archive().await? {
-            Some(archive) => Ok((store, archive)),
+            Some(archive) => {
+                store.cluster.replace(archive.cluster.clone());
+                Ok((store, archive))
+            }
             None => {
                 Err(Failure::usage(format!("no backup found in {location}: {} is missing", Archive::NAME)))
             }
@@ -61,7 +70,7 @@ impl Store {
     /// # Errors
     /// Returns exit code 4 if the location contains another cluster's backup or unrelated files, or if
     /// another process is writing to it.
-    pub async fn prepare(location: &str, cluster_id: &str) -> Outcome<Store> {
+    pub async fn prepare(location: &str, cluster: &ClusterIds) -> Outcome<Store> {
         let mut store = Store::at(location)?;
         match &store.location {
             Backend::Directory(directory) => directory.create_all()?,
@@ -69,19 +78,16 @@ impl Store {
             Backend::Bucket(_) => {}
         }
         match store.archive().await? {
-            Some(archive) if archive.cluster_id == cluster_id => {}
             Some(archive) => {
-                let other_cluster_id = archive.cluster_id;
-                return Err(Failure::conflict(format!(
-                    "{location} contains a backup of cluster {other_cluster_id}, but this is cluster {cluster_id}"
-                ))
-                .with_hint("a restored cluster has a new id; back it up to a new location"));
+                if let Some((archived, own)) = archive.cluster.difference(cluster) {
+                    return Err(Failure::conflict(format!(
+                        "{location} contains a backup of cluster {archived}, but this is cluster {own}"
+                    ))
+                    .with_hint("each cluster, including a restored one, needs its own backup location"));
+                }
+                store.cluster.replace(archive.cluster);
             }
-            None if store.names().await?.is_empty() => {
-                let archive = Archive { format: Archive::FORMAT, cluster_id: cluster_id.to_owned() };
-                let text = serde_json::to_vec(&archive).expect("plain data encodes");
-                store.put(Archive::NAME, text).await?;
-            }
+            None if store.names().await?.is_empty() => store.write_archive(Archive::NAME, cluster).await?,
             None => {
                 let what =
                     format!("{location} contains unrelated files; use an empty location for the backup");
@@ -97,32 +103,71 @@ impl Store {
         Ok(store)
     }
 
-    fn at(location: &str) -> Outcome<Store> {
-        let location = match location.strip_prefix("s3://") {
+    /// Returns the ids of the backup's cluster.
+    pub fn cluster(&self) -> ClusterIds {
+        self.cluster.borrow().clone()
+    }
+
+    /// Ties a backup that has no unique id to `unique_id`. Does nothing if `unique_id` is empty.
+    pub async fn record_unique_id(&self, unique_id: &str) -> Outcome {
+        let known = self.cluster();
+        if unique_id.is_empty() || known.unique_id.is_some() {
+            return Ok(());
+        }
+        self.write_archive(Archive::UNIQUE_ID_NAME, &ClusterIds::new(&known.cluster_id, unique_id)).await
+    }
+
+    async fn write_archive(&self, name: &str, cluster: &ClusterIds) -> Outcome {
+        let archive = Archive { format: Archive::FORMAT, cluster: cluster.clone() };
+        self.put(name, serde_json::to_vec(&archive).expect("plain data encodes")).await?;
+        // An existing file is kept, so read it back: another cluster's backup may have started at the same time.
+        if self.read_archive(name).await? != Some(archive) {
+            return Err(Failure::conflict(format!(
+                "another cluster's backup is writing to {}",
+                self.location()
+            )));
+        }
+        self.cluster.replace(cluster.clone());
+        Ok(())
+    }
+
+    fn at(text: &str) -> Outcome<Store> {
+        let location = match Location::parse(text)? {
+            Location::Directory(path) => Backend::Directory(Directory::new(path)),
             #[cfg(feature = "s3")]
-            Some(path) => Backend::Bucket(Box::new(Bucket::new(location, path)?)),
+            Location::Bucket { name, prefix } => Backend::Bucket(Box::new(Bucket::new(text, name, prefix)?)),
             #[cfg(not(feature = "s3"))]
-            Some(_) => {
-                let failure = Failure::usage(format!("cannot open {location}: this build has no S3 support"));
+            Location::Bucket { .. } => {
+                let failure = Failure::usage(format!("cannot open {text}: this build has no S3 support"));
                 return Err(
                     failure.with_hint("install a release package, or build with: cargo build --release")
                 );
             }
-            None => Backend::Directory(Directory::new(location)),
         };
-        Ok(Store { location })
+        Ok(Store { location, cluster: RefCell::default() })
     }
 
     async fn archive(&self) -> Outcome<Option<Archive>> {
+        Ok(match self.read_archive(Archive::NAME).await? {
+            Some(archive) if archive.cluster.unique_id.is_none() => {
+                self.read_archive(Archive::UNIQUE_ID_NAME).await?.or(Some(archive))
+            }
+            archive => archive,
+        })
+    }
+
+    async fn read_archive(&self, name: &str) -> Outcome<Option<Archive>> {
         let text = match &self.location {
-            Backend::Directory(directory) => directory.read(Archive::NAME)?,
+            Backend::Directory(directory) => directory.read(name)?,
             #[cfg(feature = "s3")]
-            Backend::Bucket(bucket) => bucket.read(Archive::NAME).await?,
+            Backend::Bucket(bucket) => bucket.read(name).await?,
         };
         let Some(text) = text else { return Ok(None) };
         let location = self.location();
         let archive: Archive = serde_json::from_slice(&text).map_err(|error| {
-            Failure::other(format!("{} in {location} is damaged: {error}", Archive::NAME))
+            Failure::other(format!("{name} in {location} is damaged: {error}")).with_hint(
+                r#"replace its contents with {"format":1,"cluster_id":"ID"}; the backup files hold the data"#,
+            )
         })?;
         if archive.format > Archive::FORMAT {
             let supported_version = Archive::FORMAT;
@@ -187,7 +232,11 @@ impl Store {
     pub async fn fetch(&self, object: &Object) -> Outcome<LocalFile> {
         match &self.location {
             Backend::Directory(directory) => {
-                Ok(LocalFile { path: directory.path(&object.name()), _copy: None })
+                let path = directory.path(&object.name());
+                match path.try_exists() {
+                    Ok(false) => Err(deleted(&object.name())),
+                    _ => Ok(LocalFile { path, _copy: None }),
+                }
             }
             #[cfg(feature = "s3")]
             Backend::Bucket(bucket) => {
@@ -214,4 +263,10 @@ impl Store {
             Backend::Bucket(bucket) => bucket.location(),
         }
     }
+}
+
+/// Returns the error for a file that was listed but no longer exists.
+fn deleted(name: &str) -> Failure {
+    Failure::unavailable(format!("the backup file {name} was deleted while the backup was being read"))
+        .with_hint("`backup run --keep` deletes old files after each snapshot; try again")
 }

@@ -1,0 +1,146 @@
+//! Checks that a cluster continues the history that a backup holds, before anything is added to the backup.
+//!
+//! The ids settle this in most cases. They do not for clusters that share an id and have no unique id yet, or for
+//! a cluster whose disks were all rolled back. So the last archived entry is also compared with the cluster's log.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::failover::Connection;
+use quorate_core::error::ErrorKind;
+use quorate_proto::v1;
+
+use super::load::load_segment;
+use super::log_stream::{next_part, respond};
+use super::objects::ClusterIds;
+use super::store::{Store, StoredObject};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+/// How long a member that is behind the backup gets to catch up. It has just confirmed a quorum, so it can only be
+/// behind if a load balancer sent the status request to another member.
+const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
+
+/// The end of the history that a backup holds.
+#[derive(Debug)]
+pub struct Tail {
+    /// The last log index.
+    index: u64,
+    /// The index and payload of the last entry with commands. Its header is random, so no other history has it.
+    entry: Option<(u64, Bytes)>,
+    /// Whether the operator has confirmed that the backup is of this cluster.
+    is_adopted: bool,
+}
+
+impl Tail {
+    /// Reads the end of the backup.
+    pub async fn read(store: &Store, stored: &[StoredObject], is_adopted: bool) -> Outcome<Tail> {
+        let objects = || stored.iter().map(|stored| &stored.object);
+        let entry = match objects().filter(|object| !object.is_snapshot()).max_by_key(|object| object.last())
+        {
+            Some(segment) => {
+                load_segment(store, segment).await?.ok().and_then(|mut last| last.commands.pop_last())
+            }
+            None => None,
+        };
+        Ok(Tail { index: objects().map(|object| object.last()).max().unwrap_or(0), entry, is_adopted })
+    }
+
+    /// Moves the end past newly received entries.
+    pub fn advance(&mut self, part: &v1::LogPart) {
+        self.index = self.index.max(part.through_index);
+        if let Some(entry) = part.entries.last() {
+            self.entry = Some((entry.index, entry.commands.clone()));
+        }
+    }
+
+    /// Checks that `member`, which has just confirmed a quorum and returned `status`, continues this history.
+    ///
+    /// # Errors
+    /// Returns exit code 4 if it belongs to another cluster or history.
+    pub async fn check(
+        &self,
+        store: &Store,
+        context: &Context,
+        member: &Connection,
+        status: &v1::StatusResponse,
+    ) -> Outcome {
+        check_status(&store.cluster(), status)?;
+        let mut client = context.api.admin_client(member);
+        if status.applied_index < self.index {
+            tokio::time::sleep(CATCH_UP_DELAY).await;
+            let applied =
+                respond(member, context.timeout(), client.status(v1::StatusRequest {})).await?.applied_index;
+            if applied < self.index {
+                return Err(other_history(&format!(
+                    "its log ends at entry {applied}, the backup at {}",
+                    self.index
+                )));
+            }
+        }
+        if let Some((index, archived)) = &self.entry {
+            let first_part = async {
+                let request = v1::LogRequest { from_index: *index };
+                let mut parts = respond(member, context.timeout(), client.log(request)).await?;
+                let part = member.unless_stalled(context.timeout(), next_part(&mut parts)).await;
+                part.unwrap_or_else(|| Err(Failure::unavailable("timed out waiting for the member's log")))
+            };
+            match first_part.await {
+                Ok(part) if part.entries.first().is_some_and(|entry| entry.commands == *archived) => {
+                    return Ok(());
+                }
+                Ok(_) => {
+                    return Err(other_history(&format!("its log entry {index} differs from the backup's")));
+                }
+                Err(failure) if failure.is(ErrorKind::WatchGap) => {}
+                Err(failure) => return Err(failure),
+            }
+        }
+        if !status.is_id_shared || store.cluster().unique_id.is_some() || self.is_adopted {
+            return Ok(());
+        }
+        // Each progress report carries the time in the name of a backup file.
+        let stored = store.list().await?;
+        let is_reported = |stored: &StoredObject| {
+            status.backups.iter().any(|backup| backup.time_ms == stored.object.time_ms())
+        };
+        if stored.is_empty() || stored.iter().any(is_reported) {
+            return Ok(());
+        }
+        Err(Failure::conflict(format!(
+            "{} may be the backup of another cluster: this cluster has no record of it, and shares its id with every \
+             cluster that release 0.1.0 bootstrapped under the same name",
+            store.location()
+        ))
+        .with_hint("use a new location, or pass --adopt if you are sure that the backup is of this cluster"))
+    }
+}
+
+/// Checks that a current member's status is of the backup's cluster.
+pub fn check_status(backup: &ClusterIds, status: &v1::StatusResponse) -> Outcome {
+    let found = ClusterIds::new(&status.cluster_id, &status.unique_id);
+    check_ids(backup, &found)?;
+    match (&backup.unique_id, found.unique_id) {
+        (Some(expected), None) => Err(other_cluster(&found.cluster_id, expected)),
+        _ => Ok(()),
+    }
+}
+
+/// Checks that data with the ids `found` is of the backup's cluster.
+pub fn check_ids(backup: &ClusterIds, found: &ClusterIds) -> Outcome {
+    found.difference(backup).map_or(Ok(()), |(found, expected)| Err(other_cluster(found, expected)))
+}
+
+fn other_cluster(found: &str, expected: &str) -> Failure {
+    Failure::conflict(format!(
+        "backup stopped: the endpoints belong to cluster {found}, but the backup is of cluster {expected}"
+    ))
+    .with_hint("each cluster, including a restored one, needs its own backup location")
+}
+
+fn other_history(evidence: &str) -> Failure {
+    Failure::conflict(format!(
+        "backup stopped: the backup is of another cluster, or this one was rolled back: {evidence}"
+    ))
+    .with_hint("check the endpoints, or back this cluster up to a new location")
+}

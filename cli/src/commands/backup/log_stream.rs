@@ -1,0 +1,76 @@
+//! The archiver's requests to a single member: its status, its log, and whether it still has a quorum.
+
+use std::time::Duration;
+
+use quorate::failover::Connection;
+use quorate_proto::v1;
+use tokio::time::sleep;
+use tonic::Streaming;
+
+use crate::api::stream_failure;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+/// How often the archiver checks that the member streaming the log still has a quorum. The check is needed
+/// because members of older releases keep the stream open during a network partition.
+const SYNC_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout for the streaming member to confirm a quorum. It is longer than a leader election, so that an
+/// election does not cause a failover.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Returns a member that has just confirmed a quorum, and its status.
+pub async fn current_status(context: &mut Context) -> Outcome<(Connection, v1::StatusResponse)> {
+    let mut retries = context.api.names().len();
+    loop {
+        let (member, _) = context.api.current_member().await?;
+        let mut client = context.api.admin_client(&member);
+        let failure = match respond(&member, context.timeout(), client.status(v1::StatusRequest {})).await {
+            Ok(status) => return Ok((member, status)),
+            Err(failure) => failure,
+        };
+        if !failure.is_unavailable() || retries == 0 {
+            return Err(failure);
+        }
+        retries -= 1;
+        context.api.abandon(&member);
+    }
+}
+
+/// Waits for one member's response.
+pub async fn respond<T>(
+    member: &Connection,
+    timeout: Duration,
+    response: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+) -> Outcome<T> {
+    match member.unless_stalled(timeout, response).await {
+        Some(response) => {
+            response.map(tonic::Response::into_inner).map_err(|status| stream_failure(&status, ""))
+        }
+        None => Err(Failure::unavailable("timed out waiting for the member to respond")),
+    }
+}
+
+/// Checks periodically that the member has a quorum. Returns the failure of the first check that does not
+/// succeed.
+pub async fn until_stale(member: &Connection) -> Failure {
+    loop {
+        sleep(SYNC_INTERVAL).await;
+        match member.unless_stalled(SYNC_TIMEOUT, member.sync()).await {
+            Some(Ok(_)) => {}
+            Some(Err(status)) => return stream_failure(&status, ""),
+            None => return Failure::unavailable("the member that streams the log cannot confirm a quorum"),
+        }
+    }
+}
+
+/// Receives the next part of the log stream.
+///
+/// # Cancel safety
+/// Cancel safe: no part is lost.
+pub async fn next_part(parts: &mut Streaming<v1::LogPart>) -> Outcome<v1::LogPart> {
+    match parts.message().await {
+        Ok(Some(part)) => Ok(part),
+        Ok(None) => Err(Failure::unavailable("the member closed the log stream")),
+        Err(status) => Err(stream_failure(&status, "")),
+    }
+}

@@ -1,0 +1,52 @@
+//! Adds a snapshot to a backup, and deletes the files that newer snapshots have made unnecessary.
+
+use std::time::Duration;
+
+use indicatif::ProgressBar;
+
+use super::continuity::{check_ids, check_status};
+use super::log_stream::current_status;
+use super::objects::{ClusterIds, Object};
+use super::store::{Store, StoredObject};
+use crate::commands::snapshot::save::download;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::human::now_ms;
+use crate::snapshot_file;
+
+/// Downloads a snapshot, checks that it is intact and of the backup's cluster, and stores it.
+pub async fn take(store: &Store, context: &mut Context) -> Outcome<StoredObject> {
+    let mut partial = store.begin()?;
+    let saved = download(context, &mut partial, &ProgressBar::hidden()).await?;
+    let path = partial.path().to_owned();
+    let summary = tokio::task::spawn_blocking(move || snapshot_file::summarize(&path)).await;
+    let (time, cluster) = summary.map_err(|error| Failure::other(error.to_string()))??;
+    match ClusterIds::of_record(&cluster) {
+        Some(ids) => check_ids(&store.cluster(), &ids)?,
+        // A snapshot of cluster version 1 holds no id.
+        None => check_status(&store.cluster(), &current_status(context).await?.1)?,
+    }
+    let object = Object::Snapshot { index: saved.applied_index, zxid: saved.zxid, time_ms: time.0.max(0) };
+    store.finish(partial, &object).await?;
+    Ok(StoredObject { object, bytes: saved.bytes })
+}
+
+/// Deletes the files that are not needed to restore any point within the last `keep`. Returns their number and
+/// total size.
+pub async fn prune(store: &Store, keep: Duration) -> Outcome<(usize, u64)> {
+    let stored = store.list().await?;
+    let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
+    // Keep the last snapshot before the retention window, and everything after it.
+    let mut snapshots = stored.iter().map(|stored| &stored.object).filter(|object| object.is_snapshot());
+    let Some(needed) = snapshots.rfind(|object| object.time_ms() <= oldest) else { return Ok((0, 0)) };
+    let to_delete = stored.iter().filter(|stored| match stored.object.is_snapshot() {
+        true => stored.object.last() < needed.last(),
+        false => stored.object.last() <= needed.last(),
+    });
+    let (mut files, mut bytes) = (0, 0);
+    for stored in to_delete {
+        store.remove(&stored.object).await?;
+        (files, bytes) = (files + 1, bytes + stored.bytes);
+    }
+    Ok((files, bytes))
+}

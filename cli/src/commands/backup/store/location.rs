@@ -1,0 +1,69 @@
+//! Parses the location of a backup. Anything that looks like a remote address but is not supported is an error,
+//! because an operator who names one believes that the backup leaves the machine.
+
+use std::path::{Path, PathBuf};
+
+use crate::failure::{Failure, Outcome};
+use crate::home::expand_home;
+
+/// Where a backup is stored.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Location<'a> {
+    Directory(PathBuf),
+    /// An S3 bucket, with the prefix that follows its name.
+    Bucket {
+        name: &'a str,
+        prefix: &'a str,
+    },
+}
+
+impl Location<'_> {
+    /// # Errors
+    /// Returns exit code 2 for an empty location, an unsupported scheme, or a remote path in the style of scp.
+    pub fn parse(text: &str) -> Outcome<Location<'_>> {
+        let invalid = |problem: &str| {
+            Failure::usage(format!("cannot use {text:?} as a backup location: {problem}")).with_hint(
+                "use s3://BUCKET/PREFIX or a directory; start a relative path with ./ if it contains a colon",
+            )
+        };
+        let first_component = text.split('/').next().unwrap_or_default();
+        let Some((scheme, after_colon)) = first_component.split_once(':') else {
+            return match text.trim().is_empty() {
+                true => Err(invalid("it is empty")),
+                false => expand_home(Path::new(text)).map(Location::Directory),
+            };
+        };
+        let is_s3 = scheme.eq_ignore_ascii_case("s3");
+        match text[scheme.len()..].strip_prefix("://") {
+            Some(path) if is_s3 => match path.split_once('/').unwrap_or((path, "")) {
+                ("", _) => Err(invalid("the bucket's name is missing")),
+                (name, prefix) => Ok(Location::Bucket { name, prefix }),
+            },
+            Some(_) => Err(invalid(&format!("the scheme {scheme}:// is not supported"))),
+            None if is_s3 || after_colon.is_empty() || scheme.contains('@') => {
+                Err(invalid("it looks like a remote address"))
+            }
+            None => Ok(Location::Directory(text.into())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_remote_address_never_becomes_a_directory() {
+        for text in ["s3://b/p/q", "S3://b/p/q"] {
+            assert_eq!(Location::parse(text).expect(text), Location::Bucket { name: "b", prefix: "p/q" });
+        }
+        for text in
+            ["gs://b", "https://h/b", "file:///b", "s3:/b", "s3:b", " s3://b", "s3://", "h:/b", "u@h:b", ""]
+        {
+            assert_eq!(Location::parse(text).expect_err(text).exit_code(), 2, "{text}");
+        }
+        for text in ["backup", "/var/a:b", "./gs://b", "backup-12:30"] {
+            assert_eq!(Location::parse(text).expect(text), Location::Directory(text.into()));
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Commands and settings that are easy to get wrong must do what the operator means, or say that they cannot.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::SystemTime;
+
+use jepsen_tests::cluster::admin::status;
+use jepsen_tests::cluster::{Binaries, Cluster, Options};
+use jepsen_tests::run_local;
+use jepsen_tests::scenarios::Failure;
+use quorate_proto::v1::MemberRole;
+
+use crate::backup::output_text;
+use crate::backup_ownership::{expect, until_printed};
+
+#[test]
+fn a_member_whose_configuration_contradicts_its_membership_is_unhealthy() -> Result<(), Failure> {
+    run_local(async {
+        // Member 1 bootstraps alone, and is then restarted with an `initial_cluster` of two.
+        let mut cluster = Cluster::prepare(Options::members(2))?;
+        let mut alone = Cluster::start(Options::members(1)).await?;
+        alone.kill(1)?;
+        std::fs::rename(&alone.member(1).data_dir, &cluster.member(1).data_dir)?;
+        cluster.restart(1).await?;
+        assert!(expect(&cluster, 1, "cluster check").await.contains("bootstrapped a cluster of one"));
+        assert!(cluster.member(1).log_tail(100).contains("contradicts the stored membership"));
+
+        // Adding the missing member resolves the conflict.
+        cluster.launch(2)?;
+        let (peer, client) = (&cluster.member(2).peer, &cluster.member(2).client);
+        expect(&cluster, 0, &format!("cluster add 2 --peer {peer} --client {client}")).await;
+        until_printed(&cluster, "cluster check", "healthy: 2 of 2").await;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_replacement_keeps_the_role_and_prints_no_steps_if_rejected() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(1)).await?;
+        let new = cluster.add_slot(3, true)?;
+        let addresses = format!("--peer {} --client {}", new.peer, new.client);
+        // Member 2 has its own ports, but is never started.
+        let lost = cluster.add_slot(2, true)?;
+        let add = format!("cluster add 2 --peer {} --client {}", lost.peer, lost.client);
+        expect(&cluster, 0, &add).await;
+        for ids in ["9 3", "2 1", "2 2"] {
+            let printed = expect(&cluster, 2, &format!("cluster replace {ids} {addresses}")).await;
+            assert!(!printed.contains("Start member"), "{printed}");
+        }
+        cluster.launch(3)?;
+        // The second command repeats a completed replacement, as a client does after a timeout.
+        for _ in 0..2 {
+            assert!(
+                expect(&cluster, 0, &format!("cluster replace 2 3 {addresses}"))
+                    .await
+                    .contains("is an observer")
+            );
+            let members = status(&cluster.member(1).client).await.map_err(Failure::Broken)?.members;
+            let roles: Vec<_> = members.iter().map(|member| (member.id, member.role())).collect();
+            assert_eq!(roles, [(1, MemberRole::Voter), (3, MemberRole::Learner)]);
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_named_cluster_wins_over_the_environment() -> Result<(), Failure> {
+    run_local(async {
+        let (named, exported) =
+            (Cluster::start(Options::members(1)).await?, Cluster::start(Options::members(1)).await?);
+        let config = tempfile::tempdir()?;
+        std::fs::create_dir(config.path().join("quorate"))?;
+        let file = format!("[clusters.test]\nendpoints = [\"{}\"]\n", named.member(1).client);
+        std::fs::write(config.path().join("quorate/config.toml"), file)?;
+        let mut command = Command::new(Binaries::find()?.quorate);
+        command.env("XDG_CONFIG_HOME", config.path()).env("QUORATE_ENDPOINTS", &exported.member(1).client);
+        let output = command.args(["--cluster", "test", "create", "/meant"]).output()?;
+        assert!(output.status.success(), "{}", output_text(&output));
+        expect(&named, 0, "get /meant").await;
+        expect(&exported, 3, "get /meant").await;
+        Ok(())
+    })
+}
+
+/// Returns the modification time of everything below `path`.
+fn modification_times(path: &Path) -> std::io::Result<BTreeMap<PathBuf, SystemTime>> {
+    let mut times = BTreeMap::from([(path.to_owned(), path.metadata()?.modified()?)]);
+    if path.is_dir() {
+        for entry in std::fs::read_dir(path)? {
+            times.extend(modification_times(&entry?.path())?);
+        }
+    }
+    Ok(times)
+}
+
+#[test]
+fn recover_does_not_write_to_the_surviving_directory() -> Result<(), Failure> {
+    run_local(async {
+        let (mut cluster, scratch) = (Cluster::start(Options::members(1)).await?, tempfile::tempdir()?);
+        let (old, quorated) = (cluster.member(1).data_dir.clone(), Binaries::find()?.quorated);
+        let recover = |further: &[&str]| {
+            let mut command = Command::new(&quorated);
+            command.env("TMPDIR", scratch.path()).current_dir(&scratch).args(["recover", "--from"]).arg(&old);
+            command.args(further).output().map(|output| output_text(&output))
+        };
+        assert!(recover(&["--dry-run"])?.contains("is in use by process"));
+        cluster.kill(1)?;
+        let before = modification_times(&old)?;
+        assert!(recover(&["--dry-run"])?.contains("has data up to"));
+        assert_eq!(std::fs::read_dir(&scratch)?.count(), 0, "the temporary copy is removed");
+        assert!(recover(&["--member-id", "1", "--data-dir", "new"])?.contains("Recovered"));
+        assert_eq!(modification_times(&old)?, before);
+        Ok(())
+    })
+}
