@@ -17,6 +17,8 @@ RUN groupadd --system --gid 999 quorate \
  && useradd --system --uid 999 --gid 999 --home-dir /var/lib/quorate quorate \
  && install -d -o quorate -g quorate /var/lib/quorate
 COPY --from=build /source/target/release/quorated /source/target/release/quorate /usr/local/bin/
+# The CLI verifies S3 endpoints with these certificates, which the slim image lacks.
+COPY --from=build /etc/ssl/certs/ca-certificates.crt /etc/ssl/certs/
 ENV QUORATE_DATA_DIR=/var/lib/quorate
 USER 999:999
 VOLUME /var/lib/quorate

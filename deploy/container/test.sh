@@ -21,6 +21,7 @@ wait_for_all() {
 
 compose up --no-build --detach
 wait_for_all
+compose exec -T quorate-1 test -s /etc/ssl/certs/ca-certificates.crt
 quorate 1 create /kept "by the volumes"
 compose up --no-build --detach --force-recreate
 wait_for_all

@@ -20,7 +20,9 @@ put() { install -D --mode "$1" "$2" "$package/$3"; }
 put 755 "$PROGRAMS/quorated" usr/bin/quorated
 put 755 "$PROGRAMS/quorate" usr/bin/quorate
 strip --strip-unneeded "$package/usr/bin/quorated" "$package/usr/bin/quorate"
-put 644 "$root/deploy/systemd/quorated.service" lib/systemd/system/quorated.service
+# Use the packaged program, even if an earlier manual installation has left one in /usr/local/bin.
+sed -e '/^# systemd looks for/d' -e 's#^ExecStart=#&/usr/bin/#' "$root/deploy/systemd/quorated.service" >"$work/quorated.service"
+put 644 "$work/quorated.service" lib/systemd/system/quorated.service
 put 644 "$here/quorate.sysusers" usr/lib/sysusers.d/quorate.conf
 put 644 "$here/copyright" usr/share/doc/quorate/copyright
 put 644 "$root/deploy/monitoring/alerts.yml" usr/share/doc/quorate/alerts.yml
@@ -32,8 +34,10 @@ for page in "$work/manual/"*; do put 644 "$page" "usr/share/man/man1/${page##*/}
 "$PROGRAMS/quorate" completions bash >"$work/completions"
 put 644 "$work/completions" usr/share/bash-completion/completions/quorate
 "$PROGRAMS/quorated" config --print-default >"$work/quorate.toml"
-# Comment out member_id, so that the member cannot start until the operator has chosen its id.
+# The member must not start until the operator has set member_id and initial_cluster. Without initial_cluster, it would
+# bootstrap a cluster of its own.
 sed --in-place -e 's/^member_id = .*/# member_id = 1/' -e 's#^data_dir = .*#data_dir = "/var/lib/quorate"#' \
+  -e '/^# initial_cluster = /a initial_cluster = "CHANGE ME"' \
   -e 's/^#* *admin_access = .*/admin_access = "roles"/' "$work/quorate.toml"
 put 644 "$work/quorate.toml" etc/quorate/quorate.toml
 printf 'quorate (%s) stable; urgency=medium\n\n  * See CHANGELOG.md in the source tree.\n\n -- The Quorate project <maintainers@quorate.invalid>  %s\n' \
@@ -50,7 +54,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: The Quorate project <maintainers@quorate.invalid>
 Installed-Size: $(du --summarize --apparent-size --block-size=1024 "$package" | cut -f1)
-Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1$kerberos, systemd | systemd-standalone-sysusers
+Depends: libc6 (>= ${libc#GLIBC_}), libgcc-s1$kerberos, ca-certificates, systemd | systemd-standalone-sysusers
 Section: net
 Priority: optional
 Description: coordination service with locks, watches and a service registry

@@ -39,6 +39,9 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   if quorated serve --config /etc/quorate/quorate.toml 2>/tmp/error; then exit 1; fi
   grep --quiet member_id /tmp/error
   sed --in-place "s/^# member_id/member_id/; s/^disk_reserve_mb.*/disk_reserve_mb = 1/" /etc/quorate/quorate.toml
+  if timeout 20 quorated serve --config /etc/quorate/quorate.toml 2>/tmp/error; then exit 1; fi
+  grep --quiet "initial_cluster: .CHANGE ME" /tmp/error  # an id alone must not bootstrap a cluster
+  sed --in-place "s|CHANGE ME|1=127.0.0.1:17401/127.0.0.1:17400|" /etc/quorate/quorate.toml
   install --directory --owner quorate --group quorate --mode 700 /var/lib/quorate
   setpriv --reuid quorate --regid quorate --clear-groups quorated serve --config /etc/quorate/quorate.toml \
     --client-listen 127.0.0.1:17400 --peer-listen 127.0.0.1:17401 --http-listen 127.0.0.1:17480 2>/tmp/log &

@@ -9,10 +9,20 @@ quorated=$(realpath "${QUORATED:-${CARGO_TARGET_DIR:-../../target}/debug/quorate
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 helm lint --strict quorate
-helm template quorate quorate --namespace default >"$work/plain.yaml"
+helm template quorate quorate --namespace default --values - >"$work/plain.yaml" <<END
+settings: {cluster_name: named, http_tls: off, client_tls: off, request_bytes: 8388608, http_hosts: [a.example, b.example]}
+END
+test "$(grep --count 'scheme: HTTP}' "$work/plain.yaml")" = 3
+# Without a cluster to look at, the chart cannot know that a rolling update is safe.
+grep --quiet 'type: OnDelete' "$work/plain.yaml"
+(helm template quorate quorate --set settings.member_id=1 2>&1 || true) | grep --quiet 'settings.member_id: the chart sets this key'
 helm template other quorate --set zookeeper=true --set 'members={1,4,3}' --set storage.className=fast --set tlsSecret=certificates \
-  --set tlsClientCa=clients-ca.pem --set settings.peer_tls=required --set settings.http_tls=required >"$work/other.yaml"
+  --set tlsClientCa=clients-ca.pem --set settings.peer_tls=required \
+  --set settings.http_tls=required --set 'imagePullSecrets={registry}' --set backup.enabled=true --set backup.tlsSecret=client \
+  --set backup.envSecret=s3 --set restore.from=s3://bucket/prefix --set restore.at=7 >"$work/other.yaml"
 test "$(grep --count 'join = true' "$work/other.yaml")" = 1
+# The members, the backup and three restore jobs.
+test "$(grep --count 'name: "registry"' "$work/other.yaml")" = 5
 
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check kubernetes-validate==1.35.0

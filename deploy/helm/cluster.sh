@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs a command against a single-node Kubernetes cluster, for testing the chart on machines where kind cannot run:
 #   deploy/helm/cluster.sh bash -c 'helm install quorate deploy/helm/quorate && kubectl rollout status statefulset/quorate'
+# Without a command, it runs scenarios.sh: an upgrade while one pod is down, a backup and a restore.
 # The cluster runs in isolated namespaces without network access, and is removed when the command exits. Requires root,
 # cgroup v1, iproute2, nftables, openssl, and podman with a Quorate image. Also requires containerd, runc and
 # containernetworking-plugins from Debian, and these conda-forge packages on PATH: kubernetes-server, kubernetes-node,
@@ -144,7 +145,7 @@ apiVersion: v1
 kind: PersistentVolume
 metadata: {name: volume-$volume}
 spec:
-  capacity: {storage: 10Gi}
+  capacity: {storage: 20Gi}
   accessModes: [ReadWriteOnce]
   local: {path: $CLUSTER_DIR/volumes/$volume}
   nodeAffinity:
@@ -154,4 +155,4 @@ done
 wait_until "the node is ready" kubectl wait --for condition=Ready node/node
 echo "Kubernetes is ready; its logs are in $CLUSTER_DIR/log" >&2
 cd "$here/../.."
-"$@"
+"${@:-$here/scenarios.sh}"

@@ -18,28 +18,28 @@ data:
   {{- $known = append $known (printf "%d=%s:7401/%s:7400" (int64 $member) $at $at) }}
   {{- end }}
   {{- end }}
+  {{- $settings := dict "cluster_name" $.Release.Name "client_listen" "0.0.0.0:7400" "peer_listen" "0.0.0.0:7401" "http_listen" "0.0.0.0:7480" }}
+  {{- if $.Values.zookeeper }}
+  {{- $_ := set $settings "zookeeper_listen" "0.0.0.0:2181" }}
+  {{- end }}
+  {{- if $.Values.tlsSecret }}
+  {{- $_ := set $settings "tls_certificate" (printf "/etc/quorate-tls/member-%d.pem" (int64 $id)) }}
+  {{- $_ := set $settings "tls_key" (printf "/etc/quorate-tls/member-%d-key.pem" (int64 $id)) }}
+  {{- $_ := set $settings "tls_client_ca" (printf "/etc/quorate-tls/%s" ($.Values.tlsClientCa | default "ca.pem")) }}
+  {{- if and $.Values.tlsClientCa (ne ($.Values.settings.peer_tls | default "off") "off") }}
+  {{- $_ := set $settings "tls_peer_ca" "/etc/quorate-tls/ca.pem" }}
+  {{- end }}
+  {{- end }}
+  {{- range $key, $value := include "quorate.settings" $ | fromJson }}
+  {{- $_ := set $settings $key $value }}
+  {{- end }}
   {{ include "quorate.name" $ }}-{{ $index }}.toml: |
     member_id = {{ int64 $id }}
     join = {{ $joins }}
-    cluster_name = {{ $.Release.Name | quote }}
     initial_cluster = {{ join "," $known | quote }}
-    client_listen = "0.0.0.0:7400"
     client_advertise = "{{ $host }}:7400"
-    peer_listen = "0.0.0.0:7401"
     peer_advertise = "{{ $host }}:7401"
-    http_listen = "0.0.0.0:7480"
-    {{- if $.Values.zookeeper }}
-    zookeeper_listen = "0.0.0.0:2181"
-    {{- end }}
-    {{- if $.Values.tlsSecret }}
-    tls_certificate = "/etc/quorate-tls/member-{{ int64 $id }}.pem"
-    tls_key = "/etc/quorate-tls/member-{{ int64 $id }}-key.pem"
-    tls_client_ca = "/etc/quorate-tls/{{ $.Values.tlsClientCa | default "ca.pem" }}"
-    {{- if and $.Values.tlsClientCa (ne ($.Values.settings.peer_tls | default "off") "off") }}
-    tls_peer_ca = "/etc/quorate-tls/ca.pem"
-    {{- end }}
-    {{- end }}
-    {{- range $key, $value := $.Values.settings }}
+    {{- range $key, $value := $settings }}
     {{ $key }} = {{ $value | toJson }}
     {{- end }}
   {{- end }}

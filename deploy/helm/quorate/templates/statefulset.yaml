@@ -1,4 +1,4 @@
-{{- $scheme := ternary "HTTP" "HTTPS" (eq (.Values.settings.http_tls | default "off") "off") -}}
+{{- $scheme := ternary "HTTP" "HTTPS" (eq ((include "quorate.settings" . | fromJson).http_tls | default "off") "off") -}}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,9 +6,17 @@ metadata:
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
   serviceName: {{ include "quorate.name" . }}-members
-  replicas: {{ len .Values.members }}
+  replicas: {{ if (.Values.restore).from }}0{{ else }}{{ len .Values.members }}{{ end }}
   # Bootstrap requires all initial members to run at the same time.
   podManagementPolicy: Parallel
+  updateStrategy:
+    {{- if eq (include "quorate.updateStrategy" .) "OnDelete" }}
+    type: OnDelete
+    rollingUpdate: null
+    {{- else }}
+    type: RollingUpdate
+    rollingUpdate: {partition: 0}
+    {{- end }}
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Retain, whenScaled: Retain}
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
@@ -22,14 +30,7 @@ spec:
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       terminationGracePeriodSeconds: 30
-      automountServiceAccountToken: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
+      {{- include "quorate.pod" . | nindent 6 }}
       topologySpreadConstraints:
         {{- range list "topology.kubernetes.io/zone" "kubernetes.io/hostname" }}
         - topologyKey: {{ . }}
@@ -38,16 +39,9 @@ spec:
           labelSelector:
             matchLabels: {{- include "quorate.selector" $ | nindent 14 }}
         {{- end }}
-      {{- with .Values.nodeSelector }}
-      nodeSelector: {{- toYaml . | nindent 8 }}
-      {{- end }}
-      {{- with .Values.tolerations }}
-      tolerations: {{- toYaml . | nindent 8 }}
-      {{- end }}
       containers:
         - name: quorate
-          image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
-          imagePullPolicy: {{ .Values.image.pullPolicy }}
+          {{- include "quorate.container" . | nindent 10 }}
           args: [serve, --config, /etc/quorate/$(POD_NAME).toml]
           env:
             - name: POD_NAME
@@ -80,10 +74,6 @@ spec:
           lifecycle:
             preStop:
               exec: {command: [sleep, "5"]}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
           {{- with .Values.resources }}
           resources: {{- toYaml . | nindent 12 }}
           {{- end }}
