@@ -192,7 +192,8 @@ impl ClientBuilder {
 
     /// Opens a plain gRPC channel to the first member that responds, for the sessionless services in
     /// [`crate::proto`]: `ZnodesClient::new(builder.channel().await?)`. The channel stays connected to that
-    /// member. Use [`ClientBuilder::failover`] to fail over to others.
+    /// member, and keeps the certificate that it started with. Use [`ClientBuilder::failover`] to fail over to
+    /// others and to pick up renewed certificates.
     ///
     /// # Errors
     /// [`Error::Connect`] if no member responds in time.
@@ -201,7 +202,7 @@ impl ClientBuilder {
     /// This method is cancel safe: dropping the future releases everything that it acquired.
     pub async fn channel(&self) -> Result<tonic::transport::Channel> {
         match self.failover()?.shuffled().connection(self.options.connect_timeout).await {
-            Ok(connection) => Ok(connection.channel()),
+            Ok(connection) => Ok(connection.into_reconnecting_channel()),
             Err(error) => {
                 Err(Error::Connect(format!("no member at {:?} responded: {error}", self.endpoints)))
             }

@@ -33,6 +33,15 @@ impl Tls {
         Tls { chosen: Some(TlsSource::Files(files)) }
     }
 
+    /// Returns whether certificates are read from files, which may be renewed.
+    pub(crate) fn has_files(&self) -> bool {
+        #[cfg(feature = "tls")]
+        if let Some(TlsSource::Files(_)) = self.chosen {
+            return true;
+        }
+        false
+    }
+
     /// Returns the scheme of endpoints that are given without one.
     pub(crate) fn scheme(&self) -> &'static str {
         #[cfg(feature = "tls")]

@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
@@ -68,9 +68,17 @@ impl Target {
         let traffic = Arc::new(Traffic::default());
         let mut phase = traffic.phase.subscribe();
         let (target, shared) = (self.clone(), traffic.clone());
+        // A channel reconnects by itself, with the certificate that it was created with. The member rejects that
+        // one once it has expired, so fail instead: the next connection reads the renewed files.
+        let may_redial = Arc::new(AtomicBool::new(!self.tls.has_files()));
+        let (redials, mut has_dialed) = (may_redial.clone(), false);
         let connector = tower::service_fn(move |_| {
             let (target, traffic) = (target.clone(), shared.clone());
+            let is_allowed = !std::mem::replace(&mut has_dialed, true) || redials.load(Ordering::Relaxed);
             async move {
+                if !is_allowed {
+                    return Err(io::Error::new(io::ErrorKind::NotConnected, "the connection has closed"));
+                }
                 let socket = Socket::new(target.dial().await?, traffic, target.keep_alive_timeout);
                 io::Result::Ok(TokioIo::new(socket))
             }
@@ -79,7 +87,7 @@ impl Target {
         let channel = channel.map_err(|error| failed(&tls::describe(&error), tls::explain(&error)))?;
         let phase = phase.wait_for(|phase| *phase != Phase::Opening).await.map(|phase| *phase);
         match phase {
-            Ok(Phase::Open | Phase::Closed) => Ok(Connection { index, channel, traffic }),
+            Ok(Phase::Open | Phase::Closed) => Ok(Connection { index, channel, traffic, may_redial }),
             _ => Err(failed("the endpoint accepts connections but does not respond", None)),
         }
     }
@@ -126,12 +134,20 @@ pub struct Connection {
     pub(super) index: usize,
     channel: Channel,
     pub(super) traffic: Arc<Traffic>,
+    /// Whether the channel may open another socket after its first has closed.
+    may_redial: Arc<AtomicBool>,
 }
 
 impl Connection {
     /// Returns the channel, for the clients of [`crate::proto`].
     pub fn channel(&self) -> Channel {
         self.channel.clone()
+    }
+
+    /// Returns a channel that reconnects by itself, for a caller that does not fail over.
+    pub(crate) fn into_reconnecting_channel(self) -> Channel {
+        self.may_redial.store(true, Ordering::Relaxed);
+        self.channel
     }
 
     /// Confirms that the member has applied everything that was committed before this call, and returns the

@@ -119,7 +119,8 @@ async fn revoking_a_certificate_or_removing_its_ca_ends_open_connections() {
         (fixture.own.client("a"), fixture.other.client("b"), fixture.own.client("c"));
     let open = |pair| fixture.session(&fixture.config(pair));
     let mut sessions = [&revoked, &orphaned, &kept].map(|pair| open(pair).expect("a session"));
-    let request = v1::WatchRequest { path: "/".into(), ..Default::default() };
+    let request =
+        v1::WatchRequest { path: "/".into(), kind: v1::WatchKind::Persistent.into(), ..Default::default() };
     let watching = ZnodesClient::new(fixture.channel(&revoked)).watch(request).await;
     let mut watch = watching.expect("a watch").into_inner();
 

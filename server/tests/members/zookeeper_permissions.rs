@@ -70,6 +70,7 @@ fn operations() -> Vec<(i32, Vec<u8>, WithoutRole)> {
         (22, multi(4, &read("/closed", false)), Denied),
         (100, record(&[&[0; 4], &text("digest"), &text("stranger:secret")]), Allowed),
         (101, record(&[&[0; 8], &[0, 0, 0, 1], &text("/closed"), &[0; 8]]), Allowed),
+        (102, text(""), Allowed),
         (103, text("/closed"), Allowed),
         (104, text("/closed"), Denied),
         (105, record(&[&[0; 8], &[0, 0, 0, 1], &text("/closed"), &[0; 16]]), Allowed),

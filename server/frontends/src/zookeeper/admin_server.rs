@@ -107,7 +107,7 @@ async fn server(frontend: &ZooKeeperFrontend) -> Option<Value> {
 
 fn connections(frontend: &ZooKeeperFrontend, is_encrypted: bool) -> Value {
     // This port authenticates no caller, so it does not reveal the clients of a cluster that requires roles.
-    let shows_addresses = !frontend.coordinator.limits().requires_roles;
+    let shows_addresses = !frontend.coordinator.requires_roles();
     let clients =
         frontend.connections.all().into_iter().filter(|client| client.traffic.is_encrypted == is_encrypted);
     clients

@@ -11,6 +11,7 @@ use quorate_core::reply::ReadResult;
 use quorate_core::request::ReadRequest;
 use quorate_core::roles::Role;
 use quorate_core::state::Caller;
+use quorate_core::text::escape;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 use tokio::time::{Duration, timeout};
 
@@ -230,7 +231,7 @@ fn dump(frontend: &ZooKeeperFrontend) -> String {
     for (session, paths) in ephemerals {
         let _ = writeln!(text, "{:#x}:", session.0);
         for path in paths {
-            let _ = writeln!(text, "\t{path}");
+            let _ = writeln!(text, "\t{}", escape(&path));
         }
     }
     text
@@ -252,7 +253,7 @@ fn watches(frontend: &ZooKeeperFrontend, by_session: bool) -> String {
     let mut groups: std::collections::BTreeMap<String, Vec<String>> = Default::default();
     for (session, paths) in frontend.coordinator.watches_by_session() {
         for path in paths {
-            let (head, line) = (format!("{:#x}", session.0), path.to_string());
+            let (head, line) = (format!("{:#x}", session.0), escape(&path).into_owned());
             let (head, line) = if by_session { (head, line) } else { (line, head) };
             groups.entry(head).or_default().push(line);
         }
