@@ -119,7 +119,7 @@ impl State {
         })
     }
 
-    fn acl_grants(&self, slot: Slot, requested: Permissions, identities: &[Identity]) -> bool {
+    pub(super) fn acl_grants(&self, slot: Slot, requested: Permissions, identities: &[Identity]) -> bool {
         acl::permits(self.acls.list(self.tree.node(slot).acl), requested, identities)
     }
 

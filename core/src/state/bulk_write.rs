@@ -23,8 +23,8 @@ enum Existing {
 }
 
 impl State {
-    /// Checks that the cluster supports bulk writes, and that the caller is an admin if the cluster has any.
-    /// Whether a cluster without admins accepts administrative requests is the frontend's decision.
+    /// Checks that the cluster supports bulk writes, and that the caller is an admin if the cluster has any
+    /// or restricts any path. Whether another cluster accepts administrative requests is the frontend's decision.
     ///
     /// # Errors
     /// `Unimplemented` below cluster version 3; `NoAuth` if the caller lacks the role.
@@ -35,7 +35,7 @@ impl State {
         }
         let admins = self.tree.lookup(&Role::Admin.path()).and_then(|slot| self.tree.data_ref(slot));
         let has_admins = admins.is_some_and(|data| roles::lines(data).next().is_some());
-        if has_admins && !self.has_role(identities, Role::Admin) {
+        if (has_admins || !self.access.is_open()) && !self.has_role(identities, Role::Admin) {
             return Err(Error::new(ErrorKind::NoAuth, "a bulk write needs the role admin"));
         }
         Ok(())

@@ -3,13 +3,12 @@
 
 use super::State;
 use super::node_ops::at;
-use crate::acl::{self, Identity, Permissions};
+use crate::acl::{Identity, Permissions};
 use crate::command::{MultiOperation, Operation};
 use crate::error::{Error, ErrorKind};
 use crate::path;
 use crate::roles::{self, Role};
 use crate::tenants::deepest;
-use crate::tree::node::Slot;
 use crate::watches::ancestors;
 
 impl State {
@@ -52,8 +51,10 @@ impl State {
             return Ok(());
         }
         let nearest = std::iter::once(path).chain(ancestors(path)).find_map(|path| self.tree.lookup(path));
-        let is_readable = nearest.is_some_and(|slot| self.acl_permits(slot, Permissions::READ, identities));
-        if is_readable && self.roles_permit_read(path, identities) {
+        let is_readable = nearest.is_some_and(|slot| self.acl_grants(slot, Permissions::READ, identities));
+        let is_traversable =
+            || self.tree.lookup(path).is_some_and(|slot| self.may_traverse(slot, identities));
+        if is_readable && (self.roles_permit_read(path, identities) || is_traversable()) {
             Ok(())
         } else {
             Err(at(ErrorKind::NoAuth, path))
@@ -80,19 +81,20 @@ impl State {
         let Some(slot) = self.tree.lookup(subject) else {
             let nearest = ancestors(subject).find_map(|ancestor| self.tree.lookup(ancestor));
             let may_create =
-                nearest.is_some_and(|slot| self.acl_permits(slot, Permissions::CREATE, identities));
+                nearest.is_some_and(|slot| self.acl_grants(slot, Permissions::CREATE, identities));
             return if may_create && roles_permit { Ok(()) } else { Err(at(ErrorKind::NoNode, path)) };
         };
-        match (self.permits(slot, permission, identities), roles_permit) {
+        let is_permitted =
+            self.permits(slot, permission, identities) || self.is_exempt(slot, permission, identities, path);
+        match (
+            is_permitted,
+            roles_permit || (permission == Permissions::ADMIN && self.may_repair_acls(identities)),
+        ) {
             (true, true) => Ok(()),
             (true, false) if permission == Permissions::CREATE && self.tree.lookup(path).is_some() => {
                 Err(at(ErrorKind::NodeExists, path))
             }
             _ => Err(at(ErrorKind::NoAuth, path)),
         }
-    }
-
-    fn acl_permits(&self, slot: Slot, permission: Permissions, identities: &[Identity]) -> bool {
-        acl::permits(self.acls.list(self.tree.node(slot).acl), permission, identities)
     }
 }

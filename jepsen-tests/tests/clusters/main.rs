@@ -28,6 +28,7 @@ mod lost_disk;
 mod many_services;
 mod observers;
 mod operator_mistakes;
+mod quotas;
 mod registry;
 mod registry_bad_input;
 mod relay;

@@ -7,6 +7,7 @@ use quorate::{AclEntry, Client, CreateMode, ErrorKind};
 use quorate_proto::v1;
 
 use crate::import::{bulk_client, foreign_acl, printed, quorate};
+use crate::quotas::administer;
 
 /// Runs `quorate`, which must succeed, and returns what it has printed.
 fn succeed(cluster: &Cluster, arguments: &[&str]) -> Result<String, Failure> {
@@ -85,20 +86,18 @@ fn an_unprivileged_restore_checks_permissions_first_and_says_what_it_loses() -> 
         }
         client.set_acl("/acl/closed", foreign_acl()).await?;
         succeed(&cluster, &["backup", "run", "--once", "--to", &location])?;
-        let socket = format!("unix:{}", cluster.member(1).data_dir.join("admin.sock").display());
-        for command in [
-            "delete -r /acl",
-            "delete -r /open",
-            "set /role/a changed",
-            "set /role/b changed",
-            "role grant admin digest:root:secret",
-            "role grant viewer world:anyone",
-            "role allow viewer r /role/b",
-        ] {
-            let mut admin = std::process::Command::new(jepsen_tests::cluster::Binaries::find()?.quorate);
-            let output = admin.args(["--endpoints", &socket]).args(command.split(' ')).output()?;
-            assert!(output.status.success(), "{command}: {}", printed(&output));
-        }
+        administer(
+            &cluster,
+            &[
+                "delete -r /acl",
+                "delete -r /open",
+                "set /role/a changed",
+                "set /role/b changed",
+                "role grant admin digest:root:secret",
+                "role grant viewer world:anyone",
+                "role allow viewer r /role/b",
+            ],
+        )?;
         let restore =
             |path| quorate(&cluster, &["backup", "restore", "--from", &location, "--subtree", path]);
 

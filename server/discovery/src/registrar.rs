@@ -9,7 +9,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use quorate_core::acl::{AclEntry, Identity};
+use quorate_core::acl::{AclEntry, Identity, Permissions};
 use quorate_core::command::{Create, Operation, RequestId};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
@@ -181,7 +181,14 @@ impl Discovery {
     ) -> Result<Registered, Error> {
         registration::validate(&instance)?;
         self.coordinator.limits().check_targets.check(&instance)?;
-        self.shared.limiter.admit(service, &instance.id)?;
+        // A caller without permission is rejected later, and must not use up the instance's registrations.
+        let path = service.instance_path(&instance.id);
+        let authorized = self
+            .coordinator
+            .with_state(|state| state.authorize_path(&path, Permissions::CREATE, &identities));
+        if authorized.is_ok() {
+            self.shared.limiter.admit(service, &instance.id)?;
+        }
         self.wait_directory(Consistency::Linearizable).await?;
         if instance.has_checks() || instance.has_extensions() {
             self.wait_first_upgrade().await;
