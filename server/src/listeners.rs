@@ -66,7 +66,7 @@ impl Listeners {
         if let Some(settings) = &config.dns {
             let failed =
                 |source| ServerError::Listen { key: "dns_listen", address: settings.listen.clone(), source };
-            listeners.dns = Some(dns::listen(&settings.listen).await.map_err(failed)?);
+            listeners.dns = Some(dns::listen(&settings.listen, listeners.limits.dns).await.map_err(failed)?);
         }
         if let Some(console) = &config.console {
             // The console exposes the same data as the client port, so it uses that port's TLS mode.

@@ -33,6 +33,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub struct Sockets {
     udp: Arc<UdpSocket>,
     tcp: Arc<TcpListener>,
+    connections_max: usize,
 }
 
 /// How a query reached this member.
@@ -48,14 +49,14 @@ struct Origin {
 /// Returns the response to a message, or `None` if the message is not a query.
 type Handler = Arc<dyn Fn(&[u8], Origin) -> Option<Vec<u8>> + Send + Sync>;
 
-/// Binds UDP and TCP on `address`.
+/// Binds UDP and TCP on `address`. At most `connections_max` TCP connections are kept open.
 ///
 /// # Errors
 /// The I/O error if either socket cannot be bound.
-pub async fn listen(address: &str) -> io::Result<Sockets> {
+pub async fn listen(address: &str, connections_max: usize) -> io::Result<Sockets> {
     let tcp = TcpListener::bind(address).await?;
     let udp = udp::bind(tcp.local_addr()?).await?;
-    Ok(Sockets { udp: Arc::new(udp), tcp: Arc::new(tcp) })
+    Ok(Sockets { udp: Arc::new(udp), tcp: Arc::new(tcp), connections_max })
 }
 
 /// Serves DNS queries until the future is dropped.
@@ -71,5 +72,8 @@ pub async fn serve_during_startup(sockets: Sockets) {
 }
 
 async fn run(sockets: Sockets, handler: Handler) {
-    tokio::join!(udp::serve(&sockets.udp, &handler), tcp::serve(&sockets.tcp, &handler));
+    tokio::join!(
+        udp::serve(&sockets.udp, &handler),
+        tcp::serve(&sockets.tcp, sockets.connections_max, &handler)
+    );
 }

@@ -13,14 +13,12 @@ use super::message::Transport;
 use super::{Handler, Origin, RETRY_DELAY};
 use quorate_runtime::tasks::TaskGuard;
 
-/// Maximum number of concurrent connections. Beyond it, a new connection closes the oldest one of the client
-/// that has the most, so that one client's idle connections cannot lock out the others.
-const CONNECTIONS_MAX: usize = 256;
 /// A connection is closed after this long without a query, or if sending a response takes this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts and serves connections until the future is dropped.
-pub(super) async fn serve(listener: &TcpListener, handler: &Handler) {
+/// Accepts and serves connections until the future is dropped. Beyond `connections_max`, a new connection
+/// closes the oldest one of the client that has the most, so that one client cannot lock out the others.
+pub(super) async fn serve(listener: &TcpListener, connections_max: usize, handler: &Handler) {
     // Each connection's client and task, oldest first.
     let mut connections: Vec<(IpAddr, TaskGuard)> = Vec::new();
     loop {
@@ -33,7 +31,7 @@ pub(super) async fn serve(listener: &TcpListener, handler: &Handler) {
             }
         };
         connections.retain(|(_, task)| !task.is_finished());
-        if connections.len() >= CONNECTIONS_MAX {
+        if connections.len() >= connections_max {
             close_one(&mut connections);
         }
         let handler = handler.clone();
