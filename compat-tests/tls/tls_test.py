@@ -176,6 +176,21 @@ def test_envoy_discovers_services_with_a_certificate():
                 time.sleep(0.1)
 
 
+def test_envoy_rejects_a_member_whose_certificate_has_another_name():
+    if not ENVOY:
+        print("       skipped: ENVOY is not set")
+        return
+    quorate = [QUORATE, "--tls-ca", CERTIFICATES / "ca.pem", "--tls-server-name", "elsewhere.example"]
+    quorate += ["--tls-cert", CERTIFICATES / "web.pem", "--tls-key", CERTIFICATES / "web-key.pem"]
+    quorate += ["xds", "bootstrap", "--envoy", "--server", GRPC.replace("localhost", "127.0.0.1")]
+    config = subprocess.run([*quorate, "--listen", f"127.0.0.1:{free_port()}"], capture_output=True, check=True, text=True)
+    command = ["timeout", "30", ENVOY, "--config-yaml", config.stdout, "--concurrency", "1", "--disable-hot-restart", "-l", "debug"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True, errors="replace") as envoy:
+        is_rejected = any("verify cert failed" in line and "SAN" in line for line in envoy.stderr)
+        envoy.terminate()
+    assert is_rejected, "Envoy did not reject the certificate's names"
+
+
 def test_grpcurl_lists_and_calls():
     if not GRPCURL:
         print("       skipped: grpcurl is not available")

@@ -186,7 +186,8 @@ class Clients:
                 self.envoys[name] = self.running.enter_context(envoy(endpoints, name, "--namespaces", "default,shop", variant=variant))
 
     def of(self, service):
-        callers = {"grpcio": Caller(grpc.insecure_channel(f"xds:///{service}"))}
+        # The channel stays open, because grpcio ends its xDS stream with its last channel.
+        callers = {"grpcio": Caller(self.running.enter_context(grpc.insecure_channel(f"xds:///{service}")))}
         if self.node:
             callers["node"] = NodeCaller(self.node, service)
         callers.update({name: through(proxy.port, service) for name, proxy in self.envoys.items()})

@@ -6,6 +6,7 @@ import random
 import subprocess
 import sys
 import time
+import urllib.request
 
 import grpc
 from callers import CALL_TIMEOUT, ENVOY, NODE, OTHER_METHOD, ZONE, Clients, Instances, Load, quorate
@@ -214,6 +215,10 @@ def test_no_client_sent_a_nack():
     for client in clients:
         assert not client["refusals"], client
         assert client["accepted_ms"], client
+    # A later ACK clears a NACK from that list, but not from the counter.
+    for member in range(3):
+        with urllib.request.urlopen(f"http://127.0.0.1:{PORT + 10 * member + 80}/metrics", timeout=CALL_TIMEOUT) as metrics:
+            assert "quorate_xds_refusals_total 0" in metrics.read().decode().splitlines()
 
 
 def main():
@@ -227,7 +232,7 @@ def main():
             try:
                 test(*arguments)
                 print(f"passed: {name} ({time.monotonic() - began:.1f} s)", flush=True)
-            except (AssertionError, grpc.RpcError, subprocess.CalledProcessError) as error:
+            except (AssertionError, OSError, grpc.RpcError, subprocess.CalledProcessError) as error:
                 failed.append(name)
                 print(f"FAILED: {name}: {error}", flush=True)
         if failed:
@@ -235,7 +240,11 @@ def main():
             for proxy in clients.envoys.values():
                 print(proxy.tail())
     finally:
-        clients.stop()
+        try:
+            clients.stop()
+        except AssertionError as error:
+            failed.append("clients")
+            print(f"FAILED: {error}")
     sys.stdout.flush()
     os._exit(1 if failed else 0)  # do not wait for gRPC's background threads
 

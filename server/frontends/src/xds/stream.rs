@@ -27,6 +27,13 @@ use quorate_discovery::directory::RegistryChange;
 /// that request reveals which clusters the client has, and so must not lose.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The user agent of gRPC for Node.js. Its ring hash balancer (1.14) throws an uncaught exception if it gets two
+/// updates in one turn of the event loop and the second removes an endpoint. So this client gets one response at
+/// a time, and one endpoint assignment per response.
+const PACED_USER_AGENT: &str = "gRPC Node";
+/// How long the next response to a [paced client](PACED_USER_AGENT) waits for the ACK of the previous one.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The services that may have changed since the last response of one resource type.
 #[derive(Debug, Default)]
 struct Dirty {
@@ -54,6 +61,9 @@ pub struct XdsStream<V: Variant> {
     /// The messages that are built but not sent yet.
     unsent: VecDeque<XdsResponse>,
     nonces: u64,
+    is_paced: bool,
+    /// For a paced client, the nonce of the response that it has not acknowledged yet, and the deadline.
+    in_flight: Option<(u64, Instant)>,
 }
 
 impl<V: Variant> XdsStream<V> {
@@ -77,6 +87,8 @@ impl<V: Variant> XdsStream<V> {
             resume_deadline: None,
             unsent: VecDeque::new(),
             nonces: 0,
+            is_paced: false,
+            in_flight: None,
         }
     }
 
@@ -86,13 +98,18 @@ impl<V: Variant> XdsStream<V> {
     /// The status with which to end the stream: a transport error, or too many subscriptions.
     pub async fn next(&mut self) -> Result<Option<V::Response>, Status> {
         loop {
-            if self.unsent.is_empty() {
-                self.build_responses();
+            self.in_flight.take_if(|(_, deadline)| *deadline <= Instant::now());
+            if self.in_flight.is_none() {
+                if self.unsent.is_empty() {
+                    self.build_responses();
+                }
+                if let Some(response) = self.unsent.pop_front() {
+                    self.in_flight = self.is_paced.then(|| (response.nonce, Instant::now() + ACK_TIMEOUT));
+                    return Ok(Some(V::write(response)));
+                }
             }
-            if let Some(response) = self.unsent.pop_front() {
-                return Ok(Some(V::write(response)));
-            }
-            let deadline = self.resume_deadline.or_else(|| self.order.next_deadline());
+            let deadline = self.in_flight.map(|(_, deadline)| deadline).or(self.resume_deadline);
+            let deadline = deadline.or_else(|| self.order.next_deadline());
             tokio::select! {
                 biased;
                 request = self.requests.message() => match request? {
@@ -126,11 +143,14 @@ impl<V: Variant> XdsStream<V> {
     fn handle_request(&mut self, request: XdsRequest) -> Result<(), Status> {
         if let Some(node) = request.node.as_ref().filter(|_| !self.has_node) {
             self.has_node = true;
+            self.is_paced = node.user_agent_name.starts_with(PACED_USER_AGENT);
             self.cache.set_node(node);
             self.client.name(&node.id, &format!("{} {}", node.user_agent_name, node.user_agent_version));
         }
+        self.in_flight.take_if(|(nonce, _)| request.nonce == nonce.to_string());
         let Some(kind) = Kind::of(&request.url) else {
-            if request.nonce.is_empty() {
+            // These responses are not queued behind others, so that the queue stays bounded.
+            if request.nonce.is_empty() && self.unsent.is_empty() {
                 self.nonces += 1;
                 self.unsent.push_back(XdsResponse {
                     url: request.url,
@@ -299,6 +319,7 @@ impl<V: Variant> XdsStream<V> {
     fn respond(&mut self, kind: Kind, names: BTreeSet<String>, mut removed: Vec<String>) {
         let is_due = self.due.remove(&kind);
         let is_whole = !V::IS_DELTA && kind.requires_full_state();
+        let is_one_by_one = self.is_paced && kind == Kind::Assignment;
         let subscriptions = &mut self.subscriptions[kind as usize];
         removed.retain(|name| !names.contains(name) && subscriptions.sent.remove(name).is_some());
         let mut resources: Vec<Named> = Vec::new();
@@ -312,7 +333,7 @@ impl<V: Variant> XdsStream<V> {
                 if kind == Kind::Cluster {
                     self.resend_endpoints(&name);
                 }
-            } else if V::IS_DELTA || !is_due {
+            } else if V::IS_DELTA || !is_due || is_one_by_one {
                 continue;
             }
             resources.push((name, resource));
@@ -325,6 +346,8 @@ impl<V: Variant> XdsStream<V> {
             let all: Vec<String> = self.subscriptions[kind as usize].sent.keys().cloned().collect();
             let with_resource = |name: String| self.resource(kind, &name).map(|resource| (name, resource));
             vec![all.into_iter().filter_map(with_resource).collect()]
+        } else if is_one_by_one && !resources.is_empty() {
+            resources.into_iter().map(|resource| vec![resource]).collect()
         } else {
             split_into_messages(resources)
         };
