@@ -38,6 +38,7 @@ put 644 "$work/completions" usr/share/bash-completion/completions/quorate
 # bootstrap a cluster of its own.
 sed --in-place -e 's/^member_id = .*/# member_id = 1/' -e 's#^data_dir = .*#data_dir = "/var/lib/quorate"#' \
   -e '/^# initial_cluster = /a initial_cluster = "CHANGE ME"' \
+  -e 's/^#* *default_access = .*/default_access = "deny"/' \
   -e 's/^#* *admin_access = .*/admin_access = "roles"/' "$work/quorate.toml"
 put 644 "$work/quorate.toml" etc/quorate/quorate.toml
 printf 'quorate (%s) stable; urgency=medium\n\n  * See CHANGELOG.md in the source tree.\n\n -- The Quorate project <maintainers@quorate.invalid>  %s\n' \

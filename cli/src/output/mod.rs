@@ -15,7 +15,7 @@ pub mod table;
 use std::io::{IsTerminal, Write};
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use quorate_core::text::escape_json;
+use quorate_core::text::{escape_bytes, escape_json};
 use serde::Serialize;
 
 use crate::arguments::Format;
@@ -49,8 +49,11 @@ impl Output {
         self.raw(line.as_bytes())
     }
 
-    /// Prints text, adding a final newline unless the text is empty or already has one.
+    /// Prints text, adding a final newline unless the text is empty or already has one. Control characters are
+    /// escaped, except for those of the layout and the colours.
     pub fn text(&self, text: &str) -> Outcome {
+        let kept: &[char] = if self.style.has_colours() { &['\n', '\t', '\x1b'] } else { &['\n', '\t'] };
+        let text = escape_bytes(text.as_bytes(), kept);
         if text.is_empty() || text.ends_with('\n') {
             return self.raw(text.as_bytes());
         }

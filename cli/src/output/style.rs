@@ -23,6 +23,10 @@ impl Style {
         Style { colours: std::io::stderr().is_terminal() && colours_allowed() }
     }
 
+    pub fn has_colours(&self) -> bool {
+        self.colours
+    }
+
     pub fn bold(&self, text: &str) -> String {
         self.paint("1", text)
     }

@@ -19,6 +19,11 @@ settings:
 # an upgrade uses RollingUpdate only if Helm sees that every pod is ready.
 updateStrategy: ""
 
+# Whether clients need a role for every path (deny), or only for paths that a role restricts (allow). This applies only to
+# `helm install`, so that upgrading the chart never locks out existing clients. Change it later with `quorate policy set`.
+# Tools that render the chart with `helm template` always count as an install: set allow there for an existing cluster.
+defaultAccess: deny
+
 # Name of a Secret that holds ca.pem, plus member-ID.pem and member-ID-key.pem for each member, as created by `quorate tls`.
 # The settings client_tls, peer_tls and http_tls select the ports that use TLS.
 tlsSecret: ""

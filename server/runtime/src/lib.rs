@@ -1,6 +1,7 @@
 //! Facilities that all server crates share: clock and randomness, threads and owned tasks, logs, metrics and traces.
 
 pub mod environment;
+mod log_escape;
 pub mod log_queue;
 pub mod log_throttle;
 pub mod logging;

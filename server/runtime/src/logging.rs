@@ -9,6 +9,7 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, Registry};
 
+use crate::log_escape::{EscapedFields, EscapedJson};
 use crate::log_queue::LogQueue;
 
 /// An additional tracing layer, such as the trace exporter.
@@ -40,9 +41,9 @@ pub fn install_with(extra: Option<ExtraLayer>, queue: Option<LogQueue>, as_json:
     let lines = tracing_subscriber::fmt::layer().with_writer(writer);
     let registry = tracing_subscriber::registry().with(extra);
     let installed = match as_json {
-        true => registry.with(lines.json().with_filter(filter)).try_init(),
+        true => registry.with(lines.json().map_writer(EscapedJson).with_filter(filter)).try_init(),
         false => {
-            let lines = lines.with_ansi(std::io::stderr().is_terminal());
+            let lines = lines.with_ansi(std::io::stderr().is_terminal()).fmt_fields(EscapedFields);
             registry.with(lines.with_filter(filter)).try_init()
         }
     };

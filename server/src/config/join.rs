@@ -31,7 +31,17 @@ impl Settings {
             ("tls_certificate", path(&self.tls_certificate)),
             ("tls_key", path(&self.tls_key)),
             ("tls_client_ca", path(&self.tls_client_ca)),
+            ("tls_peer_ca", path(&self.tls_peer_ca)),
+            ("tls_peer_certificate", path(&self.tls_peer_certificate)),
+            ("tls_peer_key", path(&self.tls_peer_key)),
             ("tls_peer_names", self.tls_peer_names.clone()),
+            ("tls_link_cas", path(&self.tls_link_cas)),
+            ("tls_crl", path(&self.tls_crl)),
+            ("tls_min_version", name(self.tls_min_version)),
+            ("tls_cipher_suites", self.tls_cipher_suites.clone()),
+            ("zookeeper_jaas_file", path(&self.zookeeper_jaas_file)),
+            ("zookeeper_required_auth", self.zookeeper_required_auth.clone()),
+            ("zookeeper_commands", self.zookeeper_commands.clone()),
         ];
         let line = |(key, value): (&str, Option<String>)| {
             let is_own = key.ends_with("_certificate") || key.ends_with("_key");

@@ -4,6 +4,7 @@
 //! All these tests share one binary, because each additional binary would link the server's generic code
 //! again.
 
+mod accounts;
 mod bootstrap;
 mod certificate_trust;
 mod console;
@@ -26,9 +27,12 @@ mod permission_table;
 mod permissions;
 mod ports;
 mod registry_watch;
+mod revocation;
 mod roles;
 mod secrets;
+mod shared_cluster;
 mod support;
+mod teams;
 mod xds;
 mod zookeeper_decoder;
 mod zookeeper_limits;

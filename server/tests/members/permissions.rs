@@ -71,16 +71,16 @@ async fn every_admin_call_requires_its_role() {
         let channel = member.channel_of(role).await;
         for row in rows(&v1::Lease::default()) {
             let Needs::Role(needed) = row.needs else { continue };
-            let is_denied = call(&channel, &row).await.is_err_and(|status| {
+            let lacks_role = call(&channel, &row).await.is_err_and(|status| {
                 status.code() == Code::PermissionDenied && status.message().contains("needs the role")
             });
-            assert_eq!(is_denied, !ROLES[..=rank].contains(&needed), "{role}: {}", row.call);
+            assert_eq!(lacks_role, !ROLES[..=rank].contains(&needed), "{role}: {}", row.call);
         }
     }
 }
 
 /// Guards against authorization flaws like CVE-2021-28235 and CVE-2026-33413. Even the `admin` role grants no
-/// access to paths.
+/// access to paths, except to their ACLs.
 #[tokio::test]
 async fn every_call_checks_permissions() {
     let (member, holder) = start_shop().await;
@@ -91,15 +91,8 @@ async fn every_call_checks_permissions() {
         let channel = member.channel_of(who).await;
         for row in rows(&guessed).iter().filter(|row| !matches!(row.needs, Needs::Role(_))) {
             let response = call(&channel, row).await;
-            let is_right = match (row.needs, &response) {
-                (Needs::Nothing | Needs::PathRoleToSee, Ok(response)) => !shows_secret(response),
-                (Needs::PathRole, Err(status)) => status.code() == Code::PermissionDenied,
-                (Needs::PathRoleToFind, Err(status)) => status.code() == Code::NotFound,
-                // Releasing an unknown lease succeeds without creating a transaction.
-                (Needs::Lease, Ok(response)) => response.is_empty(),
-                (Needs::Lease, Err(status)) => status.message().contains("wrong password"),
-                _ => false,
-            };
+            let is_repair = who == "admin" && row.call.ends_with("Acl");
+            let is_right = if is_repair { response.is_ok() } else { is_denied(row.needs, &response) };
             if !is_right {
                 passed.push(format!("{who}: {}: {response:?}", row.call));
             }
@@ -207,6 +200,19 @@ async fn start_shop() -> (Member, Channel) {
     (member, holder)
 }
 
+/// Returns whether `response` is what a caller without any rights must get.
+pub fn is_denied(needs: Needs, response: &Result<Bytes, Status>) -> bool {
+    match (needs, response) {
+        (Needs::Nothing | Needs::PathRoleToSee, Ok(response)) => !shows_secret(response),
+        (Needs::PathRole | Needs::Role(_), Err(status)) => status.code() == Code::PermissionDenied,
+        (Needs::PathRoleToFind, Err(status)) => status.code() == Code::NotFound,
+        // Releasing an unknown lease succeeds without creating a transaction.
+        (Needs::Lease, Ok(response)) => response.is_empty(),
+        (Needs::Lease, Err(status)) => status.message().contains("wrong password"),
+        _ => false,
+    }
+}
+
 async fn acquire(holder: &Channel) -> v1::Lease {
     let request = message!(AcquireRequest, path: "/closed/lock", ttl_ms: 40_000_u32);
     let acquired = LocksClient::new(holder.clone()).acquire(request).await;
@@ -214,7 +220,7 @@ async fn acquire(holder: &Channel) -> v1::Lease {
 }
 
 /// Makes a row's call and returns the first response, skipping any handshake message.
-async fn call(channel: &Channel, row: &Row) -> Result<Bytes, Status> {
+pub async fn call(channel: &Channel, row: &Row) -> Result<Bytes, Status> {
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
     // An xDS response stream ends when the request stream does, so keep the request stream open.
@@ -231,7 +237,7 @@ async fn call(channel: &Channel, row: &Row) -> Result<Bytes, Status> {
 }
 
 /// A codec that passes messages of any type through as encoded bytes.
-struct Encoded;
+pub struct Encoded;
 
 impl Codec for Encoded {
     type Encode = Bytes;

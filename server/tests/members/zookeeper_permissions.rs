@@ -23,7 +23,7 @@ const SECRET: &[u8] = b"a-secret-value";
 
 /// The expected outcome of an operation for a caller without a role.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum WithoutRole {
+pub enum WithoutRole {
     /// The operation fails with `NoAuth`.
     Denied,
     /// The operation is allowed, because it neither reveals nor changes other clients' data.
@@ -36,7 +36,7 @@ fn record(parts: &[&[u8]]) -> Vec<u8> {
     parts.concat()
 }
 
-fn text(text: &str) -> Vec<u8> {
+pub fn text(text: &str) -> Vec<u8> {
     let mut record = Vec::new();
     put_bytes(&mut record, Some(text.as_bytes()));
     record
@@ -45,7 +45,7 @@ fn text(text: &str) -> Vec<u8> {
 const ANY: &[u8] = &[0xff; 4];
 
 /// Returns the opcode, a request on `/closed` and the expected outcome of every operation.
-fn operations() -> Vec<(i32, Vec<u8>, WithoutRole)> {
+pub fn operations() -> Vec<(i32, Vec<u8>, WithoutRole)> {
     let acl = record(&[&[0, 0, 0, 1, 0, 0, 0, 31], &text("world"), &text("anyone")]);
     let header = |code: i32, is_end: u8| record(&[&code.to_be_bytes(), &[is_end], ANY]);
     let multi = |code, body: &[u8]| record(&[&header(code, 0), body, &header(-1, 1)]);
@@ -85,13 +85,13 @@ fn authenticate(wire: &mut Wire, credential: &str) {
     assert_eq!(wire.receive().expect("a response").error, 0);
 }
 
-fn call(wire: &mut Wire, code: i32, body: &[u8]) -> Frame {
+pub fn call(wire: &mut Wire, code: i32, body: &[u8]) -> Frame {
     wire.send_request(1, code, body);
     wire.receive().expect("a response")
 }
 
 /// Returns whether the response, or one of its multi results, is `NoAuth`.
-fn is_no_auth(response: &Frame) -> bool {
+pub fn is_no_auth(response: &Frame) -> bool {
     response.error == NO_AUTH || has(&response.body, &NO_AUTH.to_be_bytes())
 }
 

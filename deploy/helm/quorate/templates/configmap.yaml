@@ -30,6 +30,9 @@ data:
   {{- $_ := set $settings "tls_peer_ca" "/etc/quorate-tls/ca.pem" }}
   {{- end }}
   {{- end }}
+  {{- if $.Release.IsInstall }}
+  {{- $_ := set $settings "default_access" ($.Values.defaultAccess | default "deny") }}
+  {{- end }}
   {{- range $key, $value := include "quorate.settings" $ | fromJson }}
   {{- $_ := set $settings $key $value }}
   {{- end }}

@@ -218,7 +218,8 @@ impl Discovery {
     /// Returns the services that roles allow the caller to read, sorted by name.
     pub fn readable_services(&self, identities: &[Identity]) -> Vec<Arc<Service>> {
         let mut services = self.services();
-        services.retain(|service| self.check_readable(service.name(), identities).is_ok());
+        self.coordinator.audit_read("list_services", layout::ROOT, identities, None);
+        services.retain(|service| self.check_roles(service.name(), identities).is_ok());
         services
     }
 
@@ -228,6 +229,11 @@ impl Discovery {
     /// # Errors
     /// `NoAuth` if roles deny access.
     pub fn check_readable(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
+        self.check_roles(name, identities)
+            .inspect_err(|_| self.coordinator.audit_registry_read(|| name.path(), identities))
+    }
+
+    fn check_roles(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
         self.coordinator
             .local()
             .with_state(|state| state.check_role_permissions(&name.path(), Permissions::READ, identities))
@@ -240,6 +246,7 @@ impl Discovery {
         entries: impl IntoIterator<Item = &'a Arc<Entry>>,
         identities: &[Identity],
     ) -> Vec<&'a Arc<Entry>> {
+        self.coordinator.audit_registry_read(|| name.path(), identities);
         let caller = Caller { identities, session: None };
         self.coordinator.local().with_state(|state| {
             let may_read = |entry: &&Arc<Entry>| {

@@ -157,9 +157,10 @@ pub struct PolicyQuery {
 
 /// Updates a service's policy from a [`PolicyJson`] body. Policy fields that it lacks keep their values.
 pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes) -> JsonResult<WriteJson> {
+    let name = ServiceName::new(&query.namespace, &query.service)?;
+    principal.discovery().check_readable(&name, &principal.identities)?;
     let changed: PolicyJson = serde_json::from_slice(&changed)
         .map_err(|error| bad_arguments(format!("invalid policy: {error}")))?;
-    let name = ServiceName::new(&query.namespace, &query.service)?;
     let balancing = Balancing::from_name(&changed.balancing);
     let balancing = balancing
         .ok_or_else(|| bad_arguments(format!("unknown balancing algorithm {:?}", changed.balancing)))?;

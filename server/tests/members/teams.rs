@@ -1,0 +1,193 @@
+//! Tests that two teams of a [shared cluster](crate::shared_cluster) are isolated: `pay` tries every RPC,
+//! ZooKeeper operation and HTTP route against `shop`, and changes and learns nothing.
+
+use quorate_proto::v1;
+
+use self::Outcome::{Denied, Filtered};
+use crate::permission_table::{Needs, Row, SECRET, rows};
+use crate::permissions::{call, is_denied};
+use crate::shared_cluster::{SharedCluster, in_subtree, read_all, setup_script};
+use crate::support::has;
+use crate::zookeeper_permissions::{self, WithoutRole, is_no_auth, operations};
+
+/// What `shop` stores. All its values, and the names that `pay` does not guess, contain [`SECRET`].
+const SHOP: &str =
+    "quorate create /retail/gone secret; quorate set /retail secret; quorate create /retail/secret
+    quorate create -p /retail/lock/lock-0000000000 secret
+    quorate config put shop.key secret; quorate config put shop.secret secret
+    quorate service register shop/web secret --address 10.0.0.1 --port 80 --zone secret --persistent
+    quorate service register shop/web known --address 10.0.0.2 --port 80 --persistent
+    quorate service register shop/secret a --address 10.0.0.3 --port 80 --persistent
+    quorate service export shop/web --to west";
+
+/// Commands with which a team could take over what the teams share, or reach the other team's data.
+const DENIED_COMMANDS: [&str; 16] = [
+    "acl set / auth::cdrwa",
+    "acl set /quorate auth::cdrwa",
+    "acl set /quorate/registry auth::cdrwa",
+    "acl set /quorate/config auth::cdrwa",
+    "create /elsewhere",
+    "create /quorate/config/shop.new",
+    "set /quorate x",
+    "get /apps",
+    "delete -r /quorate",
+    "config get shop.key",
+    "config put shop.key x",
+    "config export shop.key --to west",
+    "service register default/web a --address 10.0.0.4 --port 80 --persistent",
+    "quota set /apps/pay --nodes none",
+    "role allow pay r /retail",
+    "team create other x509:CN=pay",
+];
+
+/// What an HTTP route does for a caller from another team.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    /// It responds with 403.
+    Denied,
+    /// It succeeds, and shows nothing of the other team's.
+    Filtered,
+}
+
+/// The query of every console request. Each route ignores the parameters that it does not take.
+const QUERY: &str = "path=/retail&namespace=shop&service=web&instance=known&mode=draining&weight=2&key=a&text=e\
+                     &version=0&name=shop.key&revision=1&to=1&id=0x1";
+
+/// The console's routes, with a request body.
+const CONSOLE_ROUTES: [(&str, &str, Outcome); 36] = [
+    ("GET /api/me", "", Filtered),
+    ("POST /api/login", "shop:guessed", Filtered),
+    ("DELETE /api/login", "", Filtered),
+    ("GET /api/cluster", "", Denied),
+    ("GET /api/samples", "", Denied),
+    ("POST /api/leader", "", Denied),
+    ("GET /api/upgrade", "", Denied),
+    ("POST /api/upgrade", "", Denied),
+    ("GET /api/children", "", Denied),
+    ("GET /api/node", "", Denied),
+    ("POST /api/node", "x", Denied),
+    ("DELETE /api/node", "", Denied),
+    ("GET /api/value", "", Denied),
+    ("PUT /api/value", "x", Denied),
+    ("GET /api/watchers", "", Denied),
+    ("GET /api/history", "", Filtered),
+    ("GET /api/search", "", Denied),
+    ("GET /api/subtree", "", Denied),
+    ("POST /api/subtree", r#"{"nodes":[{"path":"/a","value":"x"}]}"#, Denied),
+    ("GET /api/services", "", Filtered),
+    ("GET /api/service", "", Filtered),
+    ("PUT /api/mode", "", Denied),
+    ("PUT /api/weight", "", Denied),
+    ("PUT /api/policy", "{}", Denied),
+    ("GET /api/ring", "", Denied),
+    ("GET /api/owner", "", Denied),
+    ("GET /api/moves", "", Denied),
+    ("GET /api/locks", "", Filtered),
+    ("GET /api/lock", "", Denied),
+    ("GET /api/sessions", "", Denied),
+    ("GET /api/session", "", Denied),
+    ("DELETE /api/session", "", Denied),
+    ("GET /api/settings", "", Filtered),
+    ("GET /api/setting", "", Denied),
+    ("PUT /api/setting", "x", Denied),
+    ("POST /api/rollback", "", Denied),
+];
+
+/// The routes of the HTTP port, which authenticates no caller.
+const HTTP_ROUTES: [&str; 7] = [
+    "/metrics",
+    "/healthz",
+    "/readyz",
+    "/commands/ruok",
+    "/commands",
+    "/commands/{name}",
+    "/v1/prometheus/targets",
+];
+
+#[test]
+fn every_http_route_has_a_row() {
+    let console =
+        include_str!("../../frontends/src/console/mod.rs").replace("logins::ROUTE", "\"/api/login\"");
+    let route = |line: &str| {
+        let (method, rest) = line.trim().strip_prefix("(\"")?.split_once("\", \"")?;
+        Some(format!("{method} {}", rest.split_once('"')?.0))
+    };
+    let routes: Vec<String> = console.lines().filter_map(route).collect();
+    assert_eq!(routes, CONSOLE_ROUTES.map(|(route, ..)| route), "give each route a row, in the same order");
+    let http = include_str!("../../frontends/src/http.rs").split(".route(\"").skip(1);
+    let routes: Vec<&str> = http.filter_map(|rest| rest.split('"').next()).collect();
+    assert_eq!(routes, HTTP_ROUTES, "give each route a row, in the same order");
+}
+
+#[test]
+fn the_setup_takes_at_most_15_commands() {
+    // The configuration file is part of one command, and the loop runs three.
+    let commands = setup_script().lines().filter(|line| !line.contains(" = ") && *line != "END");
+    assert!(commands.count() + 2 <= 15);
+}
+
+#[tokio::test]
+async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
+    let cluster = SharedCluster::start(&[]);
+    cluster.run_as("shop", SHOP).await;
+    let everything = "quorate --endpoints unix:data/admin.sock tree / --data";
+    let before = cluster.run_as("ann", everything).await;
+    let mut leaks = Vec::new();
+
+    let channel = cluster.channel("pay").await;
+    let guessed = v1::Lease {
+        session_id: 1,
+        password: vec![0; 16].into(),
+        path: "/retail/lock".into(),
+        ..Default::default()
+    };
+    for row in rows(&guessed) {
+        let row = Row { request: in_subtree(&row.request).into(), ..row };
+        let response = call(&channel, &row).await;
+        // Under a watch quota, a watch on an unreadable path is rejected instead of staying silent.
+        if !is_denied(row.needs, &response) && !is_denied(Needs::PathRole, &response) {
+            leaks.push(format!("{}: {response:?}", row.call));
+        }
+    }
+    for (code, request, expected) in operations() {
+        let response =
+            zookeeper_permissions::call(&mut cluster.zookeeper("pay"), code, &in_subtree(&request));
+        if expected == WithoutRole::Denied && !is_no_auth(&response) || has(&response.body, SECRET.as_bytes())
+        {
+            leaks.push(format!("opcode {code}: {response:?}"));
+        }
+    }
+    for (route, body, expected) in CONSOLE_ROUTES {
+        // Creating a node needs a path that does not exist.
+        let query = if route == "POST /api/node" { "path=/retail/new" } else { QUERY };
+        let response = read_all(cluster.console("pay", &format!("{route}?{query}"), "", body));
+        let status = if expected == Denied { "HTTP/1.1 403" } else { "HTTP/1.1 20" };
+        if !response.starts_with(status) || response.contains(SECRET) {
+            leaks.push(format!("{route}: {response}"));
+        }
+    }
+    for route in HTTP_ROUTES {
+        let response = cluster.page(&route.replace("{name}", "stat"));
+        if !response.starts_with("HTTP/1.1 200") || response.contains(SECRET) {
+            leaks.push(format!("{route}: {response}"));
+        }
+    }
+    for command in DENIED_COMMANDS {
+        let output = cluster.try_as("pay", &format!("quorate {command}")).await;
+        if output.status.code() != Some(6) {
+            leaks.push(format!("{command}: {output:?}"));
+        }
+    }
+    let listed =
+        cluster.run_as("pay", "quorate tree / --data; quorate config list; quorate service list").await;
+    assert!(listed.contains("pay") && !listed.contains("shop") && !listed.contains("retail"), "{listed}");
+    assert!(leaks.is_empty(), "{leaks:#?}");
+    assert_eq!(cluster.run_as("ann", everything).await, before);
+
+    // A team can lock itself out, and the admin can repair that over the network.
+    cluster.run_as("pay", "quorate acl set /apps/pay ip:10.9.9.9:r; ! quorate get /apps/pay").await;
+    let explained = cluster.run_as("ann", "quorate role check x509:CN=pay /apps/pay").await;
+    assert!(explained.contains("not granted by the ACL of /apps/pay"), "{explained}");
+    cluster.run_as("ann", "quorate acl set /apps/pay world:anyone:cdrwa").await;
+    cluster.run_as("pay", "quorate get /apps/pay").await;
+}
