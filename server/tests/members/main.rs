@@ -14,6 +14,7 @@ mod disk_reserve;
 mod divergent_state;
 mod file_limit;
 mod frames;
+mod grpc_limits;
 mod grpc_services;
 mod grpc_session;
 mod http_probes;

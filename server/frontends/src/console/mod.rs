@@ -116,6 +116,17 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: ConsoleFro
 
 async fn route(State(frontend): State<ConsoleFrontend>, request: Request) -> Response {
     let (head, body) = request.into_parts();
+    // Charge the body to its client before receiving it. A body of unknown length may have the maximum.
+    let length = axum::body::HttpBody::size_hint(&body).upper().and_then(|bytes| usize::try_from(bytes).ok());
+    let connection = head.extensions.get::<axum::extract::ConnectInfo<ConnectionInfo>>();
+    let client = connection.and_then(|connection| connection.caller.address).map(|address| address.ip());
+    let budget = frontend.components.get().map(|components| components.backend.coordinator.request_budget());
+    let mut charge = budget.map(|budget| budget.charge(client));
+    if let Some(charge) = &mut charge
+        && let Err(error) = charge.add(length.unwrap_or(usize::MAX).min(BODY_BYTES_MAX))
+    {
+        return request::ApiError::from(error).into_response();
+    }
     let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
         let message =
             format!("request body exceeds {} MiB: use the quorate CLI instead\n", BODY_BYTES_MAX >> 20);

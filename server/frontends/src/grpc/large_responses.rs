@@ -2,19 +2,22 @@
 //!
 //! The encoder keeps a buffer the size of the largest message for the lifetime of the stream. A client that
 //! lists many nodes once and then waits for events would pin that memory for days. So each large message is
-//! encoded here, into a buffer that is freed once it is sent. Compressed streams are left to tonic.
+//! encoded here, into a buffer that is freed once it is sent, and is compressed outside the worker threads.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
 
-use bytes::{BufMut, Bytes};
-use futures_util::{Stream, StreamExt, stream};
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt};
 use http_body::Frame;
 use prost::Message;
+use quorate_runtime::threads::long_work;
 use tonic::body::Body;
 use tonic::{Response, Status};
+
+use super::compression::Compression;
 
 /// Messages larger than this many bytes bypass tonic's codec.
 pub(super) const LARGE_MESSAGE_BYTES: usize = 16 << 10;
@@ -24,83 +27,115 @@ pub(super) const PREFIX_BYTES: usize = 1 + size_of::<u32>();
 /// A boxed stream of response messages.
 pub type Streamed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 
-/// A slot that passes one large message between a message stream and its HTTP body, bypassing tonic's codec.
-#[derive(Clone, Debug, Default)]
-pub(super) struct BypassSlot {
-    is_enabled: Arc<AtomicBool>,
-    /// The encoded large message that is next in the stream.
-    message: Arc<Mutex<Option<Bytes>>>,
+/// One message of a response stream.
+pub(super) enum Reply<M> {
+    Message(M),
+    /// An encoded message in several parts, which other streams may share.
+    Parts(Vec<Bytes>),
 }
+
+/// A large message that is ready to be sent.
+#[derive(Debug)]
+enum Large {
+    /// An uncompressed message with its prefix.
+    Framed(Bytes),
+    Parts(Vec<Bytes>),
+}
+
+/// A slot that passes one large message from a message stream to its HTTP body, bypassing tonic's codec.
+#[derive(Clone, Debug, Default)]
+struct BypassSlot(Arc<Mutex<Option<Large>>>);
 
 impl BypassSlot {
-    /// Encodes `message` into the slot if it is large and the bypass is enabled. Returns whether it did.
-    fn put(&self, message: &impl Message) -> bool {
-        if !self.is_enabled.load(Ordering::Relaxed) {
-            return false;
-        }
-        let length = message.encoded_len();
-        let Some(counted) = u32::try_from(length).ok().filter(|_| length > LARGE_MESSAGE_BYTES) else {
-            return false;
-        };
-        let mut encoded = Vec::with_capacity(PREFIX_BYTES + length);
-        encoded.put_u8(0);
-        encoded.put_u32(counted);
-        if message.encode(&mut encoded).is_err() {
-            return false;
-        }
-        self.keep(encoded.into());
-        true
-    }
-
-    pub(super) fn keep(&self, message: Bytes) {
-        *self.message() = Some(message);
-    }
-
-    fn is_empty(&self) -> bool {
-        self.message().is_none()
-    }
-
-    pub(super) fn take(&self) -> Option<Bytes> {
-        self.message().take()
-    }
-
-    fn message(&self) -> MutexGuard<'_, Option<Bytes>> {
-        self.message.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Option<Large>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Builds a response for a long-lived stream, whose large messages bypass tonic's encoder.
+/// Returns the prefix of a gRPC message.
+pub(super) fn prefix(is_compressed: bool, length: usize) -> [u8; PREFIX_BYTES] {
+    let [a, b, c, d] = u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes();
+    [is_compressed.into(), a, b, c, d]
+}
+
+/// Builds a response whose large messages bypass tonic's encoder.
 pub fn streaming<M: Message + 'static>(
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response<Streamed<M>> {
+    streaming_replies(messages.map(|message| message.map(Reply::Message)))
+}
+
+/// Like [`streaming`], for messages that may be encoded already. Each part is sent as an HTTP frame of its own.
+pub(super) fn streaming_replies<M: Message + 'static>(
+    replies: impl Stream<Item = Result<Reply<M>, Status>> + Send + 'static,
+) -> Response<Streamed<M>> {
     let slot = BypassSlot::default();
-    let (mut messages, large) = (Box::pin(messages), slot.clone());
-    let small = stream::poll_fn(move |context| match ready!(messages.poll_next_unpin(context)) {
-        // Returning `Pending` without a waker is safe here: `InterleavedBody` checks the slot right after
-        // this poll returns, and sends the large message.
-        Some(Ok(message)) if large.put(&message) => Poll::Pending,
-        other => Poll::Ready(other),
+    let (mut replies, bypass) = (Box::pin(replies), slot.clone());
+    let small = stream::poll_fn(move |context| {
+        let large = match ready!(replies.poll_next_unpin(context)?) {
+            None => return Poll::Ready(None),
+            Some(Reply::Parts(parts)) => Large::Parts(parts),
+            Some(Reply::Message(message)) => match framed_if_large(&message) {
+                Some(framed) => Large::Framed(framed),
+                None => return Poll::Ready(Some(Ok(message))),
+            },
+        };
+        *bypass.lock() = Some(large);
+        // Returning `Pending` without a waker is safe here: `InterleavedBody` checks the slot right after this
+        // poll returns, and sends the large message.
+        Poll::Pending
     });
     let mut response = Response::new(Box::pin(small) as Streamed<M>);
     response.extensions_mut().insert(slot);
     response
 }
 
-/// Enables the bypass for an uncompressed response built by [`streaming`]. Must be applied to every gRPC
-/// response.
+fn framed_if_large(message: &impl Message) -> Option<Bytes> {
+    let length = Some(message.encoded_len()).filter(|length| *length > LARGE_MESSAGE_BYTES)?;
+    let mut framed = Vec::with_capacity(PREFIX_BYTES + length);
+    framed.extend(prefix(false, length));
+    message.encode(&mut framed).ok()?;
+    Some(framed.into())
+}
+
+/// Sends the large messages of a response built by [`streaming`]. Must be applied to every gRPC response.
 pub fn enable_bypass(response: http::Response<Body>) -> http::Response<Body> {
-    let is_plain = !response.headers().contains_key("grpc-encoding");
-    let Some(slot) = response.extensions().get::<BypassSlot>().filter(|_| is_plain).cloned() else {
-        return response;
-    };
-    slot.is_enabled.store(true, Ordering::Relaxed);
-    response.map(|small| Body::new(InterleavedBody { small, slot }))
+    let Some(slot) = response.extensions().get::<BypassSlot>().cloned() else { return response };
+    let compression = Compression::of(response.headers());
+    response.map(|small| Body::new(InterleavedBody { small, slot, compression, large: None }))
+}
+
+impl Large {
+    /// Returns the HTTP frames that carry the message.
+    fn into_frames(self, compression: Option<Compression>) -> BoxStream<'static, Result<Bytes, Status>> {
+        let (compression, parts) = match (compression, self) {
+            (None, Large::Framed(framed)) => return stream::iter([Ok(framed)]).boxed(),
+            (None, Large::Parts(parts)) => {
+                let head = Bytes::copy_from_slice(&prefix(false, parts.iter().map(Bytes::len).sum()));
+                return stream::iter([head].into_iter().chain(parts).map(Ok)).boxed();
+            }
+            (Some(compression), Large::Framed(framed)) => (compression, vec![framed.slice(PREFIX_BYTES..)]),
+            (Some(compression), Large::Parts(parts)) => (compression, parts),
+        };
+        let compressed = long_work(move || {
+            let mut framed = vec![0; PREFIX_BYTES];
+            let failed = |error| Status::internal(format!("cannot compress the response: {error}"));
+            compression.compress(&parts, &mut framed).map_err(failed)?;
+            let head = prefix(true, framed.len() - PREFIX_BYTES);
+            framed[..PREFIX_BYTES].copy_from_slice(&head);
+            Ok(Bytes::from(framed))
+        });
+        stream::once(compressed).boxed()
+    }
 }
 
 /// A response body that interleaves the small messages from tonic's encoder with the large ones, in order.
 struct InterleavedBody {
     small: Body,
     slot: BypassSlot,
+    compression: Option<Compression>,
+    /// The remaining frames of the large message that is being sent.
+    large: Option<BoxStream<'static, Result<Bytes, Status>>>,
 }
 
 impl http_body::Body for InterleavedBody {
@@ -111,14 +146,22 @@ impl http_body::Body for InterleavedBody {
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        // A large message in the slot is next in the stream. To keep the order, poll tonic's encoder for
-        // small messages only while the slot is empty.
-        if self.slot.is_empty()
-            && let Poll::Ready(small) = Pin::new(&mut self.small).poll_frame(context)
-        {
-            return Poll::Ready(small);
+        loop {
+            if let Some(large) = &mut self.large
+                && let Some(frame) = ready!(large.poll_next_unpin(context))
+            {
+                return Poll::Ready(Some(frame.map(Frame::data)));
+            }
+            self.large = None;
+            // A large message in the slot is next in the stream. To keep the order, poll tonic's encoder for
+            // small messages only while the slot is empty.
+            let is_empty = self.slot.lock().is_none();
+            if is_empty && let Poll::Ready(small) = Pin::new(&mut self.small).poll_frame(context) {
+                return Poll::Ready(small);
+            }
+            let Some(large) = self.slot.lock().take() else { return Poll::Pending };
+            self.large = Some(large.into_frames(self.compression));
         }
-        self.slot.take().map_or(Poll::Pending, |large| Poll::Ready(Some(Ok(Frame::data(large)))))
     }
 
     fn is_end_stream(&self) -> bool {

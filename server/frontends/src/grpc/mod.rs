@@ -9,6 +9,7 @@
 //! - [`bulk`]: nodes together with their metadata, for restores and imports;
 //! - [`cluster`]: membership, digests, snapshots and sessions;
 //! - [`access`]: the access policy, users and tokens; `authorization`: ends streams whose access is revoked;
+//! - `decoding`: bounds the memory of requests; [`large_responses`], `compression`: send large messages;
 //! - `stale_streams`: ends streams while this member is stale;
 //! - [`request_metrics`]: counts all calls;
 //! - [`startup`]: rejects calls until the member has joined its cluster;
@@ -21,8 +22,9 @@ mod authorization;
 pub mod bulk;
 pub mod caller;
 pub mod cluster;
+mod compression;
+mod decoding;
 pub mod elections;
-mod large_requests;
 pub mod large_responses;
 pub mod leases;
 mod link_guard;
@@ -58,7 +60,7 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use tower::util::{MapRequestLayer, MapResponseLayer};
+use tower::util::MapResponseLayer;
 
 use self::caller::ServiceContext;
 use self::reject::reject_plaintext;
@@ -75,8 +77,8 @@ use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::grpc_server::PeerListener;
 use quorate_transport::security::socket::Socket;
 
-/// Maximum size of a client's message in bytes: the highest allowed `request_bytes` (64 MiB) plus room for
-/// encoding overhead.
+/// Maximum size of a session's frame in bytes: the highest allowed `request_bytes` (64 MiB) plus room for
+/// encoding overhead. `decoding` applies a lower limit to each request.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// Interval and timeout of HTTP/2 keepalive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
@@ -176,8 +178,8 @@ pub async fn serve(
         .layer(counting)
         .layer(link_guard::ConfineLinks)
         .layer(EndStaleStreams::new(coordinator.clone()))
+        .layer(decoding::LimitRequests::new(&coordinator))
         .layer(authorize)
-        .layer(MapRequestLayer::new(large_requests::enable_bypass))
         .layer(MapResponseLayer::new(large_responses::enable_bypass));
     // A client may keep retrying on the same connection forever, for example behind a load balancer. To make
     // it reconnect, a stale member sends GOAWAY. tonic sends GOAWAY only when a server shuts down, so this

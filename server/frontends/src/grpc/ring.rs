@@ -12,6 +12,7 @@ use quorate_core::ring::{Ring as ConsistentRing, hash_key};
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::ring::ring;
 use quorate_proto::v1;
+use quorate_runtime::threads::long_work;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
@@ -43,10 +44,12 @@ impl RingService {
         let discovery = &self.context.discovery;
         let fresh = if version == 0 { consistency } else { Consistency::AtLeast(Zxid(version)) };
         discovery.wait_directory(fresh).await?;
-        match version {
-            0 => Ok(discovery.service(name)),
-            version => discovery.service_at(name, Zxid(version)),
-        }
+        let service = match version {
+            0 => discovery.service(name),
+            version => discovery.service_at(name, Zxid(version))?,
+        };
+        build_rings(&service).await;
+        Ok(service)
     }
 
     /// Returns the service at `version`. Fails unless the caller may read all of its instances, because a
@@ -86,6 +89,17 @@ impl RingService {
                 return Err(Error::new(ErrorKind::NoAuth, name.path()));
             }
         }
+    }
+}
+
+/// Builds a service's hash rings outside the worker threads, unless they exist. The largest take seconds.
+pub(crate) async fn build_rings(service: &Service) {
+    if !service.has_built_rings() && !service.entries().is_empty() {
+        long_work(|| {
+            service.ring();
+            service.handing_over(0);
+        })
+        .await;
     }
 }
 
@@ -140,6 +154,7 @@ impl v1::ring_server::Ring for RingService {
                         following.changed().await.ok()?;
                     }
                     let service = following.borrow_and_update().clone();
+                    build_rings(&service).await;
                     // Health and load reports often change the service's version without changing its ring.
                     // Skip such updates.
                     if last.as_ref().is_some_and(|last| last.is_ring_of(&service)) {

@@ -6,8 +6,11 @@
 
 use std::pin::Pin;
 
+use bytes::Bytes;
 use futures_util::Stream;
 use prometheus::Histogram;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
 use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
@@ -20,18 +23,24 @@ use quorate_proto::v1;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::caller::{ServiceContext, to_status};
-use super::large_requests::Requests;
-use super::large_responses::streaming;
+use super::decoding::{SessionFrame, SessionFrames, Undecoded};
+use super::large_responses::{Reply, streaming_replies};
 use crate::administration::Administration;
 use crate::requests::ResponseCounters;
 use quorate_coordination::auth::merge_identities;
 use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
 use quorate_coordination::inbox::{InboxSender, Incoming};
-use quorate_coordination::outbox::{Outbox, OutboxReader, Outgoing};
+use quorate_coordination::outbox::{Encoding, Outbox, OutboxReader, Outgoing, SharedRead};
 use quorate_runtime::tasks::TaskGuard;
 
 /// Maximum number of messages in one frame.
 const FRAME_MESSAGES: usize = 256;
+/// The field number of `ServerFrame.messages`.
+const MESSAGES_FIELD: u32 = 3;
+/// The field number of `ServerMessage.reply`.
+const REPLY_FIELD: u32 = 1;
+/// The field number of `Reply.read`.
+const READ_FIELD: u32 = 5;
 
 /// The `Session` service.
 #[derive(Debug)]
@@ -57,13 +66,13 @@ impl v1::session_server::Session for SessionService {
 
     async fn open(&self, request: Request<Streaming<v1::ClientFrame>>) -> Result<Response<Frames>, Status> {
         let known = self.context.identities_of(&request);
-        let mut incoming = Requests::of(request);
-        let Some(first) = incoming.message().await? else {
+        let mut incoming = SessionFrames::of(&request)?;
+        let Some(mut first) = incoming.next().await? else {
             return Err(Status::invalid_argument(
                 "connect: this field is required in the first frame of a session stream",
             ));
         };
-        let Some(connect_request) = first.connect else {
+        let Some(connect_request) = first.head.connect.take() else {
             return Err(Status::invalid_argument(
                 "connect: this field is required in the first frame of a session stream",
             ));
@@ -81,7 +90,7 @@ impl v1::session_server::Session for SessionService {
                 resume,
                 timeout_ms: connect_request.timeout_ms,
                 last_zxid_seen: Zxid(connect_request.last_zxid_seen),
-                acknowledged: WriteNumber(first.acknowledged),
+                acknowledged: WriteNumber(first.head.acknowledged),
                 identities: identities.clone(),
             };
             self.context.coordinator.connect(connect).await.map(|connection| (connection, identities))
@@ -101,19 +110,17 @@ impl v1::session_server::Session for SessionService {
             identities,
             session: connection.attachment.session,
             epoch: connection.attachment.epoch,
-            acknowledged: first.acknowledged,
+            acknowledged: first.head.acknowledged,
             inbox: connection.inbox,
             closer: connection.closer,
         };
+        connection.outbox.accept_shared_reads();
         let writer = Writer {
             greeting: Some(v1::server_frame::Greeting::Connected(accepted)),
             outbox: connection.outbox,
             delivery: self.context.coordinator.metrics().delivery.clone(),
             responses: self.responses.clone(),
-            _reader: TaskGuard::spawn(
-                "session reader",
-                reader.run(first.requests, first.heartbeat, incoming),
-            ),
+            _reader: TaskGuard::spawn("session reader", reader.run(first, incoming)),
             _connection: connection.guard,
         };
         let frames = futures_util::stream::unfold(Some(writer), |writer| async move {
@@ -124,7 +131,7 @@ impl v1::session_server::Session for SessionService {
                 Err(reason) => Some((Err(to_status(reason)), None)),
             }
         });
-        Ok(streaming(frames))
+        Ok(streaming_replies(frames))
     }
 }
 
@@ -145,19 +152,11 @@ struct Reader {
 struct Ended;
 
 impl Reader {
-    async fn run(
-        mut self,
-        requests: Vec<v1::Request>,
-        heartbeat: Option<v1::Heartbeat>,
-        mut incoming: Requests<v1::ClientFrame>,
-    ) {
-        let mut served = self.take(requests, heartbeat).await;
+    async fn run(mut self, first: SessionFrame, mut incoming: SessionFrames) {
+        let mut served = self.take(first).await;
         while served.is_ok() {
-            match incoming.message().await {
-                Ok(Some(frame)) => {
-                    self.acknowledged = self.acknowledged.max(frame.acknowledged);
-                    served = self.take(frame.requests, frame.heartbeat).await;
-                }
+            match incoming.next().await {
+                Ok(Some(frame)) => served = self.take(frame).await,
                 Ok(None) => return, // the client closed the stream; returning drops the inbox
                 Err(status) => {
                     self.closer.close(Error::new(ErrorKind::Unavailable, status.message()));
@@ -167,12 +166,9 @@ impl Reader {
         }
     }
 
-    async fn take(
-        &mut self,
-        requests: Vec<v1::Request>,
-        heartbeat: Option<v1::Heartbeat>,
-    ) -> Result<(), Ended> {
-        if let Some(heartbeat) = heartbeat {
+    async fn take(&mut self, mut frame: SessionFrame) -> Result<(), Ended> {
+        self.acknowledged = self.acknowledged.max(frame.head.acknowledged);
+        if let Some(heartbeat) = &frame.head.heartbeat {
             // The outbox is closed, so the client gets no more responses. Do not keep its session alive.
             if self.closer.is_closed() {
                 return Err(Ended);
@@ -181,7 +177,15 @@ impl Reader {
             // order relative to requests does not matter.
             self.context.coordinator.heartbeat(self.session, self.epoch, heartbeat.sequence);
         }
-        for request in requests {
+        loop {
+            let request = match frame.next_request() {
+                Ok(Some(request)) => request,
+                Ok(None) => return Ok(()),
+                Err(error) => {
+                    self.closer.close(Error::new(ErrorKind::Unavailable, error.detail));
+                    return Err(Ended);
+                }
+            };
             let Some(mut incoming) = self.decode(request).await else { continue };
             if let Incoming::Read { xid, request: ReadRequest::Sessions, .. } = incoming
                 && let Err(error) = Box::pin(self.authorise_operator()).await
@@ -190,7 +194,6 @@ impl Reader {
             }
             self.inbox.send(incoming).await.map_err(|_| Ended)?;
         }
-        Ok(())
     }
 
     /// Checks that the client has the operator role. Listing sessions requires that role on a session stream,
@@ -201,17 +204,15 @@ impl Reader {
             .await
     }
 
-    async fn decode(&mut self, request: v1::Request) -> Option<Incoming> {
-        let (xid, number) = (request.xid, request.write_number);
+    async fn decode(&mut self, request: Result<v1::Request, Undecoded>) -> Option<Incoming> {
         let acknowledged = WriteNumber(self.acknowledged);
-        let operations = match &request.operation {
-            Some(v1::request::Operation::Multi(multi)) => multi.operations.len(),
-            Some(v1::request::Operation::MultiRead(multi)) => multi.reads.len(),
-            _ => 0,
-        };
-        let decoded = match self.context.coordinator.limits().check_operations(operations) {
-            Ok(()) => SessionRequest::from_wire(request, self.session).map_err(Error::from),
-            Err(error) => Err(error),
+        let (xid, number, decoded) = match request {
+            Ok(request) => (
+                request.xid,
+                request.write_number,
+                SessionRequest::from_wire(request, self.session).map_err(Error::from),
+            ),
+            Err(Undecoded { xid, write_number, error }) => (xid, write_number, Err(error)),
         };
         match decoded {
             Ok(SessionRequest::Write { number, operation }) => {
@@ -263,9 +264,12 @@ struct Writer {
 
 impl Writer {
     /// Returns the next frame, or `None` when the connection has closed normally.
-    async fn next_frame(&mut self) -> Result<Option<v1::ServerFrame>, Error> {
+    async fn next_frame(&mut self) -> Result<Option<Reply<v1::ServerFrame>>, Error> {
         if let Some(greeting) = self.greeting.take() {
-            return Ok(Some(v1::ServerFrame { greeting: Some(greeting), messages: Vec::new() }));
+            return Ok(Some(Reply::Message(v1::ServerFrame {
+                greeting: Some(greeting),
+                messages: Vec::new(),
+            })));
         }
         let taken = self.outbox.take(FRAME_MESSAGES).await?;
         if taken.is_empty() {
@@ -273,27 +277,55 @@ impl Writer {
         }
         let _timer = self.delivery.start_timer();
         taken.iter().for_each(|outgoing| self.responses.record(outgoing));
-        let messages = taken.into_iter().map(message).collect();
-        Ok(Some(v1::ServerFrame { greeting: None, messages }))
+        Ok(Some(frame_of(taken)))
     }
 }
 
-fn message(outgoing: Outgoing) -> v1::ServerMessage {
-    match outgoing {
-        Outgoing::Write { number, reply } => reply_to_write(number, reply).into(),
-        Outgoing::Read { xid, reply } => reply_to_read(xid, reply).into(),
-        Outgoing::SharedRead { xid, zxid, shared } => {
-            reply_to_read(xid, quorate_core::reply::ReadReply { zxid, result: shared.reply.result.clone() })
-                .into()
-        }
-        Outgoing::Event(event) => (&event).into(),
-        Outgoing::Heartbeat { sequence, zxid, delivered_through } => {
-            let response = v1::HeartbeatAnswer {
-                sequence,
-                zxid: zxid.0,
-                delivered_through: Some(delivered_through.into()),
-            };
-            v1::ServerMessage { message: Some(v1::server_message::Message::Heartbeat(response)) }
-        }
+/// Builds the frame that carries `taken`. If there are shared reads, the frame is encoded in parts, which is
+/// possible because the concatenation of encoded frames is a frame with all their messages.
+fn frame_of(taken: Vec<Outgoing>) -> Reply<v1::ServerFrame> {
+    let mut frame = v1::ServerFrame { greeting: None, messages: Vec::with_capacity(taken.len()) };
+    let mut parts: Vec<Bytes> = Vec::new();
+    for outgoing in taken {
+        frame.messages.push(match outgoing {
+            Outgoing::Write { number, reply } => reply_to_write(number, reply).into(),
+            Outgoing::Read { xid, reply } => reply_to_read(xid, reply).into(),
+            Outgoing::Event(event) => (&event).into(),
+            Outgoing::Heartbeat { sequence, zxid, delivered_through } => {
+                let delivered_through = Some(delivered_through.into());
+                let response = v1::HeartbeatAnswer { sequence, zxid: zxid.0, delivered_through };
+                v1::ServerMessage { message: Some(v1::server_message::Message::Heartbeat(response)) }
+            }
+            Outgoing::SharedRead { xid, zxid, shared } => {
+                let (mut own, result) = (std::mem::take(&mut frame).encode_to_vec(), encoded_result(&shared));
+                let mut head = v1::Reply { xid, zxid: zxid.0, ..Default::default() }.encode_to_vec();
+                put_field_header(&mut head, READ_FIELD, result.len());
+                let mut reply = Vec::new();
+                put_field_header(&mut reply, REPLY_FIELD, head.len() + result.len());
+                put_field_header(&mut own, MESSAGES_FIELD, reply.len() + head.len() + result.len());
+                parts.extend([[own, reply, head].concat().into(), result]);
+                continue;
+            }
+        });
     }
+    if parts.is_empty() {
+        return Reply::Message(frame);
+    }
+    if !frame.messages.is_empty() {
+        parts.push(frame.encode_to_vec().into());
+    }
+    Reply::Parts(parts)
+}
+
+/// Returns a shared read's `ReadResult` message.
+fn encoded_result(shared: &SharedRead) -> Bytes {
+    shared.encoded(Encoding::Protobuf, |reply| {
+        reply.result.clone().map(v1::ReadResult::from).unwrap_or_default().encode_to_vec().into()
+    })
+}
+
+/// Appends the key and the length of a field that contains a message.
+fn put_field_header(out: &mut Vec<u8>, field: u32, length: usize) {
+    encode_key(field, WireType::LengthDelimited, out);
+    encode_varint(length as u64, out);
 }

@@ -16,15 +16,19 @@ use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
 use tonic::{Request, Response, Status};
 
-use super::caller::{ServiceContext, to_status};
+use super::caller::{ServiceContext, caller_of, to_status};
+use super::decoding::ResponseCharge;
 use super::large_responses::{Streamed, streaming};
-use quorate_coordination::outbox::Outgoing;
+use quorate_coordination::outbox::{Outgoing, weight_of_read};
 use quorate_coordination::watcher::Watcher;
+use quorate_transport::security::socket::Caller;
 
 /// Maximum number of children in one `List` message.
 const LIST_MESSAGE_CHILDREN: usize = 1000;
 /// Maximum total size of the names and data in one `List` message. gRPC clients accept 4 MiB by default.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
+/// A response is charged for at most this many bytes, so that the largest one fits into a client's budget.
+const CHARGED_BYTES_MAX: usize = 32 << 20;
 /// Interval at which an idle watch reports its position, even if the position has not advanced. The reports
 /// serve as heartbeats: `quorate watch` treats a member that sends nothing as unreachable.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
@@ -52,6 +56,12 @@ impl ZnodesService {
         let reply =
             self.context.coordinator.write(identities, operation, request).await.map_err(to_status)?;
         Ok((reply.result.map_err(to_status)?, reply.zxid))
+    }
+
+    /// Charges a read's result to its caller, who may be slow to receive it.
+    fn charge(&self, caller: &Caller, result: &ReadResult) -> Result<Option<ResponseCharge>, Status> {
+        let bytes = weight_of_read(result).min(CHARGED_BYTES_MAX);
+        ResponseCharge::new(self.context.coordinator.request_budget(), caller, bytes).map_err(to_status)
     }
 
     async fn read(
@@ -108,14 +118,16 @@ impl v1::znodes_server::Znodes for ZnodesService {
     }
 
     async fn get(&self, request: Request<v1::GetRequest>) -> Result<Response<v1::GetResponse>, Status> {
+        let caller = caller_of(&request);
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let read = ReadRequest::Get { path: message.path, watch: None };
-        match self.read(&identities, &read, message.consistency).await? {
-            (ReadResult::Data { data, stat }, zxid) => {
-                Ok(Response::new(v1::GetResponse { data, stat: Some(stat.into()), zxid: zxid.0 }))
-            }
-            (other, _) => Err(unexpected(&other)),
-        }
+        let (result, zxid) = self.read(&identities, &read, message.consistency).await?;
+        let charge = self.charge(&caller, &result)?;
+        let ReadResult::Data { data, stat } = result else { return Err(unexpected(&result)) };
+        Ok(with_charge(
+            Response::new(v1::GetResponse { data, stat: Some(stat.into()), zxid: zxid.0 }),
+            charge,
+        ))
     }
 
     async fn exists(
@@ -154,6 +166,7 @@ impl v1::znodes_server::Znodes for ZnodesService {
     type ListStream = Streamed<v1::ListResponse>;
 
     async fn list(&self, request: Request<v1::ListRequest>) -> Result<Response<Self::ListStream>, Status> {
+        let caller = caller_of(&request);
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let read = ReadRequest::List {
             path: message.path,
@@ -164,6 +177,7 @@ impl v1::znodes_server::Znodes for ZnodesService {
             watch: None,
         };
         let (result, zxid) = self.read(&identities, &read, message.consistency).await?;
+        let charge = self.charge(&caller, &result)?;
         let ReadResult::Children { children, stat, more } = result else {
             return Err(unexpected(&result));
         };
@@ -188,7 +202,7 @@ impl v1::znodes_server::Znodes for ZnodesService {
             let more = rest.peek().is_some() || more;
             Some(Ok(v1::ListResponse { children, stat: Some(stat.into()), zxid: zxid.0, more }))
         });
-        Ok(Response::new(Box::pin(futures_util::stream::iter(parts))))
+        Ok(with_charge(streaming(futures_util::stream::iter(parts)), charge))
     }
 
     async fn get_acl(
@@ -328,6 +342,13 @@ impl WatchState {
             }
         }
     }
+}
+
+fn with_charge<M>(mut response: Response<M>, charge: Option<ResponseCharge>) -> Response<M> {
+    if let Some(charge) = charge {
+        response.extensions_mut().insert(charge);
+    }
+    response
 }
 
 fn wire(error: WireError) -> Status {

@@ -1,0 +1,141 @@
+//! Tests the limits on gRPC requests and calls, and the large responses that bypass tonic's codec.
+
+use quorate_core::acl::AclEntry;
+use quorate_core::command::{Create, MultiOperation, Operation};
+use quorate_core::error::ErrorKind;
+use quorate_core::id::WriteNumber;
+use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::znode::CreateMode;
+use quorate_proto::convert::{error_from_status, read_request, write_request};
+use quorate_proto::v1::reply::Outcome;
+use quorate_proto::v1::session_client::SessionClient;
+use quorate_proto::v1::znodes_client::ZnodesClient;
+use quorate_proto::v1::{self, read_result, server_message};
+use tokio_stream::StreamExt;
+use tonic::codec::CompressionEncoding::{self, Gzip, Zstd};
+use tonic::transport::Channel;
+
+use crate::support::{Member, WAIT_TIMEOUT};
+
+async fn connect(member: &Member) -> Channel {
+    let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", member.client_port()));
+    endpoint.expect("an address").timeout(WAIT_TIMEOUT).connect().await.expect("the port is open")
+}
+
+/// Opens a session that sends `requests` in one frame, and returns their replies.
+async fn replies(
+    member: &Member,
+    compression: Option<CompressionEncoding>,
+    requests: Vec<v1::Request>,
+) -> Vec<v1::Reply> {
+    let mut client = SessionClient::new(connect(member).await);
+    if let Some(compression) = compression {
+        client = client.send_compressed(compression).accept_compressed(compression);
+    }
+    let (count, connect) = (requests.len(), Some(v1::Connect { timeout_ms: 40_000, ..Default::default() }));
+    let frames = tokio_stream::once(v1::ClientFrame { connect, requests, ..Default::default() });
+    let mut frames = client.open(frames).await.expect("the session opens").into_inner();
+    let mut replies = Vec::new();
+    while replies.len() < count {
+        let frame = frames.next().await.expect("the stream stays open").expect("a frame");
+        replies.extend(frame.messages.into_iter().map(|message| match message.message {
+            Some(server_message::Message::Reply(reply)) => reply,
+            other => panic!("no reply: {other:?}"),
+        }));
+    }
+    replies
+}
+
+fn write(number: u64, operation: Operation) -> v1::Request {
+    write_request(WriteNumber(number), operation).expect("a valid request")
+}
+
+fn set(bytes: usize) -> Operation {
+    Operation::SetData { path: "/".into(), data: Some(vec![7; bytes].into()), version: -1 }
+}
+
+#[tokio::test]
+async fn a_call_is_rejected_by_its_size_and_by_its_number_of_elements() {
+    let member = Member::start(&[]);
+    let plain = ZnodesClient::new(connect(&member).await);
+    for mut client in [plain.clone(), plain.clone().send_compressed(Zstd)] {
+        let data = Some(vec![0; 6 << 20].into());
+        let rejected = client.set(v1::SetRequest { path: "/".into(), data, ..Default::default() }).await;
+        let error = error_from_status(&rejected.expect_err("too large"));
+        assert!(error.kind == ErrorKind::TooLarge && error.detail.starts_with("bytes of request"), "{error}");
+    }
+    let acl = Some(v1::Acl { entries: vec![v1::AclEntry::default(); 300_000] });
+    let rejected =
+        plain.clone().create(v1::CreateRequest { path: "/a".into(), acl, ..Default::default() }).await;
+    let error = error_from_status(&rejected.expect_err("too many elements"));
+    assert!(error.kind == ErrorKind::TooLarge && error.detail.starts_with("repeated elements"), "{error}");
+}
+
+#[tokio::test]
+async fn a_session_continues_after_requests_that_are_too_large_to_decode() {
+    let member = Member::start(&[]);
+    for compression in [None, Some(Zstd)] {
+        let checks = vec![MultiOperation::Check { path: "/".into(), version: -1 }; 10_001];
+        let operations = [set(1), set(6 << 20), Operation::Multi(checks), set(2)];
+        let requests = (1..).zip(operations).map(|(number, operation)| write(number, operation)).collect();
+        let outcomes =
+            replies(&member, compression, requests).await.into_iter().map(|reply| match reply.outcome {
+                Some(Outcome::Error(error)) => format!("{} {}", reply.write_number, &error.detail[..16]),
+                _ => format!("{} ok", reply.write_number),
+            });
+        assert_eq!(
+            outcomes.collect::<Vec<_>>(),
+            ["1 ok", "2 bytes of request", "3 operations of a ", "4 ok"]
+        );
+    }
+}
+
+#[tokio::test]
+async fn shared_and_compressed_responses_decode_like_any_other() {
+    let member = Member::start(&[]);
+    let value: Vec<u8> = (0..100_000_u32).map(|at| (at % 251) as u8).collect();
+    let data = Some(value.clone().into());
+    let create = Create { path: "/n".into(), data, acl: AclEntry::open(), mode: CreateMode::Persistent };
+    replies(&member, None, vec![write(1, Operation::Create(create))]).await;
+    for compression in [None, Some(Gzip), Some(Zstd)] {
+        let paths = ["/missing", "/n", "/n", "/missing"];
+        let requests = (1..).zip(paths).map(|(xid, path)| {
+            let get = ReadRequest::Get { path: path.into(), watch: None };
+            read_request(xid, get, Consistency::Session).expect("a valid request")
+        });
+        let replies = replies(&member, compression, requests.collect()).await;
+        let found = replies.into_iter().map(|reply| match reply.outcome {
+            Some(Outcome::Read(v1::ReadResult { result: Some(read_result::Result::Data(node)) })) => {
+                (reply.xid, reply.zxid > 0 && node.data.as_deref() == Some(&value[..]))
+            }
+            _ => (reply.xid, false),
+        });
+        assert_eq!(
+            found.collect::<Vec<_>>(),
+            [(1, false), (2, true), (3, true), (4, false)],
+            "{compression:?}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn open_calls_are_limited_and_released() {
+    let member = Member::start(&[("--client-memory-mb", "64")]);
+    let mut client = ZnodesClient::new(connect(&member).await);
+    let kind = v1::WatchKind::Persistent.into();
+    let request = v1::WatchRequest { path: "/".into(), kind, ..Default::default() };
+    // A client may use just under 16 MiB for its calls, each of which counts as 16 KiB.
+    let calls = (0..1_030).map(|_| {
+        let (mut client, request) = (client.clone(), request.clone());
+        async move { client.watch(request).await }
+    });
+    let calls = futures_util::future::join_all(calls).await;
+    let rejected: Vec<_> =
+        calls.iter().filter_map(|call| call.as_ref().err()).map(error_from_status).collect();
+    assert!(rejected.len() == 7 && rejected[0].kind == ErrorKind::Overloaded, "{rejected:?}");
+    drop(calls);
+    let started = std::time::Instant::now();
+    while client.watch(request.clone()).await.is_err() {
+        assert!(started.elapsed() < WAIT_TIMEOUT, "the cancelled calls were not released");
+    }
+}
