@@ -300,6 +300,9 @@ async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcom
     }
     let text = read_text(&keys)?;
     let hashes: Vec<u64> = text.lines().map(str::trim).filter(|key| !key.is_empty()).map(hash_key).collect();
+    if hashes.is_empty() {
+        return Err(Failure::usage(format!("{}: no keys found; write one key per line", keys.display())));
+    }
     let response = read(context, &service, 0).await?;
     let ring = build(&response);
     let mut after: BTreeMap<_, Member> =
