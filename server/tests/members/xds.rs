@@ -343,3 +343,17 @@ async fn routes_survive_a_policy_change_that_omits_them_and_are_removed_with_the
     set(None).await.expect("a valid policy");
     assert_eq!(stored().await, RouteList::default());
 }
+
+#[tokio::test]
+async fn the_node_client_gets_one_assignment_for_each_acknowledgement() {
+    let member = start().await;
+    let mut client = Client::whole(&member).await;
+    let node = Some(Node { user_agent_name: "gRPC Node Pure JS".into(), ..Default::default() });
+    let request = DiscoveryRequest { node, ..discovery_request(ENDPOINTS, &["bills", "orders"]) };
+    client.send_request(request.clone()).await;
+    for name in ["bills", "orders"] {
+        let response = client.receive_next().await;
+        assert_eq!(response.resources.iter().map(endpoints).collect::<Vec<_>>(), [(name.into(), 0)]);
+        client.send_request(DiscoveryRequest { response_nonce: response.nonce, ..request.clone() }).await;
+    }
+}
