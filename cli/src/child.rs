@@ -40,22 +40,9 @@ pub async fn run(
     if fence.as_ref().is_some_and(Fence::is_due) {
         return Err(Failure::unavailable(UNCONFIRMED));
     }
-    let (program, arguments) =
-        command.split_first().ok_or_else(|| Failure::usage("no command to run; specify one after --"))?;
-    let mut starting = Command::new(program);
-    starting.args(arguments).kill_on_drop(true);
-    starting.envs(environment.iter().map(|(name, value)| (name, value)));
-    #[cfg(unix)]
-    starting.process_group(0);
     let mut signals = Signals::for_job()?;
-    let mut child = match starting.spawn() {
-        Ok(child) => child,
-        Err(error) => {
-            output.warn(&format!("cannot run {program}: {error}"));
-            let is_absent = error.kind() == std::io::ErrorKind::NotFound;
-            return Err(Failure::Silent(if is_absent { 127 } else { 126 }));
-        }
-    };
+    let mut child = spawn(output, command, environment)?;
+    let program = &command[0];
     if let (Some(fence), Some(group)) = (&mut fence, child.id()) {
         fence.attach(group);
     }
@@ -104,6 +91,24 @@ pub async fn run(
     }
 }
 
+/// Starts `command` in a process group of its own, with the extra variables in `environment`.
+///
+/// # Errors
+/// Exit code 126 or 127 (as shells do) if the command cannot be started.
+pub fn spawn(output: &Output, command: &[String], environment: &[(&str, String)]) -> Outcome<Child> {
+    let (program, arguments) =
+        command.split_first().ok_or_else(|| Failure::usage("no command to run; specify one after --"))?;
+    let mut starting = Command::new(program);
+    starting.args(arguments).kill_on_drop(true);
+    starting.envs(environment.iter().map(|(name, value)| (name, value)));
+    #[cfg(unix)]
+    starting.process_group(0);
+    starting.spawn().map_err(|error| {
+        output.warn(&format!("cannot run {program}: {error}"));
+        Failure::Silent(if error.kind() == std::io::ErrorKind::NotFound { 127 } else { 126 })
+    })
+}
+
 async fn due(fence: &mut Option<Fence>) {
     match fence {
         Some(fence) => fence.due().await,
@@ -143,7 +148,8 @@ async fn wait_for_group(child: &mut Child, job: &Job) -> Outcome {
     Ok(())
 }
 
-fn outcome(status: ExitStatus) -> Outcome {
+/// Converts a command's exit status to the same exit code for this process.
+pub fn outcome(status: ExitStatus) -> Outcome {
     if status.success() {
         return Ok(());
     }

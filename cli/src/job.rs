@@ -7,7 +7,7 @@
 //!
 //! Processes that leave the group, such as daemons, are not tracked.
 
-pub use platform::{Job, Signals};
+pub use platform::{Job, Signal, Signals};
 
 #[cfg(unix)]
 mod platform {
@@ -42,6 +42,11 @@ mod platform {
         /// Returns whether the signal asks a process to end.
         pub fn is_termination(self) -> bool {
             matches!(self, Signal::Hangup | Signal::Interrupt | Signal::Terminate)
+        }
+
+        /// Returns whether the signal asks a server to shut down. SIGHUP does not: servers commonly reload on it.
+        pub fn is_shutdown(self) -> bool {
+            matches!(self, Signal::Interrupt | Signal::Terminate)
         }
     }
 
@@ -327,6 +332,10 @@ mod platform {
 
     impl Signal {
         pub fn is_termination(self) -> bool {
+            true
+        }
+
+        pub fn is_shutdown(self) -> bool {
             true
         }
     }

@@ -48,6 +48,11 @@ impl Connector {
         Connector { failover, compression, failures: 0 }
     }
 
+    /// Returns the endpoints and their TLS settings.
+    pub(crate) fn failover(&self) -> Failover {
+        self.failover.clone()
+    }
+
     /// Finds a member within `time_left` and sends it the `hello` frame. The member must accept within
     /// `handshake_max`.
     pub(crate) async fn attempt(

@@ -17,6 +17,8 @@
 //! The registry is cluster-wide: a client's chroot does not apply. `quorate_core::registry` defines instances
 //! and services. [`crate::balance`] load-balances calls across a service's instances.
 
+mod admission;
+mod checks;
 mod managed;
 mod routes;
 mod task;
@@ -32,8 +34,9 @@ use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 pub use quorate_core::registry::routes::{HeaderMatch, Route};
 pub use quorate_core::registry::{
-    Balancing, Check, CheckKind, Delta, Entry, Filter, Health, Instance, Locality, Mode, Policy, PolicyEntry,
-    Service, ServiceName, ServiceRing, Status,
+    Alias, Balancing, Check, CheckKind, CheckState, Delta, Entry, Filter, Health, HealthCheck, HttpProbe,
+    Instance, Locality, Mode, Policy, PolicyEntry, Probe, ProbeTls, Service, ServiceName, ServiceRing,
+    Status,
 };
 use quorate_core::registry::{Catalog, registration};
 use quorate_core::request::{Consistency, ReadRequest};
@@ -41,6 +44,7 @@ use quorate_core::znode::CreateMode;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
+pub use checks::TtlCheck;
 pub use managed::{ManagedRegistration, RegistrationState};
 
 use crate::calls::write_result;
@@ -115,11 +119,14 @@ impl Registry {
     /// # Cancel safety
     /// The removal is queued when the future is first polled.
     pub async fn deregister(&self, service: &str, id: &str) -> Result<bool> {
-        match self.client.delete(&self.name(service)?.instance_path(id)).await {
-            Ok(_) => Ok(true),
-            Err(error) if error.kind() == ErrorKind::NoNode => Ok(false),
-            Err(error) => Err(error),
-        }
+        let service = self.name(service)?;
+        let has_existed = match self.client.delete(&service.instance_path(id)).await {
+            Ok(_) => true,
+            Err(error) if error.kind() == ErrorKind::NoNode => false,
+            Err(error) => return Err(error),
+        };
+        self.end_maintenance(&service, id).await?;
+        Ok(has_existed)
     }
 
     /// Reads the current state of a service. An unknown service is returned with no instances.
@@ -157,7 +164,8 @@ impl Registry {
         self.change(&self.name(service)?, id, None, change).await
     }
 
-    /// Sets an instance's mode: draining, in maintenance, or serving.
+    /// Sets an instance's mode: draining, in maintenance, or serving. Maintenance lasts until the mode is
+    /// set to serving, even if the instance registers again.
     ///
     /// # Errors
     /// Same as [`Registry::update`].
@@ -165,7 +173,12 @@ impl Registry {
     /// # Cancel safety
     /// Same as [`Registry::update`].
     pub async fn set_mode(&self, service: &str, id: &str, mode: Mode) -> Result<()> {
-        self.update(service, id, |instance| instance.mode = mode).await
+        match self.update(service, id, |instance| instance.mode = mode).await {
+            Err(error) if error.kind() == ErrorKind::NoNode && mode == Mode::Serving => {
+                self.end_maintenance(&self.name(service)?, id).await?.then_some(()).ok_or(error)
+            }
+            outcome => outcome,
+        }
     }
 
     /// Replaces the service's whole policy atomically, except for its [routes](Registry::set_routes).
@@ -220,15 +233,16 @@ impl Registry {
             }
             let mut instance = entry.instance.clone();
             change(&mut instance);
-            let write =
-                registration::change(service, &entry, &instance).map_err(|error| self.rejected(error))?;
-            match self.write(write).await {
+            match self.write_change(service, &entry, instance).await {
                 Ok(_) => return Ok(()),
                 // Another client has changed the node meanwhile.
                 Err(error)
                     if matches!(
                         error.kind(),
-                        ErrorKind::BadVersion | ErrorKind::GuardFailed | ErrorKind::NoNode
+                        ErrorKind::BadVersion
+                            | ErrorKind::GuardFailed
+                            | ErrorKind::NoNode
+                            | ErrorKind::NodeExists
                     ) =>
                 {
                     last = Some(error);
@@ -239,6 +253,34 @@ impl Registry {
         Err(last.unwrap_or(Error::Closed))
     }
 
+    /// Replaces the record in `entry` with `instance`.
+    async fn write_change(
+        &self,
+        service: &ServiceName,
+        entry: &Entry,
+        mut instance: Instance,
+    ) -> Result<Zxid> {
+        let rejected = |error| self.rejected(error);
+        if instance.has_extensions() && !entry.instance.has_extensions() {
+            registration::check_supported(&instance, self.is_extended().await?).map_err(rejected)?;
+        }
+        if instance.mode != Mode::Maintenance {
+            instance.set_mode(instance.mode, "");
+        }
+        if instance.mode != entry.instance.mode && !matches!(instance.mode, Mode::Draining { .. }) {
+            let has_marker = self.maintenance(service, &instance.id).await?.is_some();
+            match self
+                .write(registration::change_mode(service, entry, &instance, has_marker).map_err(rejected)?)
+                .await
+            {
+                // This client may be allowed to change the instance, but not to create or delete other nodes.
+                Err(error) if matches!(error.kind(), ErrorKind::NoAuth | ErrorKind::QuotaExceeded) => {}
+                outcome => return outcome,
+            }
+        }
+        self.write(registration::change(service, entry, &instance).map_err(rejected)?).await
+    }
+
     /// Registers an instance, and returns the zxid of the registration.
     async fn put(
         &self,
@@ -247,12 +289,10 @@ impl Registry {
         session: Option<SessionId>,
         marker: Option<&str>,
     ) -> Result<Zxid> {
-        let mut instance = instance.clone();
-        instance.init_health(None);
-        let instance = &instance;
+        let admission = self.admit(service, instance).await?;
         // First try a plain create, which succeeds in the common case: the instance id is free and the
         // service exists.
-        let create = registration::register(service, instance, session, None);
+        let create = registration::register(service, &admission.record(instance, None), session, None);
         let mut write = create.map_err(|error| self.rejected(error))?;
         let mut last = None;
         for _ in 0..ATTEMPTS_MAX {
@@ -270,6 +310,7 @@ impl Registry {
                 },
             }
             let existing = self.entry(service, &instance.id).await?;
+            let instance = &admission.record(instance, existing.as_ref().map(|existing| &existing.instance));
             write = match existing {
                 // This session already owns the instance, possibly through another `Registration`. Recreate
                 // the node, so that dropping the old `Registration` does not remove the new one.

@@ -201,8 +201,8 @@ impl RegistrationTask {
             (None, Some(other)) => return self.wait_until_free(other).await,
             (None, None) => {
                 self.registry.create_parents(&self.service).await?;
-                let mut instance = self.instance.clone();
-                instance.init_health(None);
+                let instance =
+                    self.registry.admit(&self.service, &self.instance).await?.record(&self.instance, None);
                 registration::register(&self.service, &instance, Some(session), None)
             }
         };

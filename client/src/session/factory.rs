@@ -5,9 +5,12 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use bytes::Bytes;
+
 use super::{Handle, SessionState, open};
 use crate::connector::Connector;
 use crate::error::{Error, Result};
+use crate::failover::Failover;
 use crate::options::Options;
 
 /// Holds what is needed to open a replacement session. The `Debug` output omits all fields, which
@@ -55,13 +58,24 @@ impl Handle {
         }
     }
 
-    async fn open_replacement(&self) -> Result<Arc<Handle>> {
-        let mut options = self.factory.options.clone();
+    /// Returns the cluster's endpoints, for calls outside the session.
+    pub(crate) fn failover(&self) -> Failover {
+        self.factory.connector.failover()
+    }
+
+    /// Returns the configured credentials, and those added to the session since.
+    pub(crate) fn credentials(&self) -> Vec<(String, Bytes)> {
+        let mut credentials = self.factory.options.credentials.clone();
         for credential in self.shared.added_credentials() {
-            if !options.credentials.contains(&credential) {
-                options.credentials.push(credential);
+            if !credentials.contains(&credential) {
+                credentials.push(credential);
             }
         }
+        credentials
+    }
+
+    async fn open_replacement(&self) -> Result<Arc<Handle>> {
+        let options = Options { credentials: self.credentials(), ..self.factory.options.clone() };
         let opened = Arc::new(open(options, self.factory.connector.clone()).await?);
         let mut replacement = self.factory.replacement();
         // If a concurrent caller opened a replacement first, use that one. Dropping `opened` closes its

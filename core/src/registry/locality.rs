@@ -1,9 +1,7 @@
 //! How near an instance is to a caller: by cluster, then by priority, then by zone. Instances of unreachable
 //! linked clusters come last. [`super::selection`] turns this order into failover tiers.
 
-use std::sync::Arc;
-
-use super::{Entry, Policy, Selection, Service};
+use super::{Entry, Policy};
 
 /// The location of a caller.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -12,17 +10,6 @@ pub struct Locale {
     pub zone: String,
     /// The caller's cluster; empty means the registry's own cluster.
     pub cluster: String,
-}
-
-/// Returns the failover tiers of the instances in `seen`, without applying the traffic split.
-pub fn serving<'a>(
-    service: &Service,
-    policy: &Policy,
-    locale: &Locale,
-    seen: impl IntoIterator<Item = &'a Arc<Entry>>,
-) -> Vec<Vec<&'a Arc<Entry>>> {
-    let Selection { tiers, .. } = service.select(policy, locale, seen, |_| true);
-    tiers
 }
 
 /// The sort key of an instance's group: cluster, priority, then zone. Lower is nearer.

@@ -1,16 +1,10 @@
 //! Checks that the cluster can store an instance, and that a caller may change it.
 
-use std::time::Duration;
-
 use quorate_core::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::{Entry, Instance, ServiceName, registration};
-use tokio::time::timeout;
 
 use crate::Discovery;
-
-/// How long a request waits for a new cluster to set its cluster version.
-const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Discovery {
     /// Returns whether the cluster version supports tags, several checks and withheld instances.
@@ -20,11 +14,8 @@ impl Discovery {
 
     /// Waits briefly until a new cluster has set its cluster version, which it does after its first election.
     pub async fn wait_first_upgrade(&self) {
-        let mut applied = self.coordinator.local().progress();
-        let upgraded =
-            async { while self.coordinator.awaits_first_upgrade() && applied.changed().await.is_ok() {} };
         // After a timeout, the caller proceeds with the current version.
-        let _ = timeout(FIRST_UPGRADE_TIMEOUT, upgraded).await;
+        let _ = self.coordinator.wait_first_upgrade().await;
     }
 
     /// Checks an instance's fields, the cluster version that they need, and the targets of its checks.

@@ -21,6 +21,10 @@ pub struct TargetQuery {
     namespace: Option<String>,
     /// Returns only instances of this service.
     service: Option<String>,
+    /// Returns only instances of this linked cluster, or only local ones if it is empty.
+    cluster: Option<String>,
+    /// Returns only instances with this tag.
+    tag: Option<String>,
     /// The named port to scrape. Defaults to each instance's main port.
     #[serde(default)]
     port: String,
@@ -57,10 +61,17 @@ pub async fn targets(
         }
         for entry in discovery.visible(name, service.entries(), &[]) {
             let instance = &entry.instance;
-            if instance.port(&query.port).is_none() {
+            let has_tag = query.tag.as_ref().is_none_or(|tag| instance.has_tag(tag));
+            if instance.port(&query.port).is_none() || !has_tag || !selects(&query.cluster, &instance.cluster)
+            {
                 continue;
             }
             let mut labels = labels(instance);
+            labels.insert("__meta_quorate_stale".into(), entry.is_stale.to_string());
+            if !instance.cluster.is_empty() {
+                // Prometheus drops `__meta_` labels, so without this one the series would look like local ones.
+                labels.insert("cluster".into(), instance.cluster.clone());
+            }
             labels.insert("__meta_quorate_namespace".into(), name.namespace().into());
             labels.insert("__meta_quorate_service".into(), name.service().into());
             found.push(Target { targets: [instance.endpoint(&query.port)], labels });
@@ -70,6 +81,8 @@ pub async fn targets(
 }
 
 fn labels(instance: &Instance) -> BTreeMap<String, String> {
+    // The commas around the list let a relabeling rule match any tag with `.*,TAG,.*`.
+    let tags = instance.tags().fold(String::from(","), |list, tag| list + tag + ",");
     let own = [
         ("instance", instance.id.as_str()),
         ("status", instance.status().name()),
@@ -77,6 +90,8 @@ fn labels(instance: &Instance) -> BTreeMap<String, String> {
         ("region", &instance.locality.region),
         ("zone", &instance.locality.zone),
         ("protocol", &instance.protocol),
+        ("cluster", &instance.cluster),
+        ("tags", &tags),
     ];
     let own = own.into_iter().map(|(key, value)| (format!("__meta_quorate_{key}"), value.to_owned()));
     // Prometheus label names may contain only letters, digits and underscores.

@@ -110,3 +110,32 @@ async fn a_linkerd_proxy_follows_a_service() {
         .expect_err("no instance has this address");
     assert_eq!(rejected.code(), Code::NotFound);
 }
+
+#[tokio::test]
+async fn a_traffic_split_is_sent_as_weights() {
+    let member = Member::start(&[]);
+    let channel =
+        Channel::from_shared(format!("http://127.0.0.1:{}", member.client_port())).expect("an address");
+    let channel = channel.connect().await.expect("the port is open");
+    let mut registry = RegistryClient::new(channel.clone());
+    let (namespace, service) = ("shop".to_owned(), "billing".to_owned());
+    for (number, version) in ["v1", "v1", "v2", "v3"].into_iter().enumerate() {
+        let (id, address) = (format!("b-{number}"), format!("10.0.0.{number}"));
+        let ports = [("main".to_owned(), 8080)].into();
+        let instance =
+            Some(v1::Instance { id, address, ports, version: version.into(), ..Default::default() });
+        let (namespace, service) = (namespace.clone(), service.clone());
+        let request = v1::RegisterRequest { namespace, service, instance, ..Default::default() };
+        registry.register(request).await.expect("registered");
+    }
+    let split =
+        [("v1", 9), ("v2", 1)].map(|(version, weight)| v1::TrafficSplit { version: version.into(), weight });
+    let policy = Some(v1::Policy { split: split.into(), ..Default::default() });
+    let request = v1::SetPolicyRequest { namespace, service, policy, ..Default::default() };
+    registry.set_policy(request).await.expect("the policy is set");
+    let destination = GetDestination { path: PATH.into(), ..GetDestination::default() };
+    let mut updates = DestinationClient::new(channel).get(destination).await.expect("a stream").into_inner();
+    let Change::Add(added) = next(&mut updates).await else { panic!("expected an Add update") };
+    let weights: Vec<u32> = added.addrs.iter().map(|address| address.weight).collect();
+    assert_eq!(weights, [45_000_000, 45_000_000, 10_000_000]);
+}

@@ -1,21 +1,28 @@
 //! `quorate service`: shows and changes services and their instances.
 //!
-//! - [`register`] registers an ephemeral or persistent instance.
+//! - [`register`] registers an instance, with [`check_options`], and optionally runs its [`command`].
+//! - [`show`] prints the instances, and [`checks`] their health checks.
 //! - [`watch`](mod@watch) prints changes, and [`policy`] manages the load balancing policy.
 //! - [`scale`] previews autoscaling, and [`demand`] reports waiting requests.
 
+mod check_options;
+mod checks;
+mod command;
 mod demand;
 mod policy;
 mod register;
 mod scale;
+mod show;
 mod watch;
 
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use quorate_core::registry::{Instance, ServiceName};
+use quorate_core::registry::ServiceName;
 use quorate_proto::v1;
 use serde::Serialize;
+
+pub use self::show::{InstanceJson, instance};
 
 use crate::api::Call;
 use crate::context::Context;
@@ -42,21 +49,9 @@ enum ServiceCommand {
         #[arg(long)]
         namespace: Option<String>,
     },
-    /// Show a service's instances.
-    Show {
-        /// Service, as NAME or NAMESPACE/NAME.
-        #[arg(value_parser = parse_service)]
-        service: ServiceName,
-        /// Show only instances that can receive new requests.
-        #[arg(long)]
-        usable: bool,
-        /// Show only this zone.
-        #[arg(long, default_value = "")]
-        zone: String,
-        /// Show only instances with this metadata. Can be repeated.
-        #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
-        meta: Vec<(String, String)>,
-    },
+    Show(show::ShowArguments),
+    Checks(checks::ChecksArguments),
+    Heartbeat(checks::HeartbeatArguments),
     Watch(watch::WatchArguments),
     /// Drain an instance: stop sending it new requests, and remove it after the drain window.
     Drain {
@@ -69,13 +64,16 @@ enum ServiceCommand {
         #[arg(long, value_parser = parse_duration)]
         window: Option<Duration>,
     },
-    /// Put an instance into maintenance until `resume`.
+    /// Put an instance into maintenance until `resume`, even if it registers again.
     Maintenance {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
         /// Id of the instance.
         id: String,
+        /// Reason to show with the instance.
+        #[arg(long)]
+        reason: Option<String>,
     },
     /// Return a draining instance, or one in maintenance, to service.
     Resume {
@@ -134,88 +132,7 @@ struct SummaryJson {
     instances: u32,
     usable: u32,
     unreadable: u32,
-}
-
-#[derive(Debug, Serialize)]
-struct ServiceJson {
-    service: String,
-    version: u64,
-    zxid: u64,
     panicking: bool,
-    instances: Vec<InstanceJson>,
-}
-
-/// A service instance in JSON output.
-#[derive(Debug, Serialize)]
-pub struct InstanceJson {
-    pub id: String,
-    pub address: String,
-    ports: std::collections::BTreeMap<String, u16>,
-    status: &'static str,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    reason: String,
-    weight: u32,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    zone: String,
-    #[serde(skip_serializing_if = "String::is_empty")]
-    version: String,
-    /// The instance's cluster. Empty for the local cluster.
-    #[serde(skip_serializing_if = "String::is_empty")]
-    cluster: String,
-    /// Whether the instance was imported from a remote cluster that has been unreachable for some time, so
-    /// that its data may be out of date.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    stale: bool,
-    priority: u32,
-    generation: u64,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    load: Option<u32>,
-    metadata: std::collections::BTreeMap<String, String>,
-    registered_zxid: u64,
-    changed_zxid: u64,
-    session: String,
-    #[serde(skip)]
-    endpoint: String,
-}
-
-impl InstanceJson {
-    /// Returns the address and main port.
-    pub fn endpoint(&self) -> &str {
-        &self.endpoint
-    }
-}
-
-/// Converts a protobuf instance for output.
-pub fn instance(wire: v1::Instance) -> Outcome<InstanceJson> {
-    let (registered_zxid, changed_zxid, session) = (wire.registered_zxid, wire.changed_zxid, wire.session_id);
-    let stale = wire.stale;
-    let instance = Instance::try_from(wire)
-        .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
-    let (status, endpoint) = (instance.status().name(), instance.endpoint(""));
-    let metadata = instance.user_metadata().map(|(key, value)| (key.clone(), value.clone())).collect();
-    Ok(InstanceJson {
-        id: instance.id,
-        address: instance.address,
-        ports: instance.ports,
-        status,
-        reason: instance.reason,
-        weight: instance.weight,
-        zone: instance.locality.zone,
-        version: instance.version,
-        cluster: instance.cluster,
-        stale,
-        priority: instance.priority,
-        generation: instance.generation,
-        load: instance.load,
-        metadata,
-        registered_zxid,
-        changed_zxid,
-        session: match session {
-            0 => String::new(),
-            session => quorate_core::id::SessionId(session).to_string(),
-        },
-        endpoint,
-    })
 }
 
 /// Returns the style for an instance status.
@@ -231,26 +148,21 @@ pub async fn run(arguments: ServiceArguments, context: &mut Context) -> Outcome 
     match arguments.command {
         ServiceCommand::Register(arguments) => register::run(*arguments, context).await,
         ServiceCommand::List { namespace } => list(context, namespace).await,
-        ServiceCommand::Show { service, usable, zone, meta } => {
-            let filter = v1::InstanceFilter {
-                usable_only: usable,
-                zone,
-                version: String::new(),
-                metadata: meta.into_iter().collect(),
-                tags: Vec::new(),
-            };
-            show(context, service, filter).await
-        }
+        ServiceCommand::Show(arguments) => show::run(arguments, context).await,
+        ServiceCommand::Checks(arguments) => checks::list(arguments, context).await,
+        ServiceCommand::Heartbeat(arguments) => checks::heartbeat(arguments, context).await,
         ServiceCommand::Watch(arguments) => watch::run(arguments, context).await,
         ServiceCommand::Drain { service, id, window } => {
             let window_ms = window.unwrap_or_default().as_millis();
             let window_ms = u32::try_from(window_ms).unwrap_or(u32::MAX);
-            set_mode(context, service, id, v1::Mode::Draining, window_ms).await
+            set_mode(context, service, id, v1::Mode::Draining, window_ms, None).await
         }
-        ServiceCommand::Maintenance { service, id } => {
-            set_mode(context, service, id, v1::Mode::Maintenance, 0).await
+        ServiceCommand::Maintenance { service, id, reason } => {
+            set_mode(context, service, id, v1::Mode::Maintenance, 0, reason).await
         }
-        ServiceCommand::Resume { service, id } => set_mode(context, service, id, v1::Mode::Serving, 0).await,
+        ServiceCommand::Resume { service, id } => {
+            set_mode(context, service, id, v1::Mode::Serving, 0, None).await
+        }
         ServiceCommand::Deregister { service, id } => deregister(context, service, id).await,
         ServiceCommand::Export { service, to, stop } => {
             let (namespace, service) = (service.namespace().into(), service.service().into());
@@ -280,6 +192,7 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
         instances: service.instances,
         usable: service.usable,
         unreadable: service.unreadable,
+        panicking: service.panicking,
     };
     let services = response.services.into_iter().map(summary).collect();
     let document = ServicesJson { services, zxid: response.zxid };
@@ -298,63 +211,12 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
                 Cell::number(service.version),
             ]);
         }
-        table.render(style)
-    })
-}
-
-async fn show(context: &mut Context, service: ServiceName, filter: v1::InstanceFilter) -> Outcome {
-    let request = v1::DiscoverRequest {
-        namespace: service.namespace().into(),
-        service: service.service().into(),
-        filter: Some(filter),
-        with_check_results: false,
-        caller_zone: String::new(),
-        consistency: context.api.consistency(),
-        credentials: context.api.credentials(),
-    };
-    let subject = service.to_string();
-    let response = context.api.registry(Call::Read, async |client| client.discover(request.clone()).await);
-    let response = response.await?.into_inner();
-    context.api.observe_zxid(response.zxid);
-    let document = ServiceJson {
-        service: subject,
-        version: response.version,
-        zxid: response.zxid,
-        panicking: response.panicking,
-        instances: response.instances.into_iter().map(instance).collect::<Outcome<_>>()?,
-    };
-    context.output.show(&document, |style| {
-        if document.instances.is_empty() {
-            return style.dim(&format!("{} has no instances", document.service));
-        }
-        let mut text = table_of(&document.instances).render(style);
-        if document.panicking {
-            text += &style
-                .bad("panic mode: too few instances are usable, so clients use every instance that is not draining or in maintenance\n");
+        let mut text = table.render(style);
+        for service in document.services.iter().filter(|service| service.panicking) {
+            text += &style.bad(&format!("{}/{} is in panic mode\n", service.namespace, service.service));
         }
         text
     })
-}
-
-fn table_of(instances: &[InstanceJson]) -> Table {
-    let mut table = Table::new(&["ID", "ENDPOINT", "STATUS", "WEIGHT", "ZONE", "RELEASE", "SESSION", "NOTE"]);
-    for instance in instances {
-        let meta = instance.metadata.iter().map(|(key, value)| format!("{key}={value}"));
-        let stale = instance.stale.then(|| format!("cluster {} is unreachable", instance.cluster));
-        let reason = (!instance.reason.is_empty()).then(|| instance.reason.clone());
-        let note: Vec<String> = stale.into_iter().chain(reason).chain(meta).collect();
-        table.row(vec![
-            Cell::text(&instance.id),
-            Cell::text(&instance.endpoint),
-            Cell::text(instance.status).painted(paint_status(instance.status)),
-            Cell::number(instance.weight),
-            Cell::text(&instance.zone),
-            Cell::text(&instance.version),
-            Cell::text(&instance.session),
-            Cell::text(note.join(" ")),
-        ]);
-    }
-    table
 }
 
 /// The JSON output of a change to one instance.
@@ -371,6 +233,7 @@ async fn set_mode(
     id: String,
     mode: v1::Mode,
     drain_window_ms: u32,
+    reason: Option<String>,
 ) -> Outcome {
     let request = v1::SetModeRequest {
         namespace: service.namespace().into(),
@@ -378,7 +241,7 @@ async fn set_mode(
         instance_id: id.clone(),
         mode: mode.into(),
         drain_window_ms,
-        reason: String::new(),
+        reason: reason.unwrap_or_default(),
         credentials: context.api.credentials(),
     };
     // Setting a mode is idempotent, so it is safe to retry.

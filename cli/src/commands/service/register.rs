@@ -7,13 +7,15 @@ use clap::Args;
 use quorate::Client;
 use quorate::registry::{ManagedRegistration, RegistrationState};
 use quorate_core::error::ErrorKind;
+use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::instance::WEIGHT_MAX;
 use quorate_core::registry::names::check_range;
-use quorate_core::registry::{Check, CheckKind, Instance, Locality, ServiceName};
+use quorate_core::registry::{Instance, Locality, ServiceName, registration};
 use quorate_proto::v1;
 use tokio::time::{Instant, sleep};
 
-use super::{ChangedJson, parse_pair, parse_service};
+use super::check_options::CheckOptions;
+use super::{ChangedJson, command, parse_pair, parse_service};
 use crate::api::Call;
 use crate::child;
 use crate::context::Context;
@@ -29,12 +31,15 @@ const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// when its TTL expires.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Register an instance and keep it registered until Ctrl-C.
+/// Register an instance and keep it registered until Ctrl-C, or while COMMAND runs.
 ///
 /// The instance is removed when the command exits, or after --ttl if the command is killed. A restarted
 /// command waits for its previous registration to expire. After an outage or a pause, the command registers
 /// the instance again unless it was deregistered or replaced. With --persistent, the instance stays until it
 /// is deregistered, and the cluster can check its health.
+///
+/// With COMMAND, SIGTERM first drains the instance, and reaches the command after --drain. The exit code is the
+/// command's.
 #[derive(Args, Debug)]
 pub struct RegisterArguments {
     /// Service, as NAME or NAMESPACE/NAME.
@@ -75,6 +80,13 @@ pub struct RegisterArguments {
     /// Metadata to attach to the instance. Can be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
     meta: Vec<(String, String)>,
+    /// Tag to attach to the instance. Can be repeated.
+    #[arg(long)]
+    tag: Vec<String>,
+    /// Never send traffic to the instance while it is critical, even in panic mode. Use this if a failing check is
+    /// normal, as it is for the replicas of a primary.
+    #[arg(long)]
+    no_panic: bool,
     /// Generation number. A registration replaces one with the same id and a lower generation.
     #[arg(long, default_value = "0")]
     generation: u64,
@@ -85,24 +97,14 @@ pub struct RegisterArguments {
     /// Register a persistent instance, which stays until it is deregistered.
     #[arg(long, alias = "lasting")]
     persistent: bool,
-    /// Have the cluster run a health check: tcp, http:/PATH or grpc[:SERVICE].
-    #[arg(long, value_parser = parse_check)]
-    check: Option<CheckKind>,
-    /// Interval between health checks.
-    #[arg(long, default_value = "10s", value_parser = parse_duration, requires = "check")]
-    check_interval: Duration,
-    /// Timeout of one health check.
-    #[arg(long, value_parser = parse_duration, requires = "check")]
-    check_timeout: Option<Duration>,
-    /// Number of consecutive successful checks after which the instance is passing.
-    #[arg(long, requires = "check")]
-    check_rise: Option<u32>,
-    /// Number of consecutive failed checks after which the instance is critical.
-    #[arg(long, requires = "check")]
-    check_fall: Option<u32>,
-    /// Remove the instance once it has been critical for this long.
-    #[arg(long, value_parser = parse_duration, requires = "check")]
-    remove_after: Option<Duration>,
+    #[command(flatten)]
+    checks: CheckOptions,
+    /// How long the instance drains after SIGTERM, before the command receives the signal.
+    #[arg(long, default_value = "5s", value_parser = parse_duration, requires = "command")]
+    drain: Duration,
+    /// Command to run while the instance is registered.
+    #[arg(last = true, conflicts_with = "persistent")]
+    command: Vec<String>,
 }
 
 fn parse_port(text: &str) -> Result<(String, u16), String> {
@@ -117,34 +119,13 @@ fn parse_weight(text: &str) -> Result<u32, String> {
     Ok(weight as u32)
 }
 
-fn parse_check(text: &str) -> Result<CheckKind, String> {
-    match text.split_once(':').unwrap_or((text, "")) {
-        ("tcp", "") => Ok(CheckKind::Tcp),
-        ("http", path) => Ok(CheckKind::Http { path: if path.is_empty() { "/" } else { path }.into() }),
-        ("grpc", service) => Ok(CheckKind::Grpc { service: service.into() }),
-        _ => Err("expected tcp, http:/PATH or grpc[:SERVICE]".into()),
-    }
-}
-
 impl RegisterArguments {
     fn instance(&self) -> Outcome<Instance> {
-        let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-        let interval_ms = milliseconds(self.check_interval);
-        let check = self.check.clone().map(|kind| {
-            let check = Check::new(kind);
-            Check {
-                interval_ms,
-                timeout_ms: match self.check_timeout {
-                    Some(timeout) => milliseconds(timeout),
-                    None => check.timeout_ms.min(interval_ms.max(1000)),
-                },
-                rise: self.check_rise.unwrap_or(check.rise),
-                fall: self.check_fall.unwrap_or(check.fall),
-                remove_after_ms: self.remove_after.map_or(check.remove_after_ms, milliseconds),
-                ..check
-            }
-        });
-        let instance = Instance {
+        let invalid = |error| Failure::from_cluster(&error, "");
+        if let Some((key, _)) = self.meta.iter().find(|(key, _)| is_reserved_key(key)) {
+            return Err(invalid(reserved_key_error(key)));
+        }
+        let mut instance = Instance {
             ports: self.port.iter().cloned().collect::<BTreeMap<String, u16>>(),
             weight: self.weight,
             protocol: self.protocol.clone(),
@@ -158,18 +139,24 @@ impl RegisterArguments {
             cluster: self.cluster.clone(),
             priority: self.priority,
             generation: self.generation,
-            check,
             ..Instance::new(&self.id, &self.address, 1)
         };
+        instance.set_tags(&self.tag);
+        instance.set_allows_panic(!self.no_panic);
+        let checks = self.checks.checks()?;
+        if !checks.is_empty() {
+            instance.set_checks(&checks);
+            instance.init_health(None);
+        }
         // Validate locally to report errors before sending anything.
-        instance.validate().map_err(|error| Failure::from_cluster(&error, ""))?;
+        registration::validate(&instance).map_err(invalid)?;
         Ok(instance)
     }
 }
 
 pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome {
     let instance = arguments.instance()?;
-    let RegisterArguments { service, id, ttl, persistent, .. } = arguments;
+    let RegisterArguments { service, id, ttl, persistent, drain, command, .. } = arguments;
     let request = v1::RegisterRequest {
         namespace: service.namespace().into(),
         service: service.service().into(),
@@ -183,32 +170,56 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
         context.output.show(&document, |_| format!("{id} of {service} is registered"))
     };
     if persistent {
-        let zxid = child::unless_stopped(register_persistent(context, request)).await??;
+        let zxid = child::unless_stopped(register_persistent(context, &instance, request)).await??;
         return show(context, zxid);
     }
     let registering = async {
-        if instance.check.is_some() {
+        if instance.has_checks() {
             validate_check(context, request).await?;
         }
         register(context, &service, instance, ttl).await
     };
     let (client, registration) = child::unless_stopped(registering).await??;
-    let outcome = child::unless_stopped(async {
-        show(context, registration.registered().0)?;
-        context.output.note("keeping the registration until Ctrl-C");
-        report(context, &registration, &format!("{id} of {service}")).await
-    });
-    let outcome = outcome.await;
+    let name = format!("{id} of {service}");
+    let outcome = if command.is_empty() {
+        let keeping = child::unless_stopped(async {
+            show(context, registration.registered().0)?;
+            context.output.note("keeping the registration until Ctrl-C");
+            report(context, &registration, &name).await
+        });
+        keeping.await.and_then(|kept| kept)
+    } else {
+        // Standard output belongs to the command.
+        context.output.note(&format!("{name} is registered"));
+        command::run(&context.output, &command, &registration, drain, report(context, &registration, &name))
+            .await
+    };
     let leaving = async {
         // An error means that the session is over, which removes the instance too.
         let _ = registration.deregister().await;
         client.close().await
     };
     let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, leaving).await;
-    outcome.and_then(|kept| kept)
+    outcome
 }
 
-async fn register_persistent(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome<u64> {
+async fn register_persistent(
+    context: &mut Context,
+    instance: &Instance,
+    mut request: v1::RegisterRequest,
+) -> Outcome<u64> {
+    // A member of an older release would silently ignore the fields that it does not know.
+    if instance.has_extensions() {
+        let features = context
+            .api
+            .registry(Call::Read, async |client| client.get_features(v1::GetFeaturesRequest {}).await);
+        let is_extended = match features.await {
+            Err(failure) if failure.is(ErrorKind::Unimplemented) => false,
+            features => features?.into_inner().extended,
+        };
+        registration::check_supported(instance, is_extended)
+            .map_err(|error| Failure::from_cluster(&error, ""))?;
+    }
     request.request_id = context.api.request_id().await?;
     let response =
         context.api.registry(Call::IdempotentWrite, async |client| client.register(request.clone()).await);

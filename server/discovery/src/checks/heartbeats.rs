@@ -125,8 +125,9 @@ impl Discovery {
     /// Restarts the deadlines of TTL checks. Returns `None` if this member does not run the checks.
     pub(super) fn record_heartbeats(&self, heartbeats: Vec<Heartbeat>) -> Option<()> {
         heartbeats.into_iter().try_for_each(|Heartbeat { service, instance, check, state }| {
-            let service = self.service(&service.parse().ok()?);
+            let service = service.parse().ok()?;
             self.shared.checks.with_scheduler(|scheduler| {
+                let service = self.service(&service);
                 let (key, now) = ((service.name().clone(), instance), Instant::now());
                 scheduler.sync_service(&service, now);
                 scheduler.record_heartbeat(&key, &check, state, now);

@@ -61,7 +61,8 @@ type InstanceKey = (ServiceName, String);
 /// This member's state for health checks.
 #[derive(Debug)]
 pub(crate) struct Checks {
-    /// Present while this member runs the checks as the leader.
+    /// Present while this member runs the checks as the leader. The directory is read while this lock is held, so
+    /// that the scheduler sees the versions of a service in order.
     scheduler: Mutex<Option<Scheduler>>,
     /// Heartbeats on their way to the leader. The response is whether the leader has recorded the heartbeat.
     heartbeats: Mailbox<Heartbeat, bool>,
@@ -144,9 +145,8 @@ impl Discovery {
                     checks.with_scheduler(|scheduler| scheduler.record_result(&probe, &result, Instant::now()));
                 }
                 Some(key) = writes.next(), if !writes.is_empty() => {
-                    let service = self.service(&key.0);
                     checks.with_scheduler(|scheduler| {
-                        scheduler.sync_service(&service, Instant::now());
+                        scheduler.sync_service(&self.service(&key.0), Instant::now());
                         scheduler.finish_update(&key);
                     });
                 }
@@ -157,18 +157,15 @@ impl Discovery {
 
     /// Passes the registry's changes to the scheduler, and queues the updates that are overdue.
     fn scan(&self, changes_seen: &mut Option<u64>, now: Instant, delay: Duration) {
-        let changes = self.directory_changes();
-        let services = (changes.is_some() && changes != *changes_seen).then(|| self.services());
-        *changes_seen = changes;
-        let is_extended = self.is_extended();
         self.shared.checks.with_scheduler(|scheduler| {
             if delay >= PAUSE_MIN {
                 scheduler.extend_deadlines(now + delay.min(PAUSE_MIN));
             }
-            if let Some(services) = services {
-                scheduler.sync(&services, now);
+            let changes = self.directory_changes();
+            if changes.is_some() && changes != std::mem::replace(changes_seen, changes) {
+                scheduler.sync(&self.services(), now);
             }
-            scheduler.queue_overdue(is_extended, now);
+            scheduler.queue_overdue(self.is_extended(), now);
         });
     }
 

@@ -7,10 +7,12 @@ use std::sync::Arc;
 use axum::Json;
 use axum::body::Bytes;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::registry::instance::Mode;
+use quorate_core::registry::instance::{Health, Mode};
+use quorate_core::registry::locality::Locale;
 use quorate_core::registry::policy::{Balancing, Policy, Split};
 use quorate_core::registry::{Entry, PolicyEntry, ServiceName};
 use quorate_core::request::Consistency;
+use quorate_discovery::checks::CheckResult;
 use serde::{Deserialize, Serialize};
 
 use super::request::{JsonResult, Principal, WriteJson};
@@ -43,6 +45,7 @@ struct ServiceJson {
     /// The number of instances with each status.
     statuses: BTreeMap<&'static str, usize>,
     zones: Vec<String>,
+    is_panicking: bool,
 }
 
 /// The query of `GET /api/service`.
@@ -61,6 +64,7 @@ pub struct InstancesJson {
     policy: Option<PolicyJson>,
     /// The names of all load-balancing algorithms.
     balancings: Vec<&'static str>,
+    is_panicking: bool,
     instances: Vec<InstanceJson>,
     more: bool,
 }
@@ -78,7 +82,19 @@ struct InstanceJson {
     load: Option<u32>,
     version: String,
     metadata: BTreeMap<String, String>,
+    tags: Vec<String>,
+    /// The share of the traffic of a caller in an unknown zone, from 0 to 1.
+    traffic: f64,
+    checks: Vec<CheckJson>,
     owner: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct CheckJson {
+    id: String,
+    health: Health,
+    /// The last result, or else the reason for the last change of health.
+    output: String,
 }
 
 /// The most commonly changed fields of a service policy. `quorate service policy` can change all fields.
@@ -212,8 +228,9 @@ pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<
         zones.sort_unstable();
         zones.dedup();
         zones.retain(|zone| !zone.is_empty());
+        let is_panicking = service.is_panicking();
         let (namespace, service) = (service.name().namespace().into(), service.name().service().into());
-        found.push(ServiceJson { namespace, service, statuses, zones });
+        found.push(ServiceJson { namespace, service, statuses, zones, is_panicking });
     }
     Ok(Json(ServicesJson { services: found, more: false }))
 }
@@ -225,33 +242,56 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     discovery.wait_directory(Consistency::Session).await?;
     let service = discovery.service(&name);
     let visible = discovery.visible(&name, service.entries(), &principal.identities);
+    let policy = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &principal.identities));
+    let effective = policy.map(|entry| entry.policy.clone()).unwrap_or_default();
+    let shares =
+        service.select(&effective, &Locale::default(), visible.clone(), |_| true).expected_shares(&effective);
+    let shares: BTreeMap<&str, f64> =
+        shares.into_iter().map(|(entry, share)| (&*entry.instance.id, share)).collect();
     let mut visible: Vec<&Arc<Entry>> =
         visible.into_iter().filter(|entry| Some(&entry.instance.id) > query.after.as_ref()).collect();
     visible.sort_by(|one, other| one.instance.id.cmp(&other.instance.id));
     let more = visible.len() > INSTANCES_PAGE;
     visible.truncate(INSTANCES_PAGE);
-    let policy = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &principal.identities));
+    let checks = discovery.check_results(&name, &visible).await;
+    let instances = visible.into_iter().zip(checks).map(|(entry, checks)| {
+        instance(entry, shares.get(&*entry.instance.id).copied().unwrap_or(0.0), checks)
+    });
     Ok(Json(InstancesJson {
         policy: policy.map(|entry| entry.as_ref().into()),
         balancings: Balancing::ALL.map(Balancing::name).into(),
-        instances: visible.into_iter().map(|entry| instance(entry)).collect(),
+        is_panicking: service.is_panicking(),
+        instances: instances.collect(),
         more,
     }))
 }
 
-fn instance(entry: &Entry) -> InstanceJson {
+fn instance(entry: &Entry, traffic: f64, checks: Vec<CheckResult>) -> InstanceJson {
     let instance = &entry.instance;
+    let check = |CheckResult { check, last }| CheckJson {
+        id: check.id,
+        health: check.state.health,
+        output: last.map_or(check.state.reason, |last| last.output),
+    };
+    let reason = if instance.maintenance_reason().is_empty() {
+        &instance.reason
+    } else {
+        instance.maintenance_reason()
+    };
     InstanceJson {
         id: instance.id.clone(),
         endpoint: instance.endpoint(""),
         region: instance.locality.region.clone(),
         zone: instance.locality.zone.clone(),
         status: instance.status().name(),
-        reason: instance.reason.clone(),
+        reason: reason.into(),
         weight: instance.weight,
         load: instance.load,
         version: instance.version.clone(),
         metadata: instance.user_metadata().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        tags: instance.tags().map(Into::into).collect(),
+        traffic,
+        checks: checks.into_iter().map(check).collect(),
         owner: owner(entry.owner),
     }
 }

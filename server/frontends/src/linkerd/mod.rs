@@ -25,8 +25,8 @@ use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPolicies;
 use linkerd2_proxy_api::outbound::{OutboundPolicy, TrafficSpec, traffic_spec};
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::registry::locality::{Locale, serving};
-use quorate_core::registry::{Instance, Policy, Service, ServiceName};
+use quorate_core::registry::locality::Locale;
+use quorate_core::registry::{Entry, Instance, Policy, Service, ServiceName};
 use quorate_core::request::Consistency;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
@@ -38,6 +38,8 @@ use crate::grpc::caller::{ServiceContext, to_status};
 /// The factor by which instance weights are scaled for Linkerd. Linkerd's own control plane sends this value
 /// for an endpoint of weight 1.
 const WEIGHT: u32 = 10_000;
+/// The sum of all weights while traffic is split between versions.
+const SPLIT_WEIGHT: f64 = 1e8;
 
 /// Implements the `Destination` and `OutboundPolicies` gRPC services. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -102,7 +104,7 @@ impl LinkerdService {
             Target::Service(name) => Some(CallTarget::Service(name, path.to_owned())),
             Target::Address(address) => {
                 let (name, weight) = self.instance_at(address, identities)?;
-                Some(CallTarget::Instance(name, Box::new(weighted(address, weight))))
+                Some(CallTarget::Instance(name, Box::new(weighted(address, scaled(weight)))))
             }
         }
     }
@@ -133,16 +135,25 @@ impl LinkerdService {
 }
 
 impl Subscription {
-    /// Returns the endpoints of the nearest serving instances.
+    /// Returns the endpoints of the instances that receive traffic.
     fn endpoints(&mut self) -> Endpoints {
         let service = self.services.borrow_and_update().clone();
         let discovery = &self.frontend.context.discovery;
         let policy = self.frontend.policy(&self.name, &self.identities);
         let seen = discovery.visible(&self.name, service.entries(), &self.identities);
-        let tiers = serving(&service, &policy, &Locale::default(), seen);
-        let nearest = tiers.into_iter().next().unwrap_or_default();
-        let known = nearest.into_iter().map(|entry| &entry.instance);
-        known.filter_map(|instance| Some((endpoint(instance, &policy)?, instance.weight))).collect()
+        let has_address = |entry: &Entry| endpoint(&entry.instance, &policy).is_some();
+        let selection = service.select(&policy, &Locale::default(), seen, has_address);
+        let is_split = selection.pools.len() > 1;
+        let weighted =
+            selection.shares(|entry| entry.instance.weight).into_iter().filter_map(|(entry, share)| {
+                let weight = if is_split {
+                    (share * SPLIT_WEIGHT).round() as u32
+                } else {
+                    scaled(entry.instance.weight)
+                };
+                Some((endpoint(&entry.instance, &policy)?, weight.max(1)))
+            });
+        weighted.collect()
     }
 
     /// Computes the next update from the endpoints already `sent`. Returns the endpoints that the proxy will
@@ -192,12 +203,12 @@ fn no_endpoints() -> Change {
     Change::NoEndpoints(NoEndpoints { exists: true })
 }
 
+fn scaled(weight: u32) -> u32 {
+    weight.saturating_mul(WEIGHT)
+}
+
 fn weighted(address: SocketAddr, weight: u32) -> WeightedAddr {
-    WeightedAddr {
-        addr: Some(address.into()),
-        weight: weight.saturating_mul(WEIGHT),
-        ..WeightedAddr::default()
-    }
+    WeightedAddr { addr: Some(address.into()), weight, ..WeightedAddr::default() }
 }
 
 /// Returns an instance's socket address, or `None` if it has a host name or lacks the policy's port. Proxies

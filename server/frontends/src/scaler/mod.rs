@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::stream::{BoxStream, unfold};
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::registry::{Mode, ServiceName};
+use quorate_core::registry::{Instance, Mode, ServiceName};
 use quorate_core::request::Consistency;
 use quorate_proto::keda;
 use tokio::time::sleep;
@@ -23,7 +23,7 @@ use tonic::{Request, Response, Status};
 
 use crate::grpc::caller::{ServiceContext, to_status};
 
-/// Name of the metric for the total load of all instances, where 1 is one instance at full capacity.
+/// Name of the metric for the total load of this cluster's usable instances, where 1 is one instance at full capacity.
 const LOAD: &str = "quorate-load";
 /// Name of the metric for the number of requests waiting for an instance.
 const WAITING: &str = "quorate-waiting";
@@ -65,13 +65,17 @@ impl ScalerService {
         let waiting = discovery.demand(&service).await? as f64;
         let known = discovery.service(&service);
         let entries = discovery.visible(&service, known.entries(), identities);
-        let serving =
-            entries.iter().map(|entry| &entry.instance).filter(|one| matches!(one.mode, Mode::Serving));
+        // The autoscaler runs only this cluster's instances. If it counted those of a linked cluster, two clusters
+        // that import from each other would scale each other up.
+        let own = entries.iter().map(|entry| &entry.instance);
+        let own: Vec<&Instance> =
+            own.filter(|one| one.cluster.is_empty() && one.mode == Mode::Serving).collect();
         // An instance that reports no load is assumed to be at the target load.
-        let loads: Vec<f64> =
-            serving.map(|one| one.load.map_or(target, |load| f64::from(load) / 1000.0)).collect();
-        let is_active = waiting > 0.0 || loads.iter().any(|load| *load > 0.0);
-        Ok(Usage { load: loads.iter().sum(), waiting, is_active })
+        let load_of = |one: &Instance| one.load.map_or(target, |load| f64::from(load) / 1000.0);
+        let load = own.iter().filter(|one| one.status().is_usable()).fold(0.0, |sum, one| sum + load_of(one));
+        // Critical instances add no load, but a failure of all checks must not scale a busy service to zero.
+        let is_active = waiting > 0.0 || own.iter().any(|one| !one.has_never_passed() && load_of(one) > 0.0);
+        Ok(Usage { load, waiting, is_active })
     }
 }
 

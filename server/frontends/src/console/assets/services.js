@@ -17,7 +17,7 @@ export async function services({ part, title, segments, signal }) {
     part.replaceChildren(live, ring(query, signal));
     await follow(signal, "service", () => query, (now) => {
       if (rest.isShown) return;
-      redraw(live, title(`${namespace}/${service}`), make("p", null, make("a", { href: "#/services" }, "All services")), policy(now, query), instances(now, query, rest, signal));
+      redraw(live, title(`${namespace}/${service}`), make("p", null, make("a", { href: "#/services" }, "All services")), panic(now), policy(now, query), instances(now, query, rest, signal));
     });
     return;
   }
@@ -27,6 +27,8 @@ export async function services({ part, title, segments, signal }) {
   });
 }
 
+const panic = (now) => make("div", null, now.is_panicking && make("p", null, chip("panic mode", "bad"), " Too few instances are usable, so critical ones receive traffic too."));
+
 const nothing = () => section(null, make("p", null, "No services are registered, or you lack permission to view them."), make("p", { class: "dim mono" }, "quorate service register --help"));
 
 function all(first, rest, signal) {
@@ -35,7 +37,7 @@ function all(first, rest, signal) {
   const columns = [
     ["Service", (service) => make("a", { href: address(service), class: "user-text" }, service.service)],
     ["Namespace", (service) => userText(service.namespace)],
-    ["Instances", (service) => make("span", null, Object.keys(service.statuses).length === 0 ? "none" : statuses(service))],
+    ["Instances", (service) => make("span", null, Object.keys(service.statuses).length === 0 ? "none" : statuses(service), service.is_panicking && chip("panic mode", "bad"))],
     ["Zones", (service) => (service.zones.length === 0 ? null : userText(service.zones.join(", ")))],
   ];
   const next = (last) => {
@@ -53,11 +55,17 @@ function instances(now, query, rest, signal) {
     const shown = pairs.map(([key, value]) => [userText(key), userText(value)]);
     return pairs.length > 0 && make("details", { "data-key": id }, make("summary", null, pairs.length === 1 ? "1 entry" : `${pairs.length} entries`), definitionList(shown));
   };
+  const checks = ({ checks }) => {
+    const shown = checks.map(({ id, health, output }) => make("div", null, chip(id, KINDS[health.toLowerCase()]), make("span", { class: "user-text dim" }, ` ${output}`)));
+    return shown.length > 0 ? make("div", null, shown) : null;
+  };
   const columns = [
-    ["Instance", (instance) => userText(instance.id)],
+    ["Instance", (instance) => make("span", null, userText(instance.id), instance.tags.length > 0 && make("div", { class: "user-text dim" }, instance.tags.join(", ")))],
     ["Address", (instance) => make("span", { class: "user-text mono" }, instance.endpoint)],
     ["Status", status],
+    ["Checks", checks],
     ["Weight", (instance) => count(instance.weight), "number"],
+    ["Traffic", (instance) => `${Math.ceil(instance.traffic * 1000 - 1e-6) / 10 || 0} %`, "number"],
     ["Load", (instance) => load(instance) || null],
     ["Version", (instance) => (instance.version === "" ? null : userText(instance.version))],
     ["Metadata", (instance) => metadata(instance) || null],

@@ -1,0 +1,94 @@
+//! Runs the command of `quorate service register … -- COMMAND`.
+//!
+//! On SIGTERM or SIGINT, the instance drains first, and the command receives the signal only after callers have
+//! had time to notice. A second signal ends that wait. Unlike the command of `lock`, this one keeps running while
+//! the cluster is unreachable.
+
+use std::time::Duration;
+
+use futures_util::FutureExt;
+use futures_util::future::Fuse;
+use quorate::registry::ManagedRegistration;
+use tokio::time::{sleep, timeout};
+
+use crate::child;
+use crate::failure::{Failure, Outcome};
+use crate::job::{Job, Signal, Signals};
+use crate::output::Output;
+use crate::supervisor::Supervisor;
+
+/// How long the cluster may take to record the drain. After that, the command is stopped anyway.
+const DRAIN_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Runs `command` until it exits, while `reporting` prints the changes of the registration.
+///
+/// # Errors
+/// Returns the command's own exit code, or 126 or 127 if it cannot be started.
+pub async fn run(
+    output: &Output,
+    command: &[String],
+    registration: &ManagedRegistration,
+    drain: Duration,
+    reporting: impl Future<Output = Outcome>,
+) -> Outcome {
+    let mut signals = Signals::for_job()?;
+    // The supervisor terminates the command if this process is killed, so that it does not run unregistered.
+    let supervisor = Supervisor::start().inspect_err(|error| {
+        output.warn(&format!(
+            "cannot start a supervisor: {error}; the command will keep running if quorate is killed"
+        ));
+    });
+    let mut supervisor = supervisor.ok();
+    let mut child = child::spawn(output, command, &[])?;
+    if let (Some(supervisor), Some(group)) = (&mut supervisor, child.id()) {
+        supervisor.attach(group);
+    }
+    let mut job = Job::of(&child)
+        .ok_or_else(|| Failure::other("cannot supervise the command: it has no process id"))?;
+    let (reporting, draining) = (reporting.fuse(), Fuse::terminated());
+    tokio::pin!(reporting, draining);
+    let mut is_stopping = false;
+    let status = loop {
+        tokio::select! {
+            status = child.wait() => break status?,
+            Err(failure) = &mut reporting => output.warn(&format!("the instance is no longer registered: {failure}")),
+            signal = &mut draining => job.handle_signal(signal),
+            signal = signals.next() => {
+                if signal.is_shutdown() && !std::mem::replace(&mut is_stopping, true) {
+                    draining.set(drain_then(output, registration, drain, signal).fuse());
+                    continue;
+                }
+                if signal.is_shutdown() {
+                    draining.set(Fuse::terminated());
+                }
+                job.handle_signal(signal);
+            }
+        }
+    };
+    job.ended(status);
+    if let Some(supervisor) = supervisor {
+        supervisor.release();
+    }
+    child::outcome(status)
+}
+
+/// Drains the instance, waits for `drain`, and returns the signal to forward.
+async fn drain_then(
+    output: &Output,
+    registration: &ManagedRegistration,
+    drain: Duration,
+    signal: Signal,
+) -> Signal {
+    // The drain needs no deadline, because the instance is removed when the command exits.
+    match timeout(DRAIN_WRITE_TIMEOUT, registration.drain(Duration::ZERO)).await {
+        Ok(Ok(())) => {
+            output.note(&format!(
+                "draining for {drain:?} before stopping the command; repeat the signal to stop now"
+            ));
+            sleep(drain).await;
+        }
+        Ok(Err(error)) => output.warn(&format!("cannot drain the instance: {error}")),
+        Err(_) => output.warn("cannot drain the instance: the cluster did not respond"),
+    }
+    signal
+}

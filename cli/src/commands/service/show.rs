@@ -1,0 +1,235 @@
+//! `quorate service show`: a service's instances, and the share of the traffic that each one receives.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use quorate_core::registry::{Alias, Instance, ServiceName};
+use quorate_proto::v1;
+use serde::Serialize;
+
+use super::checks::CheckJson;
+use super::{paint_status, parse_pair, parse_service};
+use crate::api::Call;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::table::{Cell, Table};
+
+/// Show a service's instances, and which of them receive traffic.
+#[derive(Args, Debug)]
+pub struct ShowArguments {
+    /// Service, as NAME or NAMESPACE/NAME.
+    #[arg(value_parser = parse_service)]
+    service: ServiceName,
+    /// Show only instances that can receive new requests.
+    #[arg(long)]
+    usable: bool,
+    /// Show only this zone.
+    #[arg(long, default_value = "")]
+    zone: String,
+    /// Show only instances with this metadata. Can be repeated.
+    #[arg(long, value_name = "KEY=VALUE", value_parser = parse_pair)]
+    meta: Vec<(String, String)>,
+    /// Show only instances with this tag. Can be repeated.
+    #[arg(long)]
+    tag: Vec<String>,
+    /// Show the traffic of a caller in this zone.
+    #[arg(long, value_name = "ZONE")]
+    from_zone: Option<String>,
+}
+
+#[derive(Debug, Serialize)]
+struct ServiceJson {
+    service: String,
+    version: u64,
+    zxid: u64,
+    panicking: bool,
+    instances: Vec<InstanceJson>,
+}
+
+/// A service instance in JSON output.
+#[derive(Debug, Serialize)]
+pub struct InstanceJson {
+    pub id: String,
+    pub address: String,
+    ports: BTreeMap<String, u16>,
+    pub status: &'static str,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    reason: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    maintenance_reason: String,
+    weight: u32,
+    /// The instance's share of the traffic, from 0 to 1.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    traffic: Option<f64>,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    zone: String,
+    #[serde(skip_serializing_if = "String::is_empty")]
+    version: String,
+    /// The instance's cluster. Empty for the local cluster.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    cluster: String,
+    /// Whether the instance was imported from a remote cluster that has been unreachable for some time, so
+    /// that its data may be out of date.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stale: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    no_panic: bool,
+    priority: u32,
+    generation: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    load: Option<u32>,
+    metadata: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    tags: Vec<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    alias: Option<Alias>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    checks: Vec<CheckJson>,
+    registered_zxid: u64,
+    changed_zxid: u64,
+    session: String,
+    #[serde(skip)]
+    endpoint: String,
+}
+
+impl InstanceJson {
+    /// Returns the address and main port.
+    pub fn endpoint(&self) -> &str {
+        &self.endpoint
+    }
+}
+
+/// Converts a protobuf instance for output.
+pub fn instance(mut wire: v1::Instance) -> Outcome<InstanceJson> {
+    let (registered_zxid, changed_zxid, session) = (wire.registered_zxid, wire.changed_zxid, wire.session_id);
+    let (stale, checks) = (wire.stale, std::mem::take(&mut wire.check_results));
+    let instance = Instance::try_from(wire)
+        .map_err(|error| Failure::other(format!("invalid response from a member: {error}")))?;
+    Ok(InstanceJson {
+        status: instance.status().name(),
+        endpoint: instance.endpoint(""),
+        maintenance_reason: instance.maintenance_reason().into(),
+        no_panic: !instance.allows_panic(),
+        metadata: instance.user_metadata().map(|(key, value)| (key.clone(), value.clone())).collect(),
+        tags: instance.tags().map(Into::into).collect(),
+        alias: instance.alias(),
+        checks: checks.into_iter().map(Into::into).collect(),
+        id: instance.id,
+        address: instance.address,
+        ports: instance.ports,
+        reason: instance.reason,
+        weight: instance.weight,
+        traffic: None,
+        zone: instance.locality.zone,
+        version: instance.version,
+        cluster: instance.cluster,
+        stale,
+        priority: instance.priority,
+        generation: instance.generation,
+        load: instance.load,
+        registered_zxid,
+        changed_zxid,
+        session: match session {
+            0 => String::new(),
+            session => quorate_core::id::SessionId(session).to_string(),
+        },
+    })
+}
+
+/// Fetches a service's instances with the results of their checks.
+pub async fn discover(
+    context: &mut Context,
+    service: &ServiceName,
+    filter: Option<v1::InstanceFilter>,
+    caller_zone: String,
+) -> Outcome<v1::DiscoverResponse> {
+    let request = v1::DiscoverRequest {
+        namespace: service.namespace().into(),
+        service: service.service().into(),
+        filter,
+        with_check_results: true,
+        caller_zone,
+        consistency: context.api.consistency(),
+        credentials: context.api.credentials(),
+    };
+    let response = context.api.registry(Call::Read, async |client| client.discover(request.clone()).await);
+    let response = response.await?.into_inner();
+    context.api.observe_zxid(response.zxid);
+    Ok(response)
+}
+
+pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
+    let ShowArguments { service, usable, zone, meta, tag, from_zone } = arguments;
+    let metadata = meta.into_iter().collect();
+    let filter =
+        v1::InstanceFilter { usable_only: usable, zone, version: String::new(), metadata, tags: tag };
+    let response = discover(context, &service, Some(filter), from_zone.unwrap_or_default()).await?;
+    let mut instances = response.instances.into_iter().map(instance).collect::<Outcome<Vec<_>>>()?;
+    // A member of an older release sends no shares, even if there are usable instances.
+    let is_usable = |instance: &InstanceJson| matches!(instance.status, "passing" | "warning");
+    if !response.traffic.is_empty() || !instances.iter().any(is_usable) {
+        for instance in &mut instances {
+            instance.traffic = Some(response.traffic.get(&instance.id).copied().unwrap_or(0.0));
+        }
+    }
+    let (version, zxid, panicking) = (response.version, response.zxid, response.panicking);
+    let document = ServiceJson { service: service.to_string(), version, zxid, panicking, instances };
+    context.output.show(&document, |style| {
+        if document.instances.is_empty() {
+            return style.dim(&format!("{} has no instances", document.service));
+        }
+        let mut text = table_of(&document.instances).render(style);
+        if document.panicking {
+            text += &style
+                .bad("panic mode: too few instances are usable, so unhealthy ones receive traffic too\n");
+        }
+        if document
+            .instances
+            .iter()
+            .flat_map(|instance| &instance.checks)
+            .any(CheckJson::is_removal_suspended)
+        {
+            text += &style.warn("most instances fail their checks, so --remove-after is suspended\n");
+        }
+        text
+    })
+}
+
+fn table_of(instances: &[InstanceJson]) -> Table {
+    let mut table =
+        Table::new(&["ID", "ENDPOINT", "STATUS", "WEIGHT", "TRAFFIC", "ZONE", "RELEASE", "SESSION", "NOTE"]);
+    for instance in instances {
+        let traffic = instance.traffic.map(|share| match share * 100.0 {
+            percent if percent > 0.0 && percent < 1.0 => "<1%".into(),
+            percent => format!("{percent:.0}%"),
+        });
+        table.row(vec![
+            Cell::text(&instance.id),
+            Cell::text(&instance.endpoint),
+            Cell::text(instance.status).painted(paint_status(instance.status)),
+            Cell::number(instance.weight),
+            Cell::number(traffic.unwrap_or_default()),
+            Cell::text(&instance.zone),
+            Cell::text(&instance.version),
+            Cell::text(&instance.session),
+            Cell::text(note(instance)),
+        ]);
+    }
+    table
+}
+
+fn note(instance: &InstanceJson) -> String {
+    let mut parts = vec![instance.maintenance_reason.clone()];
+    parts.extend(instance.stale.then(|| format!("cluster {} is unreachable", instance.cluster)));
+    parts.push(instance.reason.clone());
+    let failures = instance.checks.iter().filter_map(CheckJson::failure);
+    let failures = failures.filter(|(_, output)| !instance.reason.ends_with(output));
+    parts.extend(failures.map(|(check, output)| format!("(check {check}: {output})")));
+    parts.extend(
+        instance.alias.as_ref().map(|alias| format!("(registered as {} on {})", alias.id, alias.node)),
+    );
+    parts.extend(instance.metadata.iter().map(|(key, value)| format!("{key}={value}")));
+    parts.extend((!instance.tags.is_empty()).then(|| format!("[{}]", instance.tags.join(", "))));
+    parts.retain(|part| !part.is_empty());
+    parts.join(" ")
+}

@@ -1,0 +1,101 @@
+//! Heartbeats of TTL checks, and the other registry calls that do not use the session.
+
+use base64::prelude::{BASE64_STANDARD, Engine};
+use quorate_core::access::accounts::USER;
+use quorate_core::error::{Error as Rejection, ErrorKind};
+use quorate_proto::v1;
+use quorate_proto::v1::registry_client::RegistryClient;
+
+use super::{Health, Registry, ServiceName};
+use crate::error::Result;
+use crate::failover::{CallError, Connection, Failover, Retry, Timeouts};
+
+/// Sends the heartbeats of one [TTL check](super::Probe::Ttl). It keeps a connection of its own, so reuse it.
+#[derive(Debug)]
+pub struct TtlCheck {
+    registry: Registry,
+    failover: Failover,
+    service: ServiceName,
+    instance: String,
+    check: String,
+}
+
+impl Registry {
+    /// Returns a handle that sends heartbeats for a TTL check of the instance `id`. `check` may be empty if the
+    /// instance has only one TTL check.
+    ///
+    /// # Errors
+    /// `BadArguments` for an invalid service name.
+    pub fn ttl_check(&self, service: &str, id: &str, check: &str) -> Result<TtlCheck> {
+        let (service, failover) = (self.name(service)?, self.client.handle.failover());
+        Ok(TtlCheck { registry: self.clone(), failover, service, instance: id.into(), check: check.into() })
+    }
+
+    /// Returns whether the cluster version supports tags, several checks and withheld instances.
+    pub(super) async fn is_extended(&self) -> Result<bool> {
+        let send = |member: Connection| async move {
+            RegistryClient::new(member.channel()).get_features(v1::GetFeaturesRequest {}).await
+        };
+        match self.client.handle.failover().call(Retry::Read, self.timeouts(), send).await {
+            Ok(response) => Ok(response.into_inner().extended),
+            Err(CallError::Failed(error)) if error.kind == ErrorKind::Unimplemented => Ok(false),
+            Err(error) => Err(self.rejected(rejection(error))),
+        }
+    }
+
+    fn timeouts(&self) -> Timeouts {
+        Timeouts::new(self.client.session_timeout())
+    }
+}
+
+impl TtlCheck {
+    /// Sends a heartbeat with the check's health, and `output` to show as its last result. The cluster writes
+    /// nothing unless the health changes.
+    ///
+    /// # Errors
+    /// `NoNode` if the instance or the check is not registered; `NoAuth`; `Unavailable` if the cluster has no
+    /// leader.
+    ///
+    /// # Cancel safety
+    /// If the future is dropped, the heartbeat may or may not be recorded.
+    pub async fn report(&mut self, health: Health, output: &str) -> Result<()> {
+        let credentials = self.registry.client.handle.credentials().into_iter();
+        let request = v1::ReportCheckRequest {
+            namespace: self.service.namespace().into(),
+            service: self.service.service().into(),
+            instance_id: self.instance.clone(),
+            check_id: self.check.clone(),
+            health: v1::Health::from(health).into(),
+            output: output.into(),
+            credentials: credentials
+                .map(|(scheme, credential)| v1::Credential { scheme, credential })
+                .collect(),
+        };
+        let send = move |member: Connection| {
+            let request = with_passwords(request.clone());
+            async move { RegistryClient::new(member.channel()).report_check(request).await }
+        };
+        let response = self.failover.call(Retry::IdempotentWrite, self.registry.timeouts(), send).await;
+        response.map(drop).map_err(|error| self.registry.rejected(rejection(error)))
+    }
+}
+
+/// Repeats account passwords in the `authorization` header, which is where a unary call verifies them.
+fn with_passwords(message: v1::ReportCheckRequest) -> tonic::Request<v1::ReportCheckRequest> {
+    let passwords = message.credentials.iter().filter(|credential| credential.scheme == USER);
+    let headers =
+        passwords.map(|password| format!("Password {}", BASE64_STANDARD.encode(&password.credential)));
+    let headers: Vec<String> = headers.collect();
+    let mut request = tonic::Request::new(message);
+    for header in headers {
+        request.metadata_mut().append("authorization", header.parse().expect("Base64 is valid in a header"));
+    }
+    request
+}
+
+fn rejection(error: CallError) -> Rejection {
+    match error {
+        CallError::Unreachable(error) => Rejection::new(ErrorKind::Unavailable, error.reason),
+        CallError::Failed(error) => error,
+    }
+}

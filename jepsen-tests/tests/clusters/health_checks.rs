@@ -1,0 +1,339 @@
+//! Health checks, maintenance and `service register -- COMMAND` on clusters of real processes.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpListener;
+use std::process::{Child, Command, Stdio};
+use std::time::{Duration, Instant};
+
+use jepsen_tests::cluster::admin::http_get;
+use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Release, Released};
+use jepsen_tests::run_local;
+use jepsen_tests::scenarios::Failure;
+use quorate::registry::{Check, CheckKind, Health, HealthCheck, Instance, Mode, Probe};
+use quorate::{Client, ErrorKind};
+use quorate_ca::{CertificateAuthority, Owner};
+use serde_json::{Value, json};
+use tokio::time::sleep;
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::{Identity, Server, ServerTlsConfig};
+
+/// The timeout for every wait in these tests.
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Runs a CLI command that must succeed, and returns its JSON output.
+pub async fn cli(cluster: &Cluster, arguments: &str) -> Value {
+    let words: Vec<&str> = ["-o", "json"].into_iter().chain(arguments.split(' ')).collect();
+    let output = cluster.quorate(&words).await.expect("the CLI starts");
+    assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).expect("the output is JSON")
+}
+
+/// Waits until the values at `pointer` in the instances of the service `web` are as expected.
+async fn expect(cluster: &Cluster, pointer: &str, expected: Value) {
+    let began = Instant::now();
+    loop {
+        let shown = cli(cluster, "service show web").await;
+        let instances = shown["instances"].as_array().into_iter().flatten();
+        if instances.map(|instance| instance.pointer(pointer).cloned()).collect::<Value>() == expected {
+            return;
+        }
+        assert!(began.elapsed() < TIMEOUT, "{pointer} is not {expected}: {shown}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+async fn connect(cluster: &Cluster) -> Client {
+    Client::builder().endpoints(cluster.endpoints()).connect().await.expect("the client connects")
+}
+
+/// Starts an HTTP server and returns its port. `/private` requires a header, and `/moved` redirects there.
+fn web_server() -> u16 {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
+    let port = listener.local_addr().expect("the listener is bound").port();
+    std::thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let status = match head.first().and_then(|line| line.split(' ').nth(1)) {
+                Some("/moved") => 302,
+                Some("/private") if head.iter().any(|line| line == "Token: hunter2") => 200,
+                _ => 401,
+            };
+            // A TCP check closes the connection without reading.
+            let _ = write!(stream, "HTTP/1.1 {status} X\r\nLocation: /private\r\n\r\n");
+        }
+    });
+    port
+}
+
+#[test]
+fn checks_use_their_options_and_show_their_last_results() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let (authority, root) = CertificateAuthority::create("checks", 1).expect("a CA");
+        let names = vec!["web.test".into()];
+        let pair = authority
+            .issue(&Owner::Member { cluster: "checks".into(), id: 1, hosts: names }, 1)
+            .expect("a certificate");
+        let ca = cluster.base_dir().join("ca.pem");
+        std::fs::write(&ca, root.certificate).expect("the file is written");
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let secure = listener.local_addr().expect("the listener is bound").port();
+        let tls = ServerTlsConfig::new().identity(Identity::from_pem(pair.certificate, pair.key));
+        let mut server = Server::builder().tls_config(tls).expect("the certificate is valid");
+        let (_reporter, health) = tonic_health::server::health_reporter();
+        tokio::spawn(server.add_service(health).serve_with_incoming(TcpListenerStream::new(listener)));
+
+        let (plain, ca) = (web_server(), ca.display());
+        let cases = [
+            ("http:/private".into(), "critical"),
+            ("http:/private --check-header Token:hunter2".into(), "passing"),
+            ("http:/private --check-status 200,400-401".into(), "passing"),
+            ("http:/moved --check-header Token:hunter2".into(), "critical"),
+            ("http:/moved --check-header Token:hunter2 --check-follow-redirects".into(), "passing"),
+            ("tcp --check http:/private".into(), "critical"),
+            (format!("grpcs@{secure} --check-ca {ca} --check-server-name web.test"), "passing"),
+            (format!("grpcs@{secure} --check-ca {ca} --check-server-name other.test"), "critical"),
+            (format!("tls@{secure} --check-skip-verify"), "passing"),
+            (format!("tls@{secure} --check-server-name web.test"), "critical"),
+        ];
+        for (number, (check, _)) in cases.iter().enumerate() {
+            let common =
+                format!("--port {plain} --persistent --check-interval 200ms --tag t{number} --tag all");
+            cli(&cluster, &format!("service register web i{number} {common} --check {check}")).await;
+        }
+        let statuses: Vec<&str> = cases.iter().map(|(_, status)| *status).collect();
+        expect(&cluster, "/status", json!(statuses)).await;
+        let mut first_results = statuses.clone();
+        first_results[5] = "passing";
+        expect(&cluster, "/checks/0/last/status", json!(first_results)).await;
+        // Half of the instances have never passed. They neither receive traffic nor cause panic mode.
+        let shares = statuses.iter().map(|status| if *status == "passing" { 0.2 } else { 0.0 });
+        expect(&cluster, "/traffic", shares.collect()).await;
+
+        let checks = cli(&cluster, "service checks web i3").await;
+        assert_eq!(checks["checks"][0]["last"]["output"], "HTTP 302");
+        let tagged = cli(&cluster, "service show web --tag ALL --tag t1").await;
+        assert_eq!(tagged["instances"].as_array().map(Vec::len), Some(1));
+        assert_eq!(tagged["instances"][0]["tags"], json!(["t1", "all"]));
+        assert!(!tagged.to_string().contains("hunter2"), "{tagged}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_failure_that_only_the_leader_sees_does_not_count() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(3).flag("--check-targets", "127.0.0.0/8")).await?;
+        // Every probe fails on member 1, because it may not connect to the instances.
+        cluster.kill(1)?;
+        cluster.set_flag("--check-targets", "127.0.0.99/32");
+        cluster.restart(1).await?;
+        while cluster.leader().await? != 1 {
+            cluster.quorate(&["cluster", "transfer", "1"]).await?;
+        }
+        let (client, listener) =
+            (connect(&cluster).await, TcpListener::bind("127.0.0.1:0").expect("a port is free"));
+        let check =
+            Check { interval_ms: 100, timeout_ms: 1000, remove_after_ms: 2000, ..Check::new(CheckKind::Tcp) };
+        for (id, port) in [("a", web_server()), ("b", listener.local_addr().expect("bound").port())] {
+            let instance = Instance { check: Some(check.clone()), ..Instance::new(id, "127.0.0.1", port) };
+            client.registry().register_persistent("web", instance).await?;
+        }
+        expect(&cluster, "/status", json!(["passing", "passing"])).await;
+        drop(listener);
+        expect(&cluster, "/id", json!(["a"])).await;
+        Ok(())
+    })
+}
+
+#[test]
+fn heartbeats_write_only_changes_and_survive_a_leader_change() -> Result<(), Failure> {
+    run_local(async {
+        let mut cluster = Cluster::start(Options::members(3)).await?;
+        let client = connect(&cluster).await;
+        let registry = client.registry();
+        let mut instance = Instance::new("a", "127.0.0.1", 80);
+        instance.set_checks(&[HealthCheck::new("alive", Probe::Ttl { ttl_ms: 2000 })]);
+        registry.register_persistent("web", instance).await?;
+        let unknown = registry.ttl_check("web", "a", "other")?.report(Health::Passing, "").await;
+        assert_eq!(unknown.map_err(|error| error.kind()), Err(ErrorKind::NoNode));
+
+        let mut check = registry.ttl_check("web", "a", "")?;
+        check.report(Health::Passing, "first").await?;
+        let passing = registry.service("web").await?;
+        assert_eq!(passing.entries()[0].instance.health, Health::Passing);
+        cluster.kill(cluster.leader().await?)?;
+        for number in 0..25 {
+            check.report(Health::Passing, &format!("beat {number}")).await?;
+            sleep(Duration::from_millis(100)).await;
+        }
+        assert_eq!(registry.service("web").await?.version(), passing.version());
+        expect(&cluster, "/status", json!(["critical"])).await;
+        expect(&cluster, "/reason", json!(["TTL expired: no heartbeat for 2000 ms"])).await;
+        cli(&cluster, "service register web a --port 80 --persistent --check ttl:1h").await;
+        cli(&cluster, "service heartbeat web a --health warning --note busy").await;
+        expect(&cluster, "/checks/0/last/output", json!(["busy"])).await;
+        Ok(())
+    })
+}
+
+#[test]
+fn maintenance_survives_registrations_until_it_is_ended() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let client = connect(&cluster).await;
+        let (registry, ephemeral) = (client.registry(), Instance::new("b", "127.0.0.1", 81));
+        cli(&cluster, "service register web a --port 80 --persistent").await;
+        let registration = registry.register("web", ephemeral.clone()).await?;
+        for id in ["a", "b"] {
+            cli(&cluster, &format!("service maintenance web {id} --reason disk")).await;
+        }
+        cli(&cluster, "service register web a --port 82 --persistent --generation 1").await;
+        registration.deregister().await?;
+        let registration = registry.register("web", ephemeral.clone()).await?;
+        expect(&cluster, "/maintenance_reason", json!(["disk", "disk"])).await;
+
+        registry.set_mode("web", "a", Mode::Serving).await?;
+        registration.deregister().await?;
+        cli(&cluster, "service resume web b").await;
+        let _registration = registry.register("web", ephemeral).await?;
+        expect(&cluster, "/status", json!(["passing", "passing"])).await;
+        Ok(())
+    })
+}
+
+#[test]
+fn the_autoscaler_and_prometheus_tell_other_clusters_and_critical_instances_apart() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        for options in ["a --tag x --tag y", "b", "c --cluster west", "d --check ttl:1h"] {
+            cli(&cluster, &format!("service register web {options} --port 80 --persistent")).await;
+        }
+        assert_eq!(cli(&cluster, "service scale web --dry-run").await["instances"], 2);
+        let labels = async |query: &str, label: &str| {
+            let page = http_get(&cluster.member(1).http, &format!("/v1/prometheus/targets?{query}")).await;
+            let targets: Vec<Value> =
+                serde_json::from_str(&page.expect("a response").1).expect("a JSON list");
+            targets.iter().map(|target| target["labels"][label].clone()).collect::<Value>()
+        };
+        assert_eq!(labels("service=web", "cluster").await, json!([null, null, "west", null]));
+        assert_eq!(labels("cluster=", "__meta_quorate_instance").await, json!(["a", "b", "d"]));
+        assert_eq!(labels("tag=X", "__meta_quorate_tags").await, json!([",x,y,"]));
+        Ok(())
+    })
+}
+
+/// A process that is killed on drop.
+struct Process(Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // The process may have exited already.
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+#[test]
+fn a_registered_command_drains_before_it_is_stopped() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1)).await?;
+        let script = "trap 'exit 7' TERM; echo ready; while :; do sleep 0.1; done";
+        let mut command = Command::new(Binaries::find()?.quorate);
+        command.args([
+            "--endpoints",
+            &cluster.member(1).client,
+            "service",
+            "register",
+            "web",
+            "a",
+            "--port",
+            "80",
+        ]);
+        command.args(["--drain", "1h", "--", "sh", "-c", script]).stdin(Stdio::null()).stdout(Stdio::piped());
+        let mut process = Process(command.spawn().expect("the CLI starts"));
+        let mut output = BufReader::new(process.0.stdout.take().expect("the output is piped")).lines();
+        assert_eq!(output.next().and_then(Result::ok).as_deref(), Some("ready"));
+        expect(&cluster, "/status", json!(["passing"])).await;
+
+        let id = rustix::process::Pid::from_child(&process.0);
+        let terminate =
+            || rustix::process::kill_process(id, rustix::process::Signal::TERM).expect("the CLI runs");
+        terminate();
+        expect(&cluster, "/status", json!(["draining"])).await;
+        assert!(matches!(process.0.try_wait(), Ok(None)), "the command runs until the drain ends");
+        terminate();
+        assert_eq!(process.0.wait().expect("the CLI exits").code(), Some(7));
+        expect(&cluster, "/status", json!([])).await;
+        Ok(())
+    })
+}
+
+/// A 0.2.0 member decodes records and builds rings with the same code as the 0.2.0 SDK, so it stands in for that
+/// SDK: it gets a copy of the stored records, and must find the same owners.
+#[test]
+#[ignore = "needs the released binaries in QUORATE_RELEASED"]
+fn release_0_2_0_finds_the_same_owners_after_the_upgrade() -> Result<(), Failure> {
+    run_local(async {
+        let (release, port) = (Release::ALL[1], web_server());
+        Released::find(release)?;
+        let old = || Cluster::start(Options::members(1).build(Build::Released(release)));
+        let (mut cluster, reference) = (old().await?, old().await?);
+        let failing = format!("--port {port} --lasting --check http:/private");
+        cli(&cluster, &format!("service register web early --address 127.0.0.1 {failing}")).await;
+        cluster.kill(1)?;
+        cluster.install(1, Build::Current);
+        cluster.restart(1).await?;
+        let tagged = cluster
+            .quorate(&["service", "register", "web", "a", "--port", "1", "--lasting", "--tag", "t"])
+            .await?;
+        assert!(String::from_utf8_lossy(&tagged.stderr).contains("quorate cluster upgrade"), "{tagged:?}");
+        cli(&cluster, "cluster upgrade").await;
+
+        cli(&cluster, &format!("service register web late --address localhost {failing}")).await;
+        let register = async |id: &str, options: &str, health: &str| {
+            cli(&cluster, &format!("service register web {id} --lasting --check ttl:1h --tag t {options}"))
+                .await;
+            for health in ["passing", health] {
+                cli(&cluster, &format!("service heartbeat web {id} --health {health}")).await;
+            }
+        };
+        register("primary", "--port 1 --no-panic", "passing").await;
+        register("replica", "--port 2 --no-panic", "critical").await;
+        register("sick-1", "--port 3", "critical").await;
+        let keys: Vec<String> = (0..100).map(|key| format!("key-{key}")).collect();
+        let (source, copy) = (connect(&cluster).await, connect(&reference).await);
+        let name: quorate::registry::ServiceName = "web".parse().expect("a valid name");
+        for (path, _) in name.parents() {
+            copy.ensure_path(&path).await?;
+        }
+        for expected in [vec!["primary"], vec!["primary", "sick-1", "sick-2"]] {
+            if expected.len() > 1 {
+                register("sick-2", "--port 4", "critical").await;
+            }
+            let mut follower = source.registry().follow("web").await?;
+            while follower.current().entry("early").is_some_and(|entry| !entry.instance.is_withheld()) {
+                follower.changed().await?;
+            }
+            for entry in source.registry().service("web").await?.entries() {
+                let path = entry.path(&name);
+                if copy.exists(&path).await?.is_none() {
+                    copy.create(&path, source.get(&path).await?.data.unwrap_or_default()).await?;
+                }
+            }
+            let mut owners = Vec::new();
+            for cluster in [&cluster, &reference] {
+                let locations = cli(cluster, &format!("ring locate web {}", keys.join(" "))).await;
+                let locations = locations.as_array().into_iter().flatten();
+                owners.push(
+                    locations.map(|location| location["owners"][0]["id"].to_string()).collect::<Vec<_>>(),
+                );
+            }
+            assert_eq!(owners[0], owners[1]);
+            let distinct: std::collections::BTreeSet<&str> =
+                owners[0].iter().map(|id| id.trim_matches('"')).collect();
+            assert_eq!(Vec::from_iter(distinct), expected);
+        }
+        Ok(())
+    })
+}
