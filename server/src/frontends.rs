@@ -10,10 +10,11 @@ use std::sync::{Arc, OnceLock};
 
 use futures_util::StreamExt;
 use futures_util::stream::select;
+use quorate_console as console;
+use quorate_console::logins::Logins;
+use quorate_console::samples::Samples;
 use quorate_frontends::administration::Administration;
-use quorate_frontends::console::logins::Logins;
-use quorate_frontends::console::samples::Samples;
-use quorate_frontends::{Backend, console, dns, grpc, http, peer_port, zookeeper};
+use quorate_frontends::{Backend, dns, grpc, http, peer_port, zookeeper};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates below `server/`, from the bottom up. Each may depend only on those before it.
-const LAYERS: [&str; 9] = [
+const LAYERS: [&str; 10] = [
     "runtime",
     "state",
     "storage",
@@ -16,7 +16,10 @@ const LAYERS: [&str; 9] = [
     "discovery",
     "admin",
     "frontends",
+    "console",
 ];
+/// The layers that serve clients.
+const FRONTENDS: [&str; 2] = ["frontends", "console"];
 /// The maximum number of lines in one crate. A larger crate should be split.
 const CRATE_LINES_MAX: usize = 15_000;
 
@@ -79,10 +82,12 @@ fn no_crate_is_too_large() {
 
 #[test]
 fn frontends_do_not_bypass_the_coordinator() {
-    for lower in ["consensus", "storage", "state"] {
-        assert!(!depends_on("frontends", &format!("quorate-{lower}")), "frontends depends on {lower}");
+    for layer in FRONTENDS {
+        for lower in ["consensus", "storage", "state"] {
+            assert!(!depends_on(layer, &format!("quorate-{lower}")), "{layer} depends on {lower}");
+        }
     }
-    for path in sources("frontends") {
+    for path in FRONTENDS.into_iter().flat_map(sources) {
         let text = code(&path);
         for accessor in [".replica()", ".local()"] {
             assert!(!text.contains(accessor), "{} calls {accessor}", path.display());
@@ -119,8 +124,16 @@ fn the_core_is_pure() {
 
 #[test]
 fn every_source_file_starts_with_a_description() {
-    let directories =
-        ["core/src", "proto/src", "server/src", "client/src", "cli/src", "jepsen-tests/src", "bench/src"];
+    let directories = [
+        "core/src",
+        "proto/src",
+        "server/src",
+        "client/src",
+        "cli/src",
+        "migrate/src",
+        "jepsen-tests/src",
+        "bench/src",
+    ];
     let files = directories.into_iter().flat_map(|directory| files_below(&root().join(directory), ".rs"));
     let missing: Vec<PathBuf> = files
         .chain(LAYERS.into_iter().flat_map(sources))

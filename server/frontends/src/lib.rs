@@ -1,8 +1,7 @@
 //! Frontends: each translates one wire protocol into calls on the [`Backend`].
 //!
 //! - [`grpc`] serves the native API, and hosts [`xds`], [`linkerd`] and [`scaler`] (KEDA) on the same port;
-//! - [`zookeeper`], [`dns`], [`http`] (metrics, probes and Prometheus [`targets`]) and [`console`] have their
-//!   own ports;
+//! - [`zookeeper`], [`dns`] and [`http`] (metrics, probes and Prometheus [`targets`]) have their own ports;
 //! - [`peer_port`] accepts connections from other members;
 //! - [`credentials`] turns a request's connection and headers into identities;
 //! - [`administration`] authorises operators, [`hosts`] checks HTTP host names, and [`requests`] counts
@@ -11,7 +10,6 @@
 //! Frontends do not depend on consensus, storage or the local state.
 
 pub mod administration;
-pub mod console;
 pub mod credentials;
 pub mod dns;
 pub mod grpc;

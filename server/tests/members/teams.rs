@@ -106,8 +106,7 @@ const HTTP_ROUTES: [&str; 7] = [
 
 #[test]
 fn every_http_route_has_a_row() {
-    let console =
-        include_str!("../../frontends/src/console/mod.rs").replace("logins::ROUTE", "\"/api/login\"");
+    let console = include_str!("../../console/src/lib.rs").replace("logins::ROUTE", "\"/api/login\"");
     let route = |line: &str| {
         let (method, rest) = line.trim().strip_prefix("(\"")?.split_once("\", \"")?;
         Some(format!("{method} {}", rest.split_once('"')?.0))

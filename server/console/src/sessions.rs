@@ -11,7 +11,7 @@ use quorate_core::roles::Role;
 use quorate_core::state::{Caller, State};
 use serde::{Deserialize, Serialize};
 
-use super::request::{JsonResult, Principal, WriteJson, unexpected};
+use crate::request::{JsonResult, Principal, WriteJson, unexpected};
 use quorate_admin::operators::SessionDetails;
 
 /// The maximum number of sessions in one response.

@@ -15,8 +15,8 @@ use quorate_core::error::{Error, ErrorKind};
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::ConsoleFrontend;
-use super::request::{ApiError, JsonResult, Principal};
+use crate::ConsoleFrontend;
+use crate::request::{ApiError, JsonResult, Principal};
 use quorate_runtime::environment::Environment;
 
 /// The route for logging in (`POST`) and out (`DELETE`).

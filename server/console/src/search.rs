@@ -11,8 +11,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::request::{JsonResult, Principal, skip_inaccessible};
-use super::walk::Walk;
+use crate::request::{JsonResult, Principal, skip_inaccessible};
+use crate::walk::Walk;
 
 /// The maximum time that one request spends scanning. The scan ends earlier if it finds [`FOUND_MAX`]
 /// matches.

@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use quorate_core::error::Error;
 use quorate_core::reply::Child;
 
-use super::request::{Principal, skip_inaccessible};
+use crate::request::{Principal, skip_inaccessible};
 
 /// The number of children listed per read.
 const PAGE_SIZE: u32 = 500;

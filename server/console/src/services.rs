@@ -15,8 +15,8 @@ use quorate_core::request::Consistency;
 use quorate_discovery::checks::CheckResult;
 use serde::{Deserialize, Serialize};
 
-use super::request::{JsonResult, Principal, WriteJson};
-use super::tree::owner;
+use crate::request::{JsonResult, Principal, WriteJson};
+use crate::tree::owner;
 
 /// The maximum number of services in one response.
 const SERVICES_PAGE: usize = 200;

@@ -21,11 +21,11 @@ use quorate_proto::convert::errors::{code, name_of};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::{ConnectionInfo, ConsoleComponents, ConsoleFrontend};
-use crate::credentials::authenticate;
+use crate::{ConnectionInfo, ConsoleComponents, ConsoleFrontend};
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{BASIC, merge_identities, split_password};
 use quorate_discovery::Discovery;
+use quorate_frontends::credentials::authenticate;
 
 /// The authenticated caller of a request. Its identities determine what it may read and write.
 #[derive(Debug)]

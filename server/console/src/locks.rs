@@ -3,8 +3,8 @@
 use axum::Json;
 use serde::{Deserialize, Serialize};
 
-use super::request::{JsonResult, Principal};
-use super::tree::owner;
+use crate::request::{JsonResult, Principal};
+use crate::tree::owner;
 use quorate_coordination::locks::{Contender, Lock};
 
 /// The maximum number of locks in one response.

@@ -7,7 +7,7 @@ use quorate_core::command::{Create, Operation};
 use quorate_core::znode::CreateMode;
 use serde::Deserialize;
 
-use super::request::{JsonResult, Principal, WriteJson};
+use crate::request::{JsonResult, Principal, WriteJson};
 
 /// The maximum number of nodes in a recursive delete. `quorate delete -r` deletes larger subtrees in batches.
 const DELETED_NODES_MAX: u32 = 10_000;

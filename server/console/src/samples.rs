@@ -11,8 +11,8 @@ use quorate_core::roles::Role;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::ConsoleComponents;
-use super::request::{JsonResult, Principal};
+use crate::ConsoleComponents;
+use crate::request::{JsonResult, Principal};
 
 /// The interval between samples.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::request::{JsonResult, Principal};
+use crate::request::{JsonResult, Principal};
 
 /// The maximum time spent scanning for one page. The page ends earlier if it has [`PAGE_SIZE`] changes. Both
 /// limits are checked only between batches of the change log.

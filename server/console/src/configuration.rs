@@ -10,7 +10,7 @@ use quorate_core::reply::Child;
 use quorate_core::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
-use super::request::{JsonResult, Principal, WriteJson};
+use crate::request::{JsonResult, Principal, WriteJson};
 
 /// The maximum number of values in one response.
 const PAGE_SIZE: u32 = 500;

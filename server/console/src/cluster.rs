@@ -10,9 +10,9 @@ use quorate_proto::convert::health::MemberSummary;
 use quorate_proto::{convert, v1};
 use serde::{Deserialize, Serialize};
 
-use super::request::{JsonResult, NoQuery, Principal};
-use crate::Backend;
+use crate::request::{JsonResult, NoQuery, Principal};
 use quorate_discovery::links::record::StoredStatus;
+use quorate_frontends::Backend;
 
 /// The response of `GET /api/cluster`.
 #[derive(Clone, Debug, Default, Serialize)]

@@ -13,7 +13,7 @@ use quorate_core::ring::picture::svg;
 use quorate_core::ring::{Member, Placement, hash_key};
 use serde::{Deserialize, Serialize};
 
-use super::request::{ApiError, JsonResult, Principal};
+use crate::request::{ApiError, JsonResult, Principal};
 
 /// The number of sample hashes used to estimate key movement. The hashes are evenly spaced, not random, so
 /// that the estimate agrees with the shares shown in the ring's picture.

@@ -12,9 +12,9 @@ use quorate_core::id::SessionId;
 use quorate_core::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
-use super::BODY_BYTES_MAX;
-use super::request::{ApiError, JsonResult, Principal, skip_inaccessible};
-use super::walk::Walk;
+use crate::BODY_BYTES_MAX;
+use crate::request::{ApiError, JsonResult, Principal, skip_inaccessible};
+use crate::walk::Walk;
 
 /// The maximum number of nodes in an exported or imported file. An import is one transaction, so this equals
 /// the default limit on operations per transaction.

@@ -10,7 +10,7 @@ use quorate_core::roles::Role;
 use quorate_core::znode::Stat;
 use serde::{Deserialize, Serialize};
 
-use super::request::{ApiError, JsonResult, Principal, unexpected};
+use crate::request::{ApiError, JsonResult, Principal, unexpected};
 
 /// The maximum number of children in one response. The page loads more on demand.
 const PAGE_SIZE: u32 = 200;
