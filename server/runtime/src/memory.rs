@@ -16,10 +16,10 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Returns whether the process is close to running out of memory: free memory is below both 256 MiB and
-    /// an eighth of the total. The margin leaves room for a checkpoint and for the writes in flight.
+    /// Returns whether the process is close to running out of memory: free memory is below both 384 MiB and
+    /// a third of the total. The margin leaves room for a checkpoint and for the writes in flight.
     pub fn is_low(self) -> bool {
-        self.free < (self.total / 8).min(256 << 20)
+        self.free < (self.total / 3).min(384 << 20)
     }
 }
 
@@ -42,14 +42,14 @@ fn bounds(root: &Path) -> impl Iterator<Item = Memory> {
 }
 
 /// Reads `RLIMIT_DATA`. It limits address space, which includes thread stacks and what the allocator has
-/// reserved but not used. So only two thirds of it count as available for resident memory.
+/// reserved but not used. So only half of it counts as available for resident memory.
 fn data_limit(root: &Path) -> Option<Memory> {
     let number = |file: &str, name: &str| {
         let text = fs::read_to_string(root.join(file)).ok()?;
         text.lines().find_map(|line| line.strip_prefix(name))?.split_whitespace().next()?.parse::<u64>().ok()
     };
     // Without a limit the value is "unlimited", which fails to parse and yields `None`.
-    let total = number("proc/self/limits", "Max data size")? / 3 * 2;
+    let total = number("proc/self/limits", "Max data size")? / 2;
     Some(Memory { free: total.saturating_sub(number("proc/self/status", "RssAnon:")? << 10), total })
 }
 
@@ -107,14 +107,14 @@ mod tests {
         write("proc/self/status", "RssAnon:\t    1000 kB\n");
         write(
             "proc/self/limits",
-            "Max data size             3000000              unlimited            bytes\n",
+            "Max data size             4000000              unlimited            bytes\n",
         );
         assert_eq!(available_under(root.path()), Some(Memory { free: 976_000, total: 2_000_000 }));
     }
 
     #[test]
-    fn low_memory_threshold_is_an_eighth_capped_at_256_mib() {
-        assert!(Memory { free: 9, total: 80 }.is_low() && !Memory { free: 10, total: 80 }.is_low());
-        assert!(!Memory { free: 300 << 20, total: 1 << 40 }.is_low());
+    fn low_memory_threshold_is_a_third_capped_at_384_mib() {
+        assert!(Memory { free: 9, total: 30 }.is_low() && !Memory { free: 10, total: 30 }.is_low());
+        assert!(!Memory { free: 400 << 20, total: 1 << 40 }.is_low());
     }
 }

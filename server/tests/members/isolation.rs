@@ -1,6 +1,6 @@
 //! Tests that one client cannot stop consensus, or use up a resource that others need.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::sync::mpsc;
 use std::time::Duration;
@@ -64,7 +64,13 @@ async fn entries_commit_while_reads_hold_the_state_on_every_member() {
 fn idle_http_connections_stop_neither_probes_nor_checkpoints() {
     const FILES: usize = 200;
     let member = Member::start_with_files(FILES, &[("--checkpoint-log-mb", "1")]);
-    let connect = |_| TcpStream::connect(("127.0.0.1", member.zookeeper_port - 1)).expect("the port is open");
+    let connect = |_| {
+        let mut stream =
+            TcpStream::connect(("127.0.0.1", member.zookeeper_port - 1)).expect("the port is open");
+        // Begin a request, which ends the wait for a TLS handshake. The member may already have closed the socket.
+        let _ = stream.write_all(b"GET");
+        stream
+    };
     let idle: Vec<TcpStream> = (0..FILES + 20).map(connect).collect();
     member.wait_until("a probe succeeds", |member| member.page("/healthz").contains("200 OK"));
     let is_open = |mut stream: &TcpStream| {
