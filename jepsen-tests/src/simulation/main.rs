@@ -54,14 +54,7 @@ pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: boo
 
 /// Simulates many seeds, each in a child process, and prints a summary.
 pub fn many(seeds: &[u64], jobs: usize, time: Duration, twice: bool, fail_fast: bool) -> ExitCode {
-    let program = match std::env::current_exe() {
-        Ok(program) => program,
-        Err(error) => {
-            eprintln!("jepsen-tests: cannot find the current executable: {error}");
-            return ExitCode::from(2);
-        }
-    };
-    let batch = Batch { program, seeds: seeds.to_vec(), jobs, time, twice, fail_fast, bug: None };
+    let batch = Batch { seeds: seeds.to_vec(), jobs, time, twice, fail_fast, bug: None };
     let summary = runner::run(&batch);
     runner::show(&batch, &summary);
     if summary.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
