@@ -7,17 +7,17 @@ use std::path::PathBuf;
 use std::thread;
 
 use futures_util::future::try_join_all;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::logging;
+use quorate_transport::security::development::Development;
+use quorate_transport::security::{AdminAccess, TlsMode};
 use tokio::sync::{oneshot, watch};
 
 use crate::config::Settings;
-use quorate_runtime::environment::Environment;
-use quorate_runtime::logging;
 
 use crate::error::ServerError;
 use crate::stdout::print_output;
 use crate::{process, server};
-use quorate_transport::security::development::Development;
-use quorate_transport::security::{AdminAccess, TlsMode};
 
 /// The `cluster_name` of a development cluster.
 const CLUSTER: &str = "dev";

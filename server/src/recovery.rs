@@ -3,15 +3,15 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_consensus::recover::{LogEnd, survivor};
+use quorate_consensus::restore;
 use quorate_core::id::MemberId;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::logging;
 
 use crate::config::{Config, Settings, check_literal};
 use crate::error::ServerError;
 use crate::stdout::print_output;
-use quorate_consensus::recover::{LogEnd, survivor};
-use quorate_consensus::restore;
-use quorate_runtime::environment::Environment;
-use quorate_runtime::logging;
 
 /// Prints the last log position in the data directory `from`. Unless this is a dry run, also creates the data
 /// directory of a new cluster's first member from it.

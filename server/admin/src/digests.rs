@@ -146,7 +146,7 @@ impl ClusterAdmin {
         let members = self.coordinator.replica().digests_at(ticket, recompute, timeout).await;
         let applied_index = self.coordinator.local().progress_now().index;
         let compared = Comparison { applied_index, zxid: reply.zxid, mark: ticket, members };
-        self.comparisons.record(&compared, self.coordinator.replica().time());
+        self.comparisons.record(&compared, self.coordinator.cluster_time());
         Ok(compared)
     }
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_consensus::membership::MembershipChange;
 use quorate_core::acl::Identity;
 use quorate_core::command::{CloseReason, Operation};
 use quorate_core::error::Error;
@@ -10,7 +11,6 @@ use quorate_core::id::{MemberId, SessionId, Zxid};
 use tokio::time::timeout;
 
 use crate::ClusterAdmin;
-use quorate_consensus::membership::MembershipChange;
 pub use quorate_consensus::session_details::SessionDetails;
 
 /// How long to wait for the target of a leadership transfer to be elected.

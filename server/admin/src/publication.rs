@@ -15,12 +15,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_consensus::membership::used_ids;
 use quorate_core::command::Operation;
 use quorate_core::error::Error;
 use quorate_core::state::published_version;
 
 use crate::ClusterAdmin;
-use quorate_consensus::membership::used_ids;
 
 /// How often the leader checks that the published membership is up to date.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -44,7 +44,7 @@ impl ClusterAdmin {
     }
 
     fn published(&self) -> String {
-        self.coordinator.local().with_state(|state| state.published_members())
+        self.coordinator.with_state(|state| state.published_members())
     }
 
     /// Publishes the membership now, with the given addresses for ZooKeeper clients.

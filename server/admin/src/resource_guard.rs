@@ -11,12 +11,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use crate::ClusterAdmin;
 use quorate_consensus::Capacity;
 use quorate_runtime::memory::{self, Memory};
 use quorate_runtime::threads::blocking_io;
+use tokio::time::Instant;
+
+use crate::ClusterAdmin;
 
 /// How often free disk space and memory are checked on an idle member.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use quorate_consensus::MemberVersion;
 use quorate_core::cluster_version::ClusterVersion;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
@@ -12,7 +13,6 @@ use quorate_core::request::Consistency;
 use tokio::time::sleep;
 
 use crate::ClusterAdmin;
-use quorate_consensus::MemberVersion;
 
 /// The oldest cluster version that every member supports if the cluster has a unique id. Only release 0.1.0
 /// lacks it, and that release cannot join such a cluster.
@@ -41,7 +41,7 @@ impl ClusterAdmin {
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
     pub async fn upgrade(&self, is_dry_run: bool) -> Result<UpgradeReport, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
-        let before = self.coordinator.local().with_state(|state| state.cluster_version());
+        let before = self.coordinator.with_state(|state| state.cluster_version());
         let members = self.coordinator.replica().member_versions().await;
         let newest = members.iter().filter_map(|member| member.newest).max().unwrap_or(before).max(before);
         let release = members.iter().find(|member| member.newest == Some(newest));
@@ -54,7 +54,7 @@ impl ClusterAdmin {
         }
         Ok(UpgradeReport {
             before,
-            now: self.coordinator.local().with_state(|state| state.cluster_version()),
+            now: self.coordinator.with_state(|state| state.cluster_version()),
             newest,
             members: members.into_iter().map(|(problem, member)| (member, problem)).collect(),
         })

@@ -37,13 +37,6 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use quorate_core::cluster::Boot;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
-
-use crate::cluster_id;
-use crate::config::ReplicaConfig;
-use crate::handshake::{self, Greeting, HandshakeResponse};
-use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use quorate_runtime::environment::Environment;
 use quorate_storage::boot_counter_file::{BootCounter, BootCounterFile, BootCounterFileError};
 use quorate_storage::bootstrap_file::{self, BootstrapFileError, BootstrapRecord, IncarnationId};
@@ -53,6 +46,13 @@ use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerTransport, StreamKind};
 use quorate_transport::rejection::Rejection;
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use crate::cluster_id;
+use crate::config::ReplicaConfig;
+use crate::handshake::{self, Greeting, HandshakeResponse};
+use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 
 /// The pause between rounds of `Hello` requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);

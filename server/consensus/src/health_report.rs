@@ -13,11 +13,11 @@ use prost::Message;
 use quorate_core::id::MemberId;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1::StatusResponse;
+use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 
 use crate::messages::{MemberStatus, PeerRequest, PeerResponse};
 use crate::{Inner, Replica, STATUS_TIMEOUT};
-use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 
 /// Produces this member's health report.
 pub trait HealthReporter: Send + Sync {

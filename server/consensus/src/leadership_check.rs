@@ -21,15 +21,15 @@ use openraft::errors::Fatal;
 use openraft::vote::RaftLeaderId;
 use openraft::{RaftState, ReadPolicy};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_runtime::tasks::TaskGuard;
+use quorate_storage::types::{TypeConfig, Vote};
+use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 
 use crate::Inner;
 use crate::messages::{PeerRequest, PeerResponse};
-use quorate_runtime::tasks::TaskGuard;
-use quorate_storage::types::{TypeConfig, Vote};
-use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 
 /// The timeout of one request to a voter.
 const TIMEOUT: Duration = Duration::from_secs(2);

@@ -10,15 +10,15 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
+use quorate_storage::types::{MemberAddress, StoredMembership};
+use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::reconfiguration::Change;
 use crate::{Inner, Replica, reconfiguration};
-use quorate_storage::types::{MemberAddress, StoredMembership};
-use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 
 /// A learner may be promoted when it lags by no more than this many entries.
 pub(super) const PROMOTE_LAG_MAX: u64 = 1_000;

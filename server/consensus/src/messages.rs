@@ -13,12 +13,12 @@ use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, SessionId};
+use quorate_storage::types::{MemberAddress, SnapshotMeta, TypeConfig, Vote};
 use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 
 use crate::session_details::SessionDetails;
-use quorate_storage::types::{MemberAddress, SnapshotMeta, TypeConfig, Vote};
 
 pub use quorate_transport::rejection::MALFORMED;
 

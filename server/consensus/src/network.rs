@@ -22,14 +22,14 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
+use quorate_runtime::tasks::TaskGuard;
+use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
+use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
 
 use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
 use crate::peer_table::PeerTable;
 use crate::snapshots::{SnapshotHandle, Snapshots};
 use crate::suspension::Suspension;
-use quorate_runtime::tasks::TaskGuard;
-use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
-use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
 
 /// An append stream is abandoned when the peer neither responds nor acknowledges more bytes for this long.
 const APPEND_STALL: Duration = Duration::from_secs(5);

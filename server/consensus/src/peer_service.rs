@@ -9,6 +9,9 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
 use openraft::raft::{AppendEntriesRequest, StreamAppendResult};
+use quorate_runtime::tasks::TaskGuard;
+use quorate_storage::types::{TypeConfig, Vote};
+use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -17,9 +20,6 @@ use crate::bootstrap::Hello;
 use crate::membership::{IfHealthy, MembershipChange};
 use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
 use crate::proposer::{Capacity, Group, disk_full_rejection};
-use quorate_runtime::tasks::TaskGuard;
-use quorate_storage::types::{TypeConfig, Vote};
-use quorate_transport::peer::{Inbound, PeerError, PeerHandler, StreamKind};
 
 /// The maximum number of requests from one append stream that are queued for Raft.
 const APPEND_DEPTH: usize = 64;

@@ -31,6 +31,10 @@ use prost::Message;
 use quorate_core::cluster::Boot;
 use quorate_core::cluster_version::ClusterVersion;
 use quorate_core::command::{Command, Operation, Origin};
+use quorate_storage::boot_counter_file::BootCounter;
+use quorate_storage::types::MemberAddress;
+use quorate_transport::peer::PeerError;
+use quorate_transport::rejection::Rejection;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -39,10 +43,6 @@ use crate::bootstrap::BootstrapError;
 use crate::handshake::{self, Greeting, HandshakeResponse};
 use crate::messages::Envelope;
 use crate::reconfiguration::Change;
-use quorate_storage::boot_counter_file::BootCounter;
-use quorate_storage::types::MemberAddress;
-use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 
 /// The initial delay before a failed handshake is retried. It doubles up to [`REFRESH`].
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);

@@ -26,6 +26,11 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::tenants::Tenants;
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig};
+use quorate_transport::peer::{PeerError, PeerTransport, StreamKind};
+use quorate_transport::rejection::Rejection;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
@@ -35,11 +40,6 @@ use crate::messages::{Envelope, encode};
 use crate::peer_table::PeerTable;
 use crate::throttle::Throttle;
 use crate::{Leadership, QuorateRaft};
-use quorate_runtime::environment::Environment;
-use quorate_runtime::metrics::Metrics;
-use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig};
-use quorate_transport::peer::{PeerError, PeerTransport, StreamKind};
-use quorate_transport::rejection::Rejection;
 
 /// The maximum number of command groups in the proposal queue. When it is full, session writes wait and
 /// writes without a session are rejected.

@@ -17,11 +17,11 @@ use openraft::ChangeMembers;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_storage::types::MemberAddress;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
 use crate::Inner;
-use quorate_storage::types::MemberAddress;
 
 /// The maximum number of queued membership steps. Further callers wait.
 const WAITING_MAX: usize = 16;

@@ -12,16 +12,16 @@ use openraft::type_config::alias::LogIdOf;
 use quorate_core::batch::Batch;
 use quorate_core::id::{Timestamp, Zxid};
 use quorate_core::state::State;
-
-use crate::bootstrap::BootstrapError;
-use crate::config::ReplicaConfig;
-use crate::startup::{self, Disk, StorageError};
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::bootstrap_file;
 use quorate_storage::data_dir_copy::DataDirCopy;
 use quorate_storage::files::DiskFiles;
 use quorate_storage::log_store::{LogReader, WriterMode};
 use quorate_storage::types::{EntryPayload, TypeConfig};
+
+use crate::bootstrap::BootstrapError;
+use crate::config::ReplicaConfig;
+use crate::startup::{self, Disk, StorageError};
 
 /// The approximate number of log bytes read at once.
 const READ_BYTES: usize = 4 << 20;

@@ -13,11 +13,6 @@ use futures_util::FutureExt;
 use openraft::storage::RaftLogStorage;
 use openraft::vote::RaftLeaderId;
 use quorate_core::state::{LoadError, State};
-
-use crate::bootstrap::{self, BootstrapError};
-use crate::cluster_id;
-use crate::config::ReplicaConfig;
-use crate::startup::StorageError;
 use quorate_runtime::environment::Environment;
 use quorate_storage::bootstrap_file::{self, BootstrapRecord};
 use quorate_storage::checkpoint::{CheckpointMeta, SledCheckpoints, store_state};
@@ -26,6 +21,11 @@ use quorate_storage::files::DiskFiles;
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
 use quorate_storage::snapshot_store::{SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
+
+use crate::bootstrap::{self, BootstrapError};
+use crate::cluster_id;
+use crate::config::ReplicaConfig;
+use crate::startup::StorageError;
 
 /// A summary of the restored state.
 #[derive(Clone, Copy, Debug)]

@@ -24,12 +24,6 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::record::RecordWrite;
 use quorate_core::state::State;
-use tokio::time::{Duration, Instant};
-
-use crate::Inner;
-use crate::config::Checkpoints;
-use crate::log_retention::{Log, LogHolds, Transfer};
-use crate::proposer::Capacity;
 use quorate_runtime::threads::blocking_io;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{
@@ -39,6 +33,12 @@ use quorate_storage::log_store::LogReader;
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{Entry, SnapshotMeta, TypeConfig};
 use quorate_transport::peer::{Inbound, PeerError};
+use tokio::time::{Duration, Instant};
+
+use crate::Inner;
+use crate::config::Checkpoints;
+use crate::log_retention::{Log, LogHolds, Transfer};
+use crate::proposer::Capacity;
 
 /// How often to check whether a checkpoint is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

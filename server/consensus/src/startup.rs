@@ -19,15 +19,6 @@ use quorate_core::cluster::Boot;
 use quorate_core::command::Operation;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::state::State;
-
-use crate::QuorateRaft;
-use crate::bootstrap::{self, BootstrapError};
-use crate::config::ReplicaConfig;
-use crate::network::PeerNetworkFactory;
-use crate::peer_table::PeerTable;
-use crate::snapshots::Snapshots;
-use crate::state_machine::StateMachine;
-use crate::suspension::Suspension;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::LocalState;
 use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, Checkpointer, SledCheckpoints, WorkMode};
@@ -37,6 +28,15 @@ use quorate_storage::log_store::{LogError, LogOptions, LogReader, LogStore, Open
 use quorate_storage::snapshot_store::{OpenCheckpoints, OpenedCheckpoint, SnapshotStore, open_or_rebuild};
 use quorate_storage::types::{EntryPayload, StoredMembership};
 use quorate_transport::peer::PeerTransport;
+
+use crate::QuorateRaft;
+use crate::bootstrap::{self, BootstrapError};
+use crate::config::ReplicaConfig;
+use crate::network::PeerNetworkFactory;
+use crate::peer_table::PeerTable;
+use crate::snapshots::Snapshots;
+use crate::state_machine::StateMachine;
+use crate::suspension::Suspension;
 
 /// An error while opening the data directory or starting Raft.
 #[derive(Debug, thiserror::Error)]

@@ -14,12 +14,12 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use quorate_core::batch::{Batch, BatchError};
-
-use crate::snapshots::{Snapshot, SnapshotHandle, Snapshots};
 use quorate_runtime::log_throttle::SlowLog;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::LocalState;
 use quorate_storage::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
+
+use crate::snapshots::{Snapshot, SnapshotHandle, Snapshots};
 
 /// Entries that are ready are passed to the state thread together, until they have this many bytes.
 const BATCH_BYTES: usize = 1 << 20;

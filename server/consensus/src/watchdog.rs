@@ -22,13 +22,13 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::id::MemberId;
+use quorate_storage::log_store::LogReader;
+use quorate_transport::peer::{PeerError, StreamKind, StreamProgress};
 use tokio::time::sleep;
 
 use crate::Inner;
 use crate::messages::PeerRequest;
 use crate::serving::StaleReason;
-use quorate_storage::log_store::LogReader;
-use quorate_transport::peer::{PeerError, StreamKind, StreamProgress};
 
 /// The interval between the watchdog's checks.
 const POLL: Duration = Duration::from_millis(500);

@@ -6,13 +6,13 @@
 use axum::Json;
 use quorate_core::health::{Finding, MemberState};
 use quorate_core::roles::Role;
+use quorate_discovery::links::record::StoredStatus;
+use quorate_frontends::Backend;
 use quorate_proto::convert::health::MemberSummary;
 use quorate_proto::{convert, v1};
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, NoQuery, Principal};
-use quorate_discovery::links::record::StoredStatus;
-use quorate_frontends::Backend;
 
 /// The response of `GET /api/cluster`.
 #[derive(Clone, Debug, Default, Serialize)]

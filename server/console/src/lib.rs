@@ -39,11 +39,6 @@ use axum::extract::{Request, State};
 use axum::http::{Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::{Router, middleware};
-
-use self::guard::Guard;
-use self::logins::Logins;
-use self::request::{ApiRequest, NoQuery};
-use self::samples::Samples;
 use quorate_coordination::auth::Authenticator;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
@@ -52,6 +47,11 @@ use quorate_transport::http_server;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::security::socket::{Caller, Socket};
+
+use self::guard::Guard;
+use self::logins::Logins;
+use self::request::{ApiRequest, NoQuery};
+use self::samples::Samples;
 
 /// The maximum size of a request body, in bytes. It is large because a subtree import sends the whole file in
 /// one request.

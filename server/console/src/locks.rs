@@ -1,11 +1,11 @@
 //! The API of the Locks page: the holder and the waiters of each lock and election.
 
 use axum::Json;
+use quorate_coordination::locks::{Contender, Lock};
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal};
 use crate::tree::owner;
-use quorate_coordination::locks::{Contender, Lock};
 
 /// The maximum number of locks in one response.
 const PAGE_SIZE: usize = 50;

@@ -12,12 +12,12 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, HeaderName, StatusCode, header};
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_runtime::environment::Environment;
 use serde::Serialize;
 use tokio::time::Instant;
 
 use crate::ConsoleFrontend;
 use crate::request::{ApiError, JsonResult, Principal};
-use quorate_runtime::environment::Environment;
 
 /// The route for logging in (`POST`) and out (`DELETE`).
 pub const ROUTE: &str = "/api/login";

@@ -9,6 +9,8 @@ use axum::http::request::Parts;
 use axum::response::{IntoResponse, Response};
 use axum::{Extension, Json};
 use futures_util::future::BoxFuture;
+use quorate_coordination::Coordinator;
+use quorate_coordination::auth::{BASIC, merge_identities, split_password};
 use quorate_core::access::accounts::{CREDENTIAL, TOKEN, Token};
 use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
@@ -17,15 +19,13 @@ use quorate_core::reply::{Child, ReadResult};
 use quorate_core::request::ReadRequest;
 use quorate_core::roles::Role;
 use quorate_core::znode::Stat;
+use quorate_discovery::Discovery;
+use quorate_frontends::credentials::authenticate;
 use quorate_proto::convert::errors::{code, name_of};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::{ConnectionInfo, ConsoleComponents, ConsoleFrontend};
-use quorate_coordination::Coordinator;
-use quorate_coordination::auth::{BASIC, merge_identities, split_password};
-use quorate_discovery::Discovery;
-use quorate_frontends::credentials::authenticate;
 
 /// The authenticated caller of a request. Its identities determine what it may read and write.
 #[derive(Debug)]

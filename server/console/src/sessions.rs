@@ -2,6 +2,7 @@
 //! admin role.
 
 use axum::Json;
+use quorate_admin::operators::SessionDetails;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
@@ -12,7 +13,6 @@ use quorate_core::state::{Caller, State};
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal, WriteJson, unexpected};
-use quorate_admin::operators::SessionDetails;
 
 /// The maximum number of sessions in one response.
 const PAGE_SIZE: usize = 500;

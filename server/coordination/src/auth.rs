@@ -16,9 +16,9 @@ use quorate_core::acl::{self, ID_BYTES_MAX, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::request::Consistency;
 use quorate_core::{roles, text};
+use quorate_transport::security::socket::Caller;
 
 use crate::Coordinator;
-use quorate_transport::security::socket::Caller;
 
 /// The digest of a credential. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]

@@ -14,24 +14,24 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_consensus::serving::Serving;
 use quorate_core::acl::Identity;
 use quorate_core::command::{CloseReason, Operation, RequestId};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::reply::{Attachment, ReadReply, ReadResult, WriteResult};
 use quorate_core::request::{Consistency, ReadRequest};
+use quorate_runtime::tasks::TaskGuard;
+use quorate_state::client_memory::SHORT_QUEUE_BYTES;
+use quorate_state::local_state::AttachParams;
+use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, QueuedRequest, inbox};
+use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_REPLY_BYTES, client_outbox};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::Coordinator;
 use crate::auth::merge_identities;
 use crate::read::{check_paths, required_consistency};
-use quorate_consensus::serving::Serving;
-use quorate_runtime::tasks::TaskGuard;
-use quorate_state::client_memory::SHORT_QUEUE_BYTES;
-use quorate_state::local_state::AttachParams;
-use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, QueuedRequest, inbox};
-use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_REPLY_BYTES, client_outbox};
 
 /// Maximum number of requests taken from an inbox in one batch.
 const BATCH_MAX: usize = 512;

@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_consensus::SessionTouches;
 use quorate_core::id::{AttachEpoch, SessionId};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::state::SessionView;
 use tokio::time::Instant;
 
 use crate::next_due::NextDue;
-use quorate_consensus::SessionTouches;
 
 /// The delay before a session expiry is proposed again if it has not been applied, for example because there
 /// was no quorum.

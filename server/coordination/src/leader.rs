@@ -9,10 +9,10 @@
 
 use std::time::Duration;
 
+use quorate_consensus::Leadership;
 use quorate_core::error::{Error, ErrorKind};
 
 use crate::Coordinator;
-use quorate_consensus::Leadership;
 
 /// Backoff after the read barrier rejected a new leader's first read.
 const BARRIER_RETRY: Duration = Duration::from_millis(100);

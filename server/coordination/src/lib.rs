@@ -36,15 +36,15 @@ pub use quorate_state::sessions::{inbox, outbox};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use quorate_consensus::Replica;
 use quorate_core::id::MemberId;
+use quorate_runtime::metrics::Metrics;
+use quorate_state::local_state::LocalState;
 use tokio::sync::{Semaphore, watch};
 
 use crate::deadlines::Deadlines;
 use crate::heartbeat::Heartbeats;
 use crate::limits::Limits;
-use quorate_consensus::Replica;
-use quorate_runtime::metrics::Metrics;
-use quorate_state::local_state::LocalState;
 
 /// The entry point through which frontends use sessions, reads, writes and watches. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -14,12 +14,12 @@ use quorate_core::id::Zxid;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::reply::{ReadReply, ReadResult};
 use quorate_core::request::{Consistency, ReadRequest};
+use quorate_runtime::threads::long_work;
+use quorate_runtime::traces::TARGET;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
 use crate::Coordinator;
-use quorate_runtime::threads::long_work;
-use quorate_runtime::traces::TARGET;
 
 /// How long a read waits for this member to reach the zxid that the client names.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(10);

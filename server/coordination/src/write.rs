@@ -19,12 +19,12 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_core::roles::{self, Role};
+use quorate_runtime::traces::TARGET;
+use quorate_state::local_state::{AttachParams, CallResult};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{Instrument, trace_span};
 
 use crate::Coordinator;
-use quorate_runtime::traces::TARGET;
-use quorate_state::local_state::{AttachParams, CallResult};
 
 /// How long a write without a session waits for its result.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);

@@ -45,7 +45,7 @@ impl Discovery {
         let parent = demand_path(service);
         let path = format!("{parent}/{caller}");
         let known = self.reports_of(&parent)?;
-        let now = self.coordinator.local().with_state(|state| state.time().0);
+        let now = self.coordinator.with_state(|state| state.time().0);
         let own = known.iter().find(|(name, ..)| name == caller);
         if own.is_some_and(|(_, reported, at)| *reported == waiting && now - at < REFRESH_INTERVAL_MS)
             || own.is_none() && waiting == 0
@@ -86,7 +86,7 @@ impl Discovery {
     /// `Unavailable` without a quorum.
     pub async fn demand(&self, service: &ServiceName) -> Result<u64, Error> {
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
-        let now = self.coordinator.local().with_state(|state| state.time().0);
+        let now = self.coordinator.with_state(|state| state.time().0);
         let reports = self.reports_of(&demand_path(service))?;
         Ok(reports
             .iter()

@@ -9,6 +9,8 @@ use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use quorate_coordination::Coordinator;
+use quorate_coordination::connection::{Connect, Connection};
 use quorate_core::acl::{AclEntry, Identity, Permissions};
 use quorate_core::command::{Create, Operation, RequestId};
 use quorate_core::error::{Error, ErrorKind};
@@ -17,13 +19,11 @@ use quorate_core::registry::{Entry, Instance, Policy, ServiceName, registration}
 use quorate_core::reply::WriteReply;
 use quorate_core::request::Consistency;
 use quorate_core::znode::CreateMode;
+use quorate_state::sessions::inbox::Incoming;
+use quorate_state::sessions::outbox::Outgoing;
 use tokio::time::Instant;
 
 use crate::Discovery;
-use quorate_coordination::Coordinator;
-use quorate_coordination::connection::{Connect, Connection};
-use quorate_state::sessions::inbox::Incoming;
-use quorate_state::sessions::outbox::Outgoing;
 
 /// Maximum attempts for a write that conflicts with other clients' changes to the same node.
 pub(crate) const ATTEMPTS_MAX: usize = 8;
@@ -299,7 +299,7 @@ impl Discovery {
     ) -> Result<Connection, Error> {
         let timeout_ms = match resume {
             Some((session, _)) if timeout_ms == 0 => {
-                let known = self.coordinator.local().with_state(|state| state.session(session));
+                let known = self.coordinator.with_state(|state| state.session(session));
                 known.map_or(0, |known| known.timeout_ms)
             }
             _ => timeout_ms,

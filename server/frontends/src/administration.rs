@@ -1,15 +1,15 @@
 //! Authorises and audits administrative requests. Every frontend that inspects or changes the cluster uses
 //! this module.
 
+use quorate_admin::access::AccessAdmin;
+use quorate_admin::audit::Audit;
+use quorate_coordination::Coordinator;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::request::Consistency;
 use quorate_core::roles::Role;
 
 use crate::xds::clients::Clients;
-use quorate_admin::access::AccessAdmin;
-use quorate_admin::audit::Audit;
-use quorate_coordination::Coordinator;
 
 /// The authorisation settings and shared state that administrative requests need.
 #[derive(Clone, Debug)]

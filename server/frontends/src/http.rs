@@ -16,16 +16,16 @@ use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Router, middleware};
+use quorate_runtime::metrics::Metrics;
+use quorate_transport::http_server;
+use quorate_transport::listener::Listener;
+use quorate_transport::peer::PeerSwitch;
 use tokio::sync::watch;
 
 use crate::Backend;
 use crate::hosts::{self, AllowedHosts};
 use crate::targets;
 use crate::zookeeper::{ZooKeeperFrontend, admin_server};
-use quorate_runtime::metrics::Metrics;
-use quorate_transport::http_server;
-use quorate_transport::listener::Listener;
-use quorate_transport::peer::PeerSwitch;
 
 /// State shared by the HTTP handlers.
 #[derive(Clone)]

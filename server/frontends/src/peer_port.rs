@@ -2,16 +2,16 @@
 //! members that run release 0.1.0.
 
 use futures_util::StreamExt;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
-use tokio_stream::wrappers::ReceiverStream;
-
-use crate::grpc::serve_peers;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::frames::server::serve_connection;
 use quorate_transport::grpc_server::peer_server;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
+
+use crate::grpc::serve_peers;
 
 /// Capacity of the queue of connections waiting to be handed to the gRPC server.
 const GRPC_QUEUE_MAX: usize = 16;

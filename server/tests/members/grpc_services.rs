@@ -5,9 +5,6 @@ use std::cell::Cell;
 use std::future::Future;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::support::{Member, WAIT_TIMEOUT, create};
-use futures_util::FutureExt;
-use prost::Message;
 use quorate_core::acl::digest_id;
 use quorate_core::error::ErrorKind;
 use quorate_core::registry::ServiceName;
@@ -17,6 +14,10 @@ use quorate_proto::v1::locks_client::LocksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{self, Health, Mode};
+
+use crate::support::{Member, WAIT_TIMEOUT, create};
+use futures_util::FutureExt;
+use prost::Message;
 use tokio::time::{sleep, timeout};
 use tonic::codec::CompressionEncoding;
 use tonic::transport::Channel;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use crate::support::{Member, WAIT_TIMEOUT};
 use quorate_core::acl::{AclEntry, digest_id};
 use quorate_core::command::{Create, MultiOperation, Operation as WriteOperation};
 use quorate_core::error::ErrorKind;
@@ -15,6 +14,8 @@ use quorate_proto::v1::request::Operation;
 use quorate_proto::v1::server_message::Message;
 use quorate_proto::v1::session_client::SessionClient;
 use quorate_proto::v1::{self, ErrorDetail};
+
+use crate::support::{Member, WAIT_TIMEOUT};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;

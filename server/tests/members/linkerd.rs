@@ -2,14 +2,15 @@
 
 use std::net::SocketAddr;
 
+use quorate_proto::v1;
+use quorate_proto::v1::registry_client::RegistryClient;
+
 use crate::support::{Member, WAIT_TIMEOUT};
 use linkerd2_proxy_api::destination::destination_client::DestinationClient;
 use linkerd2_proxy_api::destination::update::Update as Change;
 use linkerd2_proxy_api::destination::{GetDestination, Update};
 use linkerd2_proxy_api::outbound::outbound_policies_client::OutboundPoliciesClient;
 use linkerd2_proxy_api::outbound::{TrafficSpec, proxy_protocol, traffic_spec};
-use quorate_proto::v1;
-use quorate_proto::v1::registry_client::RegistryClient;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};

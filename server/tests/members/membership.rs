@@ -2,12 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use crate::support::Member;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::{
     AddLearnerRequest, MemberRole, RemoveMemberRequest, ReplaceMemberRequest, StatusRequest,
     TransferLeaderRequest,
 };
+
+use crate::support::Member;
 use tonic::Code;
 
 #[tokio::test]

@@ -1,7 +1,6 @@
 //! Tests watching a service over gRPC: what a watcher receives when it resumes, and which instances are
 //! hidden from it.
 
-use crate::support::{Member, WAIT_TIMEOUT};
 use quorate_core::acl::digest_id;
 use quorate_core::error::ErrorKind;
 use quorate_core::registry::ServiceName;
@@ -10,6 +9,8 @@ use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::ring_client::RingClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{self, WatchServiceResponse as Update};
+
+use crate::support::{Member, WAIT_TIMEOUT};
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};

@@ -1,10 +1,11 @@
 //! Tests that credentials never appear in logs, even at trace level.
 
-use crate::support::{Member, put_bytes};
 use quorate_core::acl::digest_id;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{Credential, GetRequest, StatusRequest};
+
+use crate::support::{Member, put_bytes};
 use tonic::Request;
 use tonic::transport::Endpoint;
 

@@ -4,9 +4,6 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::support::{Rng, block_on, id};
-use crate::tree::{TestTree, stored};
-use bytes::Bytes;
 use quorate_consensus::startup::Disk;
 use quorate_storage::checkpoint::{
     CheckpointDone, CheckpointError, CheckpointStore, Checkpointer, SledCheckpoints, WorkMode,
@@ -15,6 +12,10 @@ use quorate_storage::checkpoint::{
 use quorate_storage::files::DiskFiles;
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore, open_or_rebuild};
 use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
+
+use crate::support::{Rng, block_on, id};
+use crate::tree::{TestTree, stored};
+use bytes::Bytes;
 
 fn label() -> &'static Path {
     Path::new("the store under test")

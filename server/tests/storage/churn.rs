@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc;
 use std::time::Duration;
 
-use crate::support::id;
 use quorate_core::id::Zxid;
 use quorate_core::record::RecordWrite;
 use quorate_core::state::Digest;
 use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoints};
 use quorate_storage::types::StoredMembership;
+
+use crate::support::id;
 
 const CHECKPOINTS: u32 = 15;
 /// The number of records in each checkpoint. Their number and size model the change log's blocks under heavy

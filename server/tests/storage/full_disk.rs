@@ -7,12 +7,13 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::support::id;
 use quorate_core::id::Zxid;
 use quorate_core::record::RecordWrite;
 use quorate_core::state::Digest;
 use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, SledCheckpoints};
 use quorate_storage::types::StoredMembership;
+
+use crate::support::id;
 
 /// The environment variable that passes the directory to the size-limited child process.
 const DIRECTORY: &str = "QUORATE_TEST_FULL_DISK";

@@ -12,15 +12,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{Rng, entry, id};
-use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
-use openraft::type_config::TypeConfigExt;
 use quorate_core::id::Zxid;
 use quorate_core::record::RecordWrite;
 use quorate_core::state::Digest;
 use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, SledCheckpoints};
 use quorate_storage::log_store::{LogOptions, LogStore, OpenMode};
 use quorate_storage::types::{StoredMembership, TypeConfig, Vote};
+
+use crate::support::{Rng, entry, id};
+use openraft::storage::{IOFlushed, RaftLogReader, RaftLogStorage};
+use openraft::type_config::TypeConfigExt;
 
 const DIRECTORY: &str = "QUORATE_KILL_DIRECTORY";
 

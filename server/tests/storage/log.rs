@@ -4,12 +4,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use crate::support::{Rng, append, block_on, entry, id, read_all};
-use openraft::storage::{RaftLogReader, RaftLogStorage};
 use quorate_storage::files::Files;
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
 use quorate_storage::types::{Entry, EntryPayload, Payload, Vote};
 use quorate_testing::{Fault, MemoryFiles};
+
+use crate::support::{Rng, append, block_on, entry, id, read_all};
+use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 const LOG: &str = "/log";
 

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::sync::Arc;
 
-use crate::support::block_on;
-use crate::tree::TestTree;
 use quorate_consensus::startup::Disk;
 use quorate_storage::checkpoint::{Checkpointer, SledCheckpoints, WorkMode, abort_on_panic, load_state};
 use quorate_storage::files::DiskFiles;
 use quorate_storage::snapshot_store::{SnapshotStore, open_or_rebuild};
+
+use crate::support::block_on;
+use crate::tree::TestTree;
 
 const DIRECTORY: &str = "QUORATE_PANIC_DIRECTORY";
 const ABORTED: i32 = 6;

@@ -6,8 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::support::{Rng, block_on};
-use crate::tree::TestTree;
 use quorate_consensus::restore::restore;
 use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError};
 use quorate_runtime::environment::Environment;
@@ -18,6 +16,9 @@ use quorate_storage::files::{DiskFiles, File, Files};
 use quorate_storage::log_store::WriterMode;
 use quorate_storage::snapshot_store::SnapshotStore;
 use quorate_testing::{MemoryCheckpoints, MemoryFiles};
+
+use crate::support::{Rng, block_on};
+use crate::tree::TestTree;
 
 fn config(directory: &Path) -> Config {
     let settings = Settings {

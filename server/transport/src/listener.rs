@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::BoxStream;
+use quorate_runtime::tasks::TaskGuard;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::mpsc;
 use tokio::sync::mpsc::error::SendError;
@@ -19,7 +20,6 @@ use crate::connection_limit::ConnectionLimit;
 use crate::permit::Permit;
 use crate::security::acceptor::Acceptor;
 use crate::security::socket::Socket;
-use quorate_runtime::tasks::TaskGuard;
 
 /// The maximum number of accepted connections that are queued until the server takes them.
 const BACKLOG: usize = 16;

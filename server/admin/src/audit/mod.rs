@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use prometheus::IntCounter;
+use quorate_coordination::access::Auditor;
 use quorate_core::access::Access;
 use quorate_core::acl::Identity;
 use quorate_core::bulk::BulkOperation;
@@ -24,14 +25,13 @@ use quorate_core::id::{MemberId, SessionId, Timestamp};
 use quorate_core::reply::ReadReply;
 use quorate_core::request::ReadRequest;
 use quorate_core::state::{Applied, CommandOutcome, State};
+use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_state::local_state::ApplyObserver;
 use serde::Serialize;
 
 use self::files::{LogPosition, Writer};
 use self::names::{AccessChanges, Who};
-use quorate_coordination::access::Auditor;
-use quorate_runtime::environment::Environment;
-use quorate_runtime::metrics::Metrics;
-use quorate_state::local_state::ApplyObserver;
 
 /// A path that no limit has been applied to is truncated to this many bytes.
 const UNCHECKED_PATH_BYTES_MAX: usize = 4096;

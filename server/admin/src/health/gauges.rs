@@ -2,10 +2,10 @@
 
 use prometheus::IntGaugeVec;
 use quorate_core::cluster_version;
+use quorate_discovery::links::record::State;
 use rustix::process::{Resource, getrlimit};
 
 use super::Monitor;
-use quorate_discovery::links::record::State;
 
 impl Monitor {
     /// Brings every gauge up to date.
@@ -28,9 +28,7 @@ impl Monitor {
             .apply_lag
             .set(self.coordinator.replica().committed_index().saturating_sub(status.applied_index) as i64);
         gauges.zxid.set(status.zxid as i64);
-        gauges
-            .rules_version
-            .set(self.coordinator.local().with_state(|state| state.cluster_version().0).into());
+        gauges.rules_version.set(self.coordinator.with_state(|state| state.cluster_version().0).into());
         gauges.rules_version_known.set(cluster_version::NEWEST_VERSION.0.into());
         let ahead = self.coordinator.replica().clocks_ahead().get(&status.member).copied().unwrap_or(0);
         gauges.clock_ahead.set(ahead as f64 / 1000.0);

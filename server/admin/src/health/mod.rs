@@ -21,11 +21,16 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_consensus::health_report::{HealthReporter, PeerReport};
+use quorate_coordination::Coordinator;
 use quorate_core::health::Evaluation;
 use quorate_core::id::MemberId;
+use quorate_discovery::Links;
 use quorate_proto::convert::health::evaluate;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1;
+use quorate_transport::peer::PeerError;
+use quorate_transport::security::certificates::Certificates;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -33,11 +38,6 @@ use self::metrics::{HealthMetrics, PeerMetrics};
 use self::probes::ProbeRounds;
 use self::progress::ProgressTracker;
 use crate::{Backups, ClusterAdmin};
-use quorate_consensus::health_report::{HealthReporter, PeerReport};
-use quorate_coordination::Coordinator;
-use quorate_discovery::Links;
-use quorate_transport::peer::PeerError;
-use quorate_transport::security::certificates::Certificates;
 
 /// How often the other members' reports are collected.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -181,7 +181,7 @@ impl Monitor {
             status: Some(status),
             links: links.collect(),
             digests,
-            time_ms: self.coordinator.replica().time().0,
+            time_ms: self.coordinator.cluster_time().0,
             ..Default::default()
         };
         let evaluation = evaluate(&mut response);
@@ -211,7 +211,7 @@ impl Monitor {
             self.finish_poll(link_lags, metrics);
             let index = Some(self.coordinator.replica().own_status().checkpoint_index);
             if std::mem::replace(&mut checkpoint, index) != index {
-                metrics.set_checkpoint_time(self.coordinator.replica().time());
+                metrics.set_checkpoint_time(self.coordinator.cluster_time());
             }
             self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
         }

@@ -6,10 +6,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
+use quorate_consensus::health_report::LeaderProgress;
 use tokio::time::Instant;
 
 use super::Monitor;
-use quorate_consensus::health_report::LeaderProgress;
 
 /// How often progress is sampled, in addition to the sample taken for each report.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,18 +5,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use quorate_consensus::health_report::HealthReporter;
+use quorate_consensus::messages::MemberStatus;
+use quorate_consensus::serving::{Serving, StaleReason};
 use quorate_core::cluster_version;
 use quorate_core::id::MemberId;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1;
+use quorate_transport::security::certificates::Certificates;
 use tokio::time::Instant;
 
 use super::Monitor;
 use super::Peer;
-use quorate_consensus::health_report::HealthReporter;
-use quorate_consensus::messages::MemberStatus;
-use quorate_consensus::serving::{Serving, StaleReason};
-use quorate_transport::security::certificates::Certificates;
 
 /// Maximum number of members that are tracked and reported as removed from the cluster but still running.
 const REMOVED_RUNNING_MAX: usize = 16;
@@ -80,7 +80,7 @@ impl Monitor {
             problems,
             certificate_end_ms: certificates.map(|own| own.active().ends * 1000),
             administration_is_open: !self.coordinator.requires_roles(),
-            rules_version: self.coordinator.local().with_state(|state| state.cluster_version().0),
+            rules_version: self.coordinator.with_state(|state| state.cluster_version().0),
             rules_version_known: cluster_version::NEWEST_VERSION.0,
             counts: Some(v1::StateCounts {
                 znodes: sizes.state.znodes,

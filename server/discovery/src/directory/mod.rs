@@ -235,7 +235,6 @@ impl Discovery {
 
     fn check_roles(&self, name: &ServiceName, identities: &[Identity]) -> Result<(), Error> {
         self.coordinator
-            .local()
             .with_state(|state| state.check_role_permissions(&name.path(), Permissions::READ, identities))
     }
 
@@ -248,7 +247,7 @@ impl Discovery {
     ) -> Vec<&'a Arc<Entry>> {
         self.coordinator.audit_registry_read(|| name.path(), identities);
         let caller = Caller { identities, session: None };
-        self.coordinator.local().with_state(|state| {
+        self.coordinator.with_state(|state| {
             let may_read = |entry: &&Arc<Entry>| {
                 let path = entry.path(name);
                 // The read also fails for an instance that was just removed. Omit it, because its ACL is no
@@ -263,7 +262,7 @@ impl Discovery {
     pub fn may_read_policy(&self, name: &ServiceName, identities: &[Identity]) -> bool {
         let caller = Caller { identities, session: None };
         let exists = ReadRequest::Exists { path: name.policy_path(), watch: None };
-        self.coordinator.local().with_state(|state| state.read(&exists, &caller)).is_ok()
+        self.coordinator.with_state(|state| state.read(&exists, &caller)).is_ok()
     }
 
     /// Runs a closure on the up-to-date catalog.
@@ -304,7 +303,7 @@ impl Discovery {
         let exists = ReadRequest::Exists { path: layout::ROOT.into(), watch: None };
         let identities = [Identity::superuser()];
         let caller = Caller { identities: &identities, session: None };
-        self.coordinator.local().with_state(|state| state.read(&exists, &caller)).is_ok()
+        self.coordinator.with_state(|state| state.read(&exists, &caller)).is_ok()
     }
 
     /// Locks the directory and brings it up to date with everything that this member has applied.

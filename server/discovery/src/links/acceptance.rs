@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
+use quorate_coordination::exports::is_under;
 use quorate_core::acl::{AclEntry, Identity, Permissions};
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
@@ -25,7 +26,6 @@ use tokio::time::Instant;
 use super::Links;
 use super::imports::Change;
 use super::record::Link;
-use quorate_coordination::exports::is_under;
 
 /// The interval between two reviews of the stored imports.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(4);

@@ -56,7 +56,7 @@ impl ImportTask {
             // been down under the previous leader.
             let down_ms = match status.state {
                 State::Connected | State::New => 0,
-                State::Silent | State::Refused => links.coordinator.replica().time().0 - status.since_ms,
+                State::Silent | State::Refused => links.coordinator.cluster_time().0 - status.since_ms,
             };
             let reached = Duration::from_millis(down_ms.max(0).unsigned_abs());
             let reached = Instant::now().checked_sub(reached);
@@ -135,7 +135,7 @@ impl ImportTask {
             let last_contact = Instant::now();
             self.last_contact.send_replace(last_contact);
             let cluster = message.cluster_id.clone();
-            let ahead = message.time_ms.abs_diff(self.links.coordinator.replica().time().0);
+            let ahead = message.time_ms.abs_diff(self.links.coordinator.cluster_time().0);
             let state = if message.denied { State::Refused } else { State::Connected };
             let withheld = (message.withheld > 0).then(|| {
                 format!(
@@ -280,7 +280,7 @@ impl ImportTask {
         }
         let since_ms = match status.state == self.status.state {
             true => self.status.since_ms,
-            false => self.links.coordinator.replica().time().0,
+            false => self.links.coordinator.cluster_time().0,
         };
         let status = StoredStatus { since_ms, ..status };
         let link = &self.link.name;

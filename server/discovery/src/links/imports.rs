@@ -266,7 +266,7 @@ impl Links {
     /// Removes services imported through links that no longer exist, and services that have been stale for a
     /// day.
     pub(super) async fn remove_expired_imports(&self, links: &[&str]) {
-        let now = self.coordinator.replica().time().0;
+        let now = self.coordinator.cluster_time().0;
         let is_expired = |link: &str, state: &ImportState| {
             // If the time of the stale marker is 0, its age is unknown, so the import does not count as
             // expired.

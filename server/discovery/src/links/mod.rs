@@ -31,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_coordination::Coordinator;
 use quorate_core::acl::{AclEntry, Identity};
 use quorate_core::command::{Create, MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
@@ -38,14 +39,13 @@ use quorate_core::registry::layout::LINKS;
 use quorate_core::reply::ReadResult;
 use quorate_core::request::{Consistency, ReadRequest};
 use quorate_core::znode::CreateMode;
+use quorate_runtime::tasks::TaskGuard;
 use tokio::time::{Instant, sleep};
 
 use self::import_task::ImportTask;
 use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
-use quorate_coordination::Coordinator;
-use quorate_runtime::tasks::TaskGuard;
 
 /// How long creating a link waits for a new cluster's first upgrade.
 const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -77,8 +77,7 @@ impl Links {
     /// `NodeExists` if the link exists and `replace` is false; the errors of [`Link::complete`].
     pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
         let mut link = link.complete()?;
-        let supports_links =
-            || self.coordinator.local().with_state(|state| state.cluster_version().supports_links());
+        let supports_links = || self.coordinator.with_state(|state| state.cluster_version().supports_links());
         // A new cluster upgrades its cluster version automatically shortly after it starts, so wait briefly
         // for that.
         let started = Instant::now();

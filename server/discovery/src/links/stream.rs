@@ -12,13 +12,13 @@ use hyper_util::rt::TokioIo;
 use quorate_proto::convert::error_from_status;
 use quorate_proto::v1;
 use quorate_proto::v1::links_client::LinksClient;
+use quorate_transport::security::link_dialer::LinkDialer;
 use tokio::time::timeout;
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 use tower::service_fn;
 
 use super::record::Link;
-use quorate_transport::security::link_dialer::LinkDialer;
 
 /// If a remote member sends nothing for this long, the next endpoint is tried.
 pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use quorate_coordination::exports::{CONFIGURATION_EXPORTS as EXPORTS, is_under};
 use quorate_core::acl::{AclEntry, Identity};
 use quorate_core::command::{MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
@@ -23,7 +24,6 @@ use quorate_proto::v1;
 use super::acceptance::{Item, marker};
 use super::record::Link;
 use super::{Links, create_readable, delete};
-use quorate_coordination::exports::{CONFIGURATION_EXPORTS as EXPORTS, is_under};
 
 /// A configuration value with its revisions, oldest first.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,10 +85,8 @@ impl Links {
         let caller = Caller { identities, session: None };
         let (get, list) = (ReadRequest::Get { path: path.clone(), watch: None }, list(&path, true));
         // Read the node and its children under one lock, so that they are consistent.
-        let read = self
-            .coordinator
-            .local()
-            .with_state(|state| (state.read(&get, &caller), state.read(&list, &caller)));
+        let read =
+            self.coordinator.with_state(|state| (state.read(&get, &caller), state.read(&list, &caller)));
         let (Ok(ReadResult::Data { stat, .. }), Ok(ReadResult::Children { children, .. })) = read else {
             return None;
         };

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use hickory_proto::op::{Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
+use quorate_coordination::serving::Serving;
 use quorate_core::acl::Identity;
+use quorate_discovery::Discovery;
+use quorate_runtime::environment::Environment;
 
 use super::Origin;
 use super::message::{Request, Response, Transport};
 use super::names;
 use super::zone::Lookup;
-use quorate_coordination::serving::Serving;
-use quorate_discovery::Discovery;
-use quorate_runtime::environment::Environment;
 
 // The extended error codes that a stale member sends.
 const STALE_ANSWER: u16 = 3;

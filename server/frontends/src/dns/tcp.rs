@@ -5,13 +5,13 @@ use std::io;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use quorate_runtime::tasks::TaskGuard;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use super::message::Transport;
 use super::{Handler, Origin, RETRY_DELAY};
-use quorate_runtime::tasks::TaskGuard;
 
 /// A connection is closed after this long without a query, or if sending a response takes this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -19,12 +19,12 @@ use quorate_core::registry::locality::Locale;
 use quorate_core::registry::names::to_label;
 use quorate_core::registry::{Entry, Instance, Service, ServiceName};
 use quorate_core::roles;
+use quorate_discovery::Discovery;
+use quorate_runtime::environment::Environment;
 
 use super::message::Response;
 use super::names::{NAME_SERVER, QueryName, ReverseName, ServiceQuery};
 use super::responder::DnsSettings;
-use quorate_discovery::Discovery;
-use quorate_runtime::environment::Environment;
 
 /// The maximum length of one string in a TXT record, in bytes.
 const TXT_STRING_BYTES_MAX: usize = 255;

@@ -1,5 +1,6 @@
 //! The `Access` service: the access policy, users and tokens.
 
+use quorate_coordination::access::check_connection;
 use quorate_core::access::accounts::{Token, USER};
 use quorate_core::access::policy::Policy;
 use quorate_core::acl::{Identity, Permissions};
@@ -12,7 +13,6 @@ use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, caller_of, to_status};
 use crate::administration::Administration;
-use quorate_coordination::access::check_connection;
 
 /// The permissions that `CheckAccess` explains, with their names.
 const PERMISSIONS: [(&str, Permissions); 5] = [

@@ -9,7 +9,11 @@ use std::task::{Context, Poll};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 use http::{Request, Response};
+use quorate_coordination::Coordinator;
+use quorate_coordination::access::revocation::{Dependency, Grant};
+use quorate_coordination::auth::Authenticator;
 use quorate_core::acl::Identity;
+use quorate_transport::security::socket::Caller;
 use tokio::sync::watch;
 use tonic::body::Body;
 use tower::{Layer, Service};
@@ -18,10 +22,6 @@ use super::caller::to_status;
 use super::request_metrics::methods;
 use super::stale_streams::end_when;
 use crate::credentials::{authenticate, has_credentials};
-use quorate_coordination::Coordinator;
-use quorate_coordination::access::revocation::{Dependency, Grant};
-use quorate_coordination::auth::Authenticator;
-use quorate_transport::security::socket::Caller;
 
 /// Unary methods that can wait indefinitely, and are therefore treated like streams.
 const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections/Campaign"];

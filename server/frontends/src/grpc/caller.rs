@@ -1,17 +1,17 @@
 //! Code shared by all gRPC services: authenticating callers and converting errors to a gRPC status.
 
+use quorate_coordination::Coordinator;
+use quorate_coordination::auth::{self, Authenticator};
 use quorate_core::access::accounts::USER;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_discovery::Discovery;
 use quorate_proto::convert::{status_from_error, status_with_code};
 use quorate_proto::v1;
+use quorate_transport::security::socket::Caller;
 use tonic::{Code, Request, Status};
 
 use super::authorization::CallIdentities;
-use quorate_coordination::Coordinator;
-use quorate_coordination::auth::{self, Authenticator};
-use quorate_discovery::Discovery;
-use quorate_transport::security::socket::Caller;
 
 /// The components that every gRPC service needs to authenticate a caller and serve its requests. Cheap to
 /// clone.

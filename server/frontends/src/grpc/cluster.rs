@@ -4,6 +4,10 @@ use std::pin::Pin;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
+use quorate_admin::backup::{BackupProgress, ClusterIds, LogPart};
+use quorate_admin::digests::{self, MemberDigest};
+use quorate_admin::membership::MemberAddress;
+use quorate_admin::membership::MembershipChange;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
@@ -16,10 +20,6 @@ use tonic::{Request, Response, Status};
 use super::caller::{ServiceContext, to_status};
 use crate::Backend;
 use crate::administration::Administration;
-use quorate_admin::backup::{BackupProgress, ClusterIds, LogPart};
-use quorate_admin::digests::{self, MemberDigest};
-use quorate_admin::membership::MemberAddress;
-use quorate_admin::membership::MembershipChange;
 
 /// The `Cluster` service.
 #[derive(Debug)]

@@ -9,10 +9,10 @@ use std::task::{Context, Poll};
 use futures_util::future::Either;
 use http::{Request, Response};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_transport::security::socket::Caller;
 use tower::{Layer, Service};
 
 use super::caller::to_status;
-use quorate_transport::security::socket::Caller;
 
 const FOLLOW: &str = "/quorate.v1.Links/Follow";
 

@@ -6,20 +6,20 @@ use std::pin::Pin;
 
 use futures_util::Stream;
 use prost::Message;
+use quorate_coordination::Coordinator;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::check_label;
 use quorate_core::roles::Role;
+use quorate_discovery::links::exports::{ExportStream, Exported};
+use quorate_discovery::links::record::{Link, State, StoredStatus};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, caller_of, to_status};
 use crate::Backend;
 use crate::administration::Administration;
-use quorate_coordination::Coordinator;
-use quorate_discovery::links::exports::{ExportStream, Exported};
-use quorate_discovery::links::record::{Link, State, StoredStatus};
 
 /// The size in bytes at which an update is split into another message. It is well below gRPC's default
 /// receive limit of 4 MiB.

@@ -49,10 +49,15 @@ use futures_util::stream::BoxStream;
 use futures_util::{FutureExt, StreamExt};
 use linkerd2_proxy_api::destination::destination_server::DestinationServer;
 use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPoliciesServer;
+use quorate_coordination::Coordinator;
+use quorate_coordination::auth::Authenticator;
 use quorate_proto::keda::external_scaler_server::ExternalScalerServer;
 use quorate_proto::quorate::peer::v1::peer_server::PeerServer;
 use quorate_proto::v1;
 use quorate_proto::xds::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::grpc_server::PeerListener;
+use quorate_transport::security::socket::Socket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -71,11 +76,6 @@ use crate::administration::Administration;
 use crate::linkerd::LinkerdService;
 use crate::scaler::ScalerService;
 use crate::xds::XdsService;
-use quorate_coordination::Coordinator;
-use quorate_coordination::auth::Authenticator;
-use quorate_runtime::tasks::TaskGuard;
-use quorate_transport::grpc_server::PeerListener;
-use quorate_transport::security::socket::Socket;
 
 /// Maximum size of a session's frame in bytes: the highest allowed `request_bytes` (64 MiB) plus room for
 /// encoding overhead. `decoding` applies a lower limit to each request.

@@ -4,6 +4,8 @@
 use std::pin::Pin;
 
 use futures_util::Stream;
+use quorate_coordination::Coordinator;
+use quorate_coordination::watcher::Watcher;
 use quorate_core::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
@@ -13,8 +15,6 @@ use tonic::Status;
 
 use super::caller::to_status;
 use super::leases::holder;
-use quorate_coordination::Coordinator;
-use quorate_coordination::watcher::Watcher;
 
 /// A boxed stream of responses.
 pub type Observed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;

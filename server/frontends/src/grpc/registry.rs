@@ -10,9 +10,14 @@ use quorate_core::id::{SessionId, Zxid};
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Entry, Filter, Instance, Policy, Service, ServiceName};
 use quorate_core::request::Consistency;
+use quorate_discovery::Discovery;
+use quorate_discovery::checks::CheckResult;
+use quorate_discovery::registrar::{Lifetime, Registered};
+use quorate_discovery::reports::Report;
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::registry::{health, mode};
 use quorate_proto::v1;
+use quorate_runtime::tasks::TaskGuard;
 use tokio::sync::watch;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
@@ -21,11 +26,6 @@ use super::caller::{ServiceContext, to_status};
 use super::large_responses::{Streamed, streaming};
 use super::leases;
 use super::service_watch::ServiceWatch;
-use quorate_discovery::Discovery;
-use quorate_discovery::checks::CheckResult;
-use quorate_discovery::registrar::{Lifetime, Registered};
-use quorate_discovery::reports::Report;
-use quorate_runtime::tasks::TaskGuard;
 
 /// Maximum number of instance health and load reports in one `Report` call.
 const REPORTS_MAX: usize = 1000;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use quorate_core::acl::Identity;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{Filter, Service, ServiceName};
+use quorate_discovery::Discovery;
 use quorate_proto::v1;
 use tokio::sync::watch;
 
 use super::registry::policy;
-use quorate_discovery::Discovery;
 
 /// One client's watch on a service. A removal is reported only if the client knew the instance. The client
 /// never learns of instances outside its filter, or of those that it may not read.

@@ -11,6 +11,10 @@ use futures_util::Stream;
 use prometheus::Histogram;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
+use quorate_coordination::auth::merge_identities;
+use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
+use quorate_coordination::inbox::{InboxSender, Incoming};
+use quorate_coordination::outbox::{Encoding, Outbox, OutboxReader, Outgoing, SharedRead};
 use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
@@ -20,6 +24,7 @@ use quorate_core::roles::Role;
 use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_write};
 use quorate_proto::v1;
+use quorate_runtime::tasks::TaskGuard;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::caller::{ServiceContext, to_status};
@@ -27,11 +32,6 @@ use super::decoding::{SessionFrame, SessionFrames, Undecoded};
 use super::large_responses::{Reply, streaming_replies};
 use crate::administration::Administration;
 use crate::requests::ResponseCounters;
-use quorate_coordination::auth::merge_identities;
-use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
-use quorate_coordination::inbox::{InboxSender, Incoming};
-use quorate_coordination::outbox::{Encoding, Outbox, OutboxReader, Outgoing, SharedRead};
-use quorate_runtime::tasks::TaskGuard;
 
 /// Maximum number of messages in one frame.
 const FRAME_MESSAGES: usize = 256;

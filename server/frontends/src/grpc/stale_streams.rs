@@ -13,6 +13,7 @@ use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 use http::{Request, Response};
 use http_body::Frame;
+use quorate_coordination::Coordinator;
 use quorate_core::error::Error;
 use tonic::Status;
 use tonic::body::Body;
@@ -20,7 +21,6 @@ use tower::{Layer, Service};
 
 use super::caller::to_status;
 use super::request_metrics::methods;
-use quorate_coordination::Coordinator;
 
 /// Streaming methods that are not ended on a stale member: health watches, reflection, and finite responses
 /// whose consistency the caller chooses. Session streams are exempt too, because the coordinator itself ends

@@ -6,13 +6,13 @@
 
 use futures_util::stream::BoxStream;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_transport::peer::PeerSwitch;
+use quorate_transport::security::socket::Socket;
 use tokio::sync::oneshot;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 
 use super::reject::{reject_plaintext, reject_unrouted};
-use quorate_transport::peer::PeerSwitch;
-use quorate_transport::security::socket::Socket;
 
 /// Rejects every call with a retryable error, and reports NOT_SERVING to health checks, until `joined`
 /// signals that the member has joined. Connected clients then get GOAWAY, and reconnect to the real services.

@@ -3,6 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_coordination::outbox::{Outgoing, weight_of_read};
+use quorate_coordination::watcher::Watcher;
 use quorate_core::acl::Identity;
 use quorate_core::command::{Create, Operation, RequestId};
 use quorate_core::error::{Error, ErrorKind};
@@ -14,14 +16,12 @@ use quorate_proto::convert::writes::{delete_limit, multi_operations};
 use quorate_proto::convert::{WireError, consistency_or_default};
 use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
+use quorate_transport::security::socket::Caller;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, caller_of, to_status};
 use super::decoding::ResponseCharge;
 use super::large_responses::{Streamed, streaming};
-use quorate_coordination::outbox::{Outgoing, weight_of_read};
-use quorate_coordination::watcher::Watcher;
-use quorate_transport::security::socket::Caller;
 
 /// Maximum number of children in one `List` message.
 const LIST_MESSAGE_CHILDREN: usize = 1000;

@@ -12,13 +12,13 @@ use quorate_core::acl::Identity;
 use quorate_core::id::Zxid;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Policy, ServiceName};
+use quorate_discovery::Discovery;
 use quorate_proto::xds;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::resources::{ClientInfo, ServiceView};
 use super::routes::Routing;
 use super::{clusters, endpoints, routes};
-use quorate_discovery::Discovery;
 
 /// The node metadata key with which an Envoy selects the namespaces whose services it receives. The value is
 /// a comma-separated list.

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use prometheus::{IntCounter, IntGauge};
 use quorate_core::text::escape;
 use quorate_proto::v1;
-
-use super::resources::Kind;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
+
+use super::resources::Kind;
 
 /// Text from a client is cut off after this many characters.
 const TEXT_CHARS_MAX: usize = 1000;

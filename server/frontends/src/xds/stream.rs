@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quorate_core::registry::ServiceName;
+use quorate_discovery::directory::RegistryChange;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, sleep_until};
@@ -21,7 +22,6 @@ use super::resources::Kind;
 use super::routes;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
-use quorate_discovery::directory::RegistryChange;
 
 /// How long a stream waits for the endpoint request of a state-of-the-world client that has reconnected. Only
 /// that request reveals which clusters the client has, and so must not lose.

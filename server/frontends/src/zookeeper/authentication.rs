@@ -3,16 +3,16 @@
 use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
+use quorate_coordination::auth::merge_identities;
 use quorate_core::acl::{ID_BYTES_MAX, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::text::escape;
 use quorate_proto::zookeeper::jute::put_buffer;
 use quorate_proto::zookeeper::records::{begin_frame, end_frame, put_reply_header};
+use quorate_transport::security::socket::Caller;
 
 use super::ZooKeeperFrontend;
 use super::requests::{DecodedRequest, ResponseType};
-use quorate_coordination::auth::merge_identities;
-use quorate_transport::security::socket::Caller;
 
 /// ZooKeeper's error code for a client that lacks a required identity.
 const AUTHENTICATION_REQUIRED: i32 = -124;

@@ -11,6 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use quorate_coordination::client_memory::Charge;
+use quorate_coordination::connection::{Connect, Connection};
+use quorate_coordination::inbox::{InboxSender, Incoming};
+use quorate_coordination::outbox::{OutboxReader, Outgoing};
+use quorate_coordination::serving::Serving;
 use quorate_core::acl::Identity;
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
@@ -21,6 +26,7 @@ use quorate_proto::zookeeper::jute::{Reader as Jute, take_frame};
 use quorate_proto::zookeeper::records::{
     ConnectRequest, ConnectResponse, XID_PING, begin_frame, end_frame, put_event, put_reply_header,
 };
+use quorate_runtime::tasks::TaskGuard;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,12 +38,6 @@ use super::requests::{self, DecodedRequest, ReconfigRequest, ResponseType};
 use super::traffic::Traffic;
 use super::{four_letter, read_only, reconfig};
 use crate::requests::ResponseCounters;
-use quorate_coordination::client_memory::Charge;
-use quorate_coordination::connection::{Connect, Connection};
-use quorate_coordination::inbox::{InboxSender, Incoming};
-use quorate_coordination::outbox::{OutboxReader, Outgoing};
-use quorate_coordination::serving::Serving;
-use quorate_runtime::tasks::TaskGuard;
 
 /// Timeout for receiving the connect request or a four-letter command.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

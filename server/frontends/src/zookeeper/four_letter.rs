@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use quorate_coordination::serving::Serving;
 use quorate_core::acl::Identity;
 use quorate_core::id::SessionId;
 use quorate_core::reply::ReadResult;
@@ -17,7 +18,6 @@ use tokio::time::{Duration, timeout};
 
 use super::statistics::{NOT_SERVING, VERSION};
 use super::{ConnectionInfo, ZooKeeperFrontend, reconfig};
-use quorate_coordination::serving::Serving;
 
 /// Timeout for writing the response.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);

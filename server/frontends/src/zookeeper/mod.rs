@@ -34,9 +34,16 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_admin::ClusterAdmin;
+use quorate_coordination::Coordinator;
+use quorate_coordination::auth::{Authenticator, merge_identities};
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
+use quorate_runtime::environment::Environment;
+use quorate_transport::connection_limit::ConnectionLimit;
+use quorate_transport::security::acceptor::Acceptor;
+use quorate_transport::security::socket::Caller;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -48,13 +55,6 @@ use crate::requests::ResponseCounters;
 use crate::zookeeper::sasl::Exchange;
 use crate::zookeeper::settings::ZooKeeperSettings;
 use crate::zookeeper::traffic::Traffic;
-use quorate_admin::ClusterAdmin;
-use quorate_coordination::Coordinator;
-use quorate_coordination::auth::{Authenticator, merge_identities};
-use quorate_runtime::environment::Environment;
-use quorate_transport::connection_limit::ConnectionLimit;
-use quorate_transport::security::acceptor::Acceptor;
-use quorate_transport::security::socket::Caller;
 
 /// The state shared by all ZooKeeper connections. Cheap to clone.
 #[derive(Clone, Debug)]

@@ -14,6 +14,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use quorate_admin::membership::MemberAddress;
+use quorate_admin::membership::check_quorum;
+use quorate_admin::membership::{Member, MembershipChange, PUBLISHED};
 use quorate_core::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::request::ReadRequest;
@@ -22,9 +25,6 @@ use tokio::time::timeout;
 
 use super::ZooKeeperFrontend;
 use super::requests::ReconfigRequest;
-use quorate_admin::membership::MemberAddress;
-use quorate_admin::membership::check_quorum;
-use quorate_admin::membership::{Member, MembershipChange, PUBLISHED};
 
 /// Timeout for a new voter to catch up and be promoted.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(60);

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::atomic::Ordering;
 
+use quorate_coordination::serving::Serving;
 use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 
 use super::{ConnectionInfo, ZooKeeperFrontend};
-use quorate_coordination::serving::Serving;
 
 /// The ZooKeeper version whose protocol is implemented, followed by Quorate's version. The date uses
 /// ZooKeeper 3.6's format, the only one that the Go client can parse.

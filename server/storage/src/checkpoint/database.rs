@@ -32,12 +32,13 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use quorate_core::record_file::PieceError;
+
 use super::blocks::{self, BlockWrite};
 use super::error::CheckpointError;
 use super::meta::{CheckpointMeta, MetaError};
 use super::panics;
 use crate::files::{DiskFiles, Files};
-use quorate_core::record_file::PieceError;
 
 /// Size of sled's page cache in bytes. Pages are only needed while a checkpoint is written or loaded.
 const CACHE: u64 = 16 << 20;

@@ -14,13 +14,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::record::RecordWrite;
+use quorate_core::record_file::{
+    self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
+};
 
 use super::database::sync_directory;
 use super::error::CheckpointError;
 use crate::files::{self, DiskFiles, File, Files};
-use quorate_core::record_file::{
-    self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
-};
 
 /// Chunk size in bytes. It is small because a merge keeps one chunk of every run in memory.
 const CHUNK: usize = 64 << 10;

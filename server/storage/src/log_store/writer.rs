@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use prometheus::Histogram;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_runtime::log_throttle::SlowLog;
 use tokio::sync::{mpsc, oneshot};
 
 use super::LogOptions;
@@ -20,7 +21,6 @@ use super::segment::{ActiveSegment, Segment};
 use super::state::State;
 use super::view::View;
 use crate::types::{Entry, EntryPayload, IoFlushed, LogId, Vote};
-use quorate_runtime::log_throttle::SlowLog;
 
 /// No more jobs are added to a batch once it has this many payload bytes. The limit bounds how long the
 /// batch's first job waits for the write.

@@ -4,10 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_core::record_file::{self, CHUNK_HEADER, HEADER, Kind, PieceReader};
 
 use crate::checkpoint::{CheckpointError, CheckpointMeta, MetaError, piece_error};
 use crate::files::{self, File, Files};
-use quorate_core::record_file::{self, CHUNK_HEADER, HEADER, Kind, PieceReader};
 
 /// Yields a snapshot file's pieces in order: header, chunks, footer. Each is verified first, so corrupt data
 /// is never sent to a peer. Reading continues even if the file is removed.

@@ -3,11 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
+use quorate_core::record_file::{self, Piece, PieceReader};
 use quorate_core::state::{State, StateLoader};
 
 use super::reader;
 use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, Replacement, piece_error};
-use quorate_core::record_file::{self, Piece, PieceReader};
 
 /// Consumes the pieces that a [`SnapshotReader`](super::SnapshotReader) yields, in order, and builds the
 /// checkpoint and the state together. Nothing is visible until [`ReceivedSnapshot::install`], and dropping the

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
 use quorate_core::id::Timestamp;
+use quorate_runtime::environment::Environment;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
@@ -24,7 +25,6 @@ use super::member_names::MemberNames;
 use super::metrics::CertificateMetrics;
 use super::trust::{Remote, Trust};
 use super::verifier::Verifier;
-use quorate_runtime::environment::Environment;
 
 /// How often the files are checked for changes. A revocation takes effect within this time.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(3);

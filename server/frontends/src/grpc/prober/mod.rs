@@ -18,7 +18,9 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use hyper_util::rt::TokioIo;
+use quorate_coordination::check_targets::CheckTargets;
 use quorate_core::registry::{HealthCheck, Probe, ProbeTls};
+use quorate_discovery::checks::{ProbeResult, Prober};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
@@ -30,8 +32,6 @@ use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
 use self::tls::TlsDialer;
-use quorate_coordination::check_targets::CheckTargets;
-use quorate_discovery::checks::{ProbeResult, Prober};
 
 /// Maximum number of lookups in flight, including those whose checks have timed out. Further checks wait.
 const LOOKUPS_MAX: usize = 32;
