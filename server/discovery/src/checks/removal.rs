@@ -3,7 +3,7 @@
 //!
 //! When most instances fail at once, the network or a shared dependency is the likelier cause, and nothing would
 //! register persistent instances again. During such a *mass failure*, removal is suspended for a long time and
-//! then proceeds slowly. When the mass failure ends, the removal timers restart.
+//! then proceeds slowly. When the mass failure eases or ends, the removal timers restart.
 
 use std::time::Duration;
 
@@ -69,7 +69,9 @@ impl Failures {
 pub(super) struct RemovalGuard {
     /// During a mass failure, the time by which it delays removals.
     delay: Option<Duration>,
-    last_mass_failure: Option<Instant>,
+    /// When `delay` last changed. This restarts the removal timers, so that the first instance to recover does not
+    /// cause the removal of those that recover a moment later.
+    changed_at: Option<Instant>,
     last_removal: Option<Instant>,
 }
 
@@ -81,17 +83,17 @@ impl RemovalGuard {
 
     /// Records the current failures of the service, and of the whole registry.
     pub(super) fn update(&mut self, service: &ServiceName, own: Failures, total: Failures, now: Instant) {
-        if !own.is_mass_failure(SERVICE_FAILURES_MIN) && !total.is_mass_failure(REGISTRY_FAILURES_MIN) {
-            self.delay = None;
-            return;
-        }
-        if self.delay.is_none() && own.removable > 0 {
+        let is_mass_failure =
+            own.is_mass_failure(SERVICE_FAILURES_MIN) || total.is_mass_failure(REGISTRY_FAILURES_MIN);
+        if is_mass_failure && self.delay.is_none() && own.removable > 0 {
             let (failing, instances) = (own.failing, own.established);
             tracing::warn!(%service, failing, instances, "most instances fail their health checks; suspending their removal");
         }
-        self.delay =
-            Some(if own.failing < own.established { PARTIAL_FAILURE_DELAY } else { TOTAL_FAILURE_DELAY });
-        self.last_mass_failure = Some(now);
+        let delay = if own.failing < own.established { PARTIAL_FAILURE_DELAY } else { TOTAL_FAILURE_DELAY };
+        let delay = is_mass_failure.then_some(delay);
+        if delay != self.delay {
+            (self.delay, self.changed_at) = (delay, Some(now));
+        }
     }
 
     /// Returns whether to remove the instance now.
@@ -103,11 +105,12 @@ impl RemovalGuard {
         }
         let is_overdue = |check: &TrackedCheck| {
             let limit = milliseconds(check.stored.remove_after_ms);
-            let deadline = check.critical_since.map(|since| match self.delay {
+            let since = check.critical_since.map(|since| since.max(self.changed_at.unwrap_or(since)));
+            let deadline = since.map(|since| match self.delay {
                 Some(delay) => {
                     (since + limit + delay).max(self.last_removal.map_or(since, |at| at + REMOVAL_INTERVAL))
                 }
-                None => since.max(self.last_mass_failure.unwrap_or(since)) + limit,
+                None => since + limit,
             });
             // The stored state alone is not enough: the instance may be recovering, or not probed yet.
             !limit.is_zero() && check.is_failing() && deadline.is_some_and(|deadline| now >= deadline)

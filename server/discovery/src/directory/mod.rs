@@ -15,7 +15,7 @@ mod aliases;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -55,14 +55,8 @@ const NOTIFICATIONS_MAX: usize = 4096;
 pub enum RegistryChange {
     /// Any service may have changed.
     All,
-    /// One service has changed.
-    Service {
-        /// The service's name.
-        name: ServiceName,
-        /// Whether more than the instances changed: the service was added or removed, or its policy or set of
-        /// releases changed. Always true with a traffic split, whose releases depend on each caller's location.
-        has_new_shape: bool,
-    },
+    /// This service has changed.
+    Service(ServiceName),
 }
 
 /// The catalog and its subscribers.
@@ -76,9 +70,6 @@ pub(super) struct Directory {
 struct Inner {
     /// Notifies the subscribers to the whole registry.
     notifications: broadcast::Sender<RegistryChange>,
-    /// Each service's policy zxid and releases at its last notification. Maintained only while
-    /// `notifications` has subscribers.
-    shapes: HashMap<ServiceName, Shape>,
     registry_watch: Option<RegistryWatch>,
     catalog: Catalog,
     aliases: Aliases,
@@ -101,15 +92,10 @@ struct Subscription {
     compared: Option<(Arc<Service>, Arc<Service>, Arc<Delta>)>,
 }
 
-/// The structure of a service apart from its instances: the zxid of its policy, and the releases that have
-/// usable instances.
-type Shape = (Option<Zxid>, BTreeSet<String>);
-
 impl Default for Inner {
     fn default() -> Inner {
         Inner {
             notifications: broadcast::Sender::new(NOTIFICATIONS_MAX),
-            shapes: HashMap::new(),
             registry_watch: None,
             catalog: Catalog::default(),
             aliases: Aliases::default(),
@@ -423,37 +409,13 @@ impl Inner {
         }
     }
 
-    /// Notifies the subscribers to the whole registry that `service` has changed.
-    fn notify_subscribers(&mut self, service: &Service) {
-        if self.notifications.receiver_count() == 0 {
-            // Without subscribers, there is no need to remember each service's previous shape: a new
-            // subscriber starts with a full scan.
-            return self.shapes.clear();
-        }
-        let name = service.name();
-        let releases = service.entries().iter().filter(|entry| entry.instance.status().is_usable());
-        let releases = releases.map(|entry| entry.instance.version.clone()).collect();
-        let shape = (service.policy_entry().map(|entry| entry.changed), releases);
-        let has_new_shape = match self.catalog.service(name) {
-            Some(_) => {
-                let has_split = service.policy_entry().is_some_and(|entry| !entry.policy.split.is_empty());
-                self.shapes.insert(name.clone(), shape.clone()).as_ref() != Some(&shape) || has_split
-            }
-            None => {
-                self.shapes.remove(name);
-                true
-            }
-        };
-        // Sending fails only if the last subscriber has just been dropped, which is harmless.
-        let _ = self.notifications.send(RegistryChange::Service { name: name.clone(), has_new_shape });
-    }
-
     fn settle(&mut self) {
         for service in self.catalog.settle() {
             self.changes += 1;
             self.version = self.version.max(service.version());
             self.aliases.update(&service);
-            self.notify_subscribers(&service);
+            // Sending fails only if there are no subscribers.
+            let _ = self.notifications.send(RegistryChange::Service(service.name().clone()));
             if let Some(subscription) = self.subscriptions.get(service.name()) {
                 subscription.now.send_replace(service);
             }

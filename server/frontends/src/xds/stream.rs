@@ -132,7 +132,7 @@ impl<V: Variant> XdsStream<V> {
                 self.cache.invalidate_beyond(0);
                 self.dirty.iter_mut().for_each(|dirty| dirty.is_all = true);
             }
-            RegistryChange::Service { name, .. } => {
+            RegistryChange::Service(name) => {
                 self.cache.invalidate(&name);
                 self.dirty.iter_mut().for_each(|dirty| _ = dirty.services.insert(name.clone()));
             }
