@@ -156,10 +156,6 @@ impl TryFrom<v1::Instance> for Instance {
             ports.insert(name, port);
         }
         let v1::Locality { region, zone, sub_zone } = wire.locality.unwrap_or_default();
-        if wire.metadata.keys().any(|key| is_reserved_key(key)) {
-            let problem = "has a reserved key that starts with quorate:";
-            return Err(WireError::Malformed { field: "instance.metadata", problem });
-        }
         let mut instance = Instance {
             id: wire.id,
             address: wire.address,
@@ -167,7 +163,8 @@ impl TryFrom<v1::Instance> for Instance {
             protocol: wire.protocol,
             weight: wire.weight.unwrap_or(1),
             locality: Locality { region, zone, sub_zone },
-            metadata: wire.metadata.into_iter().collect(),
+            // A member of an older release returns the reserved keys as ordinary metadata.
+            metadata: wire.metadata.into_iter().filter(|(key, _)| !is_reserved_key(key)).collect(),
             version: wire.version,
             generation: wire.generation,
             health: health(wire.health)?,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
+use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Entry, Filter, Instance, Policy, Service, ServiceName};
 use quorate_core::request::Consistency;
@@ -48,6 +49,9 @@ impl RegistryService {
         let (message, identities) = self.context.open(request, |message| &message.credentials)?;
         let service = ServiceName::new(&message.namespace, &message.service).map_err(to_status)?;
         let instance = message.instance.ok_or_else(|| missing("instance"))?;
+        if let Some(key) = instance.metadata.keys().find(|key| is_reserved_key(key)) {
+            return Err(to_status(reserved_key_error(key)));
+        }
         let instance = Instance::try_from(instance).map_err(to_status)?;
         let lifetime = match (&message.lease, message.ttl_ms) {
             (Some(lease), _) => {
