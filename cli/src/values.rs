@@ -111,9 +111,48 @@ impl FromStr for AuthArgument {
     }
 }
 
+/// One ACL entry, or several separated by commas as in zkCli.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AclArgument(Vec<AclEntry>);
+
+impl AclArgument {
+    /// Returns the entries of all arguments.
+    pub fn join(arguments: Vec<AclArgument>) -> Vec<AclEntry> {
+        arguments.into_iter().flat_map(|argument| argument.0).collect()
+    }
+}
+
+impl FromStr for AclArgument {
+    type Err = String;
+
+    fn from_str(mut text: &str) -> Result<AclArgument, String> {
+        let mut entries = Vec::new();
+        while let Some(end) = acl_separator(text) {
+            entries.push(parse_acl_entry(&text[..end])?);
+            text = &text[end + 1..];
+        }
+        entries.push(parse_acl_entry(text)?);
+        Ok(AclArgument(entries))
+    }
+}
+
+/// Returns the position of the first comma that follows an entry's permissions. Other commas are part of an
+/// id, such as a certificate's subject.
+fn acl_separator(text: &str) -> Option<usize> {
+    text.match_indices(',').map(|(end, _)| end).find(|end| {
+        let entry = text[..*end].rsplit_once(':');
+        entry.is_some_and(|(head, letters)| {
+            head.contains(':') && letters.parse::<quorate_core::acl::Permissions>().is_ok()
+        })
+    })
+}
+
 /// Parses an ACL entry such as "world:anyone:cdrwa", "digest:alice:HASH:rw", "ip:10.0.0.0/8:r" or
 /// "auth::cdrwa".
 pub fn parse_acl_entry(text: &str) -> Result<AclEntry, String> {
+    if acl_separator(text).is_some() {
+        return Err("expected one ACL entry, but got several separated by commas".into());
+    }
     let parts = text.split_once(':').and_then(|(scheme, rest)| {
         let (id, letters) = rest.rsplit_once(':')?;
         Some((scheme, id, letters))
@@ -150,6 +189,15 @@ pub fn parse_member_id(text: &str) -> Result<u64, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn commas_separate_acl_entries_but_not_the_parts_of_a_subject() {
+        let text = "auth::cdrwa,x509:CN=ann,O=Acme:rw,world:anyone:r";
+        let entries = AclArgument::join(vec![text.parse().expect("valid")]);
+        let ids: Vec<&str> = entries.iter().map(|entry| entry.id.as_str()).collect();
+        assert_eq!(ids, ["", "CN=ann,O=Acme", "anyone"]);
+        assert!(parse_acl_entry(text).is_err());
+    }
 
     #[test]
     fn durations_have_units() {

@@ -44,6 +44,10 @@ pub fn run(
     for warning in ignored {
         tracing::warn!("zoo.cfg: {warning}");
     }
+    let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    for warning in crate::config::unknown_variables(variables) {
+        tracing::warn!("{warning}");
+    }
     let config = settings.into_config().inspect_err(|_| log.drain())?;
     if config.admin_access == AdminAccess::Anyone && !config.denies_by_default {
         tracing::warn!(

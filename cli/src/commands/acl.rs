@@ -11,7 +11,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::json::AclEntryJson;
 use crate::output::table::{Cell, Table};
-use crate::values::parse_acl_entry;
+use crate::values::AclArgument;
 
 /// Get or set a node's access control list (ACL).
 #[derive(Args, Debug)]
@@ -33,9 +33,9 @@ enum AclCommand {
         path: String,
         /// ACL entries as SCHEME:ID:PERMISSIONS, with the permissions c (create), d (delete), r (read), w
         /// (write) and a (admin). Examples: world:anyone:r, ip:10.0.0.0/8:rw, digest:USER:HASH:cdrwa, or
-        /// auth::cdrwa for the identities authenticated with --auth.
-        #[arg(required = true, value_name = "ENTRY", value_parser = parse_acl_entry)]
-        entries: Vec<AclEntry>,
+        /// auth::cdrwa for the identities authenticated with --auth. Separate entries with spaces or commas.
+        #[arg(required = true, value_name = "ENTRY")]
+        entries: Vec<AclArgument>,
         /// Set the ACL only if it has this version; -1 matches any version.
         #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(-1..))]
         version: Option<i32>,
@@ -54,7 +54,9 @@ struct AclJson {
 pub async fn run(arguments: AclArguments, context: &mut Context) -> Outcome {
     match arguments.command {
         AclCommand::Get { path } => get(context, path).await,
-        AclCommand::Set { path, entries, version } => set(context, path, entries, version).await,
+        AclCommand::Set { path, entries, version } => {
+            set(context, path, AclArgument::join(entries), version).await
+        }
     }
 }
 

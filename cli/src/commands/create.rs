@@ -14,7 +14,7 @@ use crate::arguments::Format;
 use crate::context::Context;
 use crate::failure::{Failure, NOT_FOUND, Outcome};
 use crate::output::json::{DataJson, NodeJson};
-use crate::values::{DataArgument, parse_acl_entry, parse_duration};
+use crate::values::{AclArgument, DataArgument, parse_duration};
 
 /// Create a node.
 ///
@@ -44,8 +44,8 @@ pub struct CreateArguments {
     parents: bool,
     /// Add an ACL entry, SCHEME:ID:PERMISSIONS, for example world:anyone:r. The default ACL grants all
     /// permissions to everyone.
-    #[arg(long, value_name = "ENTRY", value_parser = parse_acl_entry)]
-    acl: Vec<AclEntry>,
+    #[arg(long, value_name = "ENTRY")]
+    acl: Vec<AclArgument>,
 }
 
 /// Returns the create mode for the flags. clap has already rejected conflicting flags.
@@ -66,7 +66,7 @@ pub async fn run(arguments: CreateArguments, context: &mut Context) -> Outcome {
     let CreateArguments { path, data, ephemeral, sequential, container, ttl, parents, acl } = arguments;
     let data = data.map(DataArgument::read).transpose()?;
     let mode = mode(ephemeral, sequential, container, ttl);
-    let acl = if acl.is_empty() { AclEntry::open() } else { acl };
+    let acl = if acl.is_empty() { AclEntry::open() } else { AclArgument::join(acl) };
     if mode.is_ephemeral() {
         return create_ephemeral(context, path, data, mode, acl, parents).await;
     }

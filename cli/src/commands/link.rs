@@ -151,7 +151,10 @@ pub async fn run(arguments: LinkArguments, context: &mut Context) -> Outcome {
             context.api.links(Call::Write, async |client| client.remove(request.clone()).await).await?;
             let document = ChangedJson { link: name };
             context.output.show(&document, |_| {
-                format!("removed link {} and everything imported through it", document.link)
+                format!(
+                    "removed link {} and its imported instances; mirrored configuration values remain",
+                    document.link
+                )
             })
         }
     }

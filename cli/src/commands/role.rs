@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
+use quorate_core::access::accounts;
 use quorate_core::access::validation::{check_holder, check_rule_path};
 use quorate_core::acl::{self, AclEntry, Identity, Permissions};
 use quorate_core::path;
@@ -118,6 +119,11 @@ pub(super) fn identity(text: &str) -> Result<Identity, String> {
 fn parse_identity(text: &str, is_password: bool) -> Result<Identity, String> {
     let needs_hash = |(_, secret): (&str, &str)| is_password || !acl::is_digest_hash(secret);
     let text = match text.split_once(':') {
+        // Report an invalid name without repeating it, because it may be a secret.
+        Some((accounts::USER | accounts::TOKEN, name)) => {
+            accounts::check_name(name).map_err(|error| error.detail)?;
+            text.into()
+        }
         Some(("spiffe", id)) if id.starts_with("//") => format!("spiffe:{text}"),
         Some(("digest", id)) if id.split_once(':').is_some_and(needs_hash) => {
             format!("digest:{}", acl::digest_id(id.as_bytes()).unwrap_or_default())
@@ -410,6 +416,7 @@ mod tests {
             |typed: &str, is_password| !typed.ends_with(&parse_identity(typed, is_password).expect(typed).id);
         assert!(hashed("digest:alice:correct-horse-battery-stapl=", false), "28 characters, but not base64");
         assert!(hashed(alice, true));
+        assert!(identity("token:qt_0123_secret").is_err_and(|message| !message.contains("secret")));
         assert!(identity("x509:CN=dora\nworld:anyone").is_err());
     }
 }

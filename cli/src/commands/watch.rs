@@ -13,6 +13,7 @@ use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
 use serde::Serialize;
 
+use super::stat::read_stat;
 use crate::api::stream_failure;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -81,6 +82,8 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     // cannot miss a change.
     let mut missed: Option<Option<Position>> = None;
     let mut outage = Outage::default();
+    // A watch on an unreadable node is allowed and stays silent, so check separately whether access was lost.
+    let mut was_readable = false;
     loop {
         let request = v1::WatchRequest {
             path: path.clone(),
@@ -102,6 +105,11 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
             }
             Err(failure) => return Err(failure),
         };
+        match read_stat(context, &path).await {
+            Ok(_) => was_readable = true,
+            Err(failure) if was_readable && failure.is(ErrorKind::NoAuth) => return Err(failure),
+            Err(_) => {}
+        }
         let failure = loop {
             let news = match member.unless_stalled(STALL_TIMEOUT, stream.message()).await {
                 Some(Ok(Some(v1::WatchResponse { news: Some(news) }))) => news,

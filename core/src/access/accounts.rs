@@ -41,6 +41,11 @@ const NAME_BYTES_MAX: usize = 64;
 /// # Errors
 /// [`ErrorKind::BadArguments`], with the rules for names.
 pub fn check_name(name: &str) -> Result<(), Error> {
+    if name.starts_with(TOKEN_PREFIX) {
+        let detail =
+            format!("name: must not start with {TOKEN_PREFIX}; give the token's name, not the token");
+        return Err(Error::new(ErrorKind::BadArguments, detail));
+    }
     let is_valid = name.len() <= NAME_BYTES_MAX
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
         && name.chars().all(|other| other.is_ascii_alphanumeric() || "._@-".contains(other));

@@ -10,7 +10,8 @@ use crate::{BACKDATE, CaError, CertificateAuthority, parameters};
 
 impl CertificateAuthority {
     /// Returns a revocation list that names `certificates` and everything in the `previous` list. The next
-    /// update is due in `days` days. All texts are PEM.
+    /// update is due in `days` days. All texts are PEM. Every certificate in a text is revoked, except for
+    /// the CA certificates of a chain.
     ///
     /// # Errors
     /// [`CaError::Foreign`] if this CA has not issued `previous` or one of the certificates.
@@ -34,13 +35,26 @@ impl CertificateAuthority {
                 revoked.insert(entry.raw_serial().to_vec(), entry.revocation_date.to_datetime());
             }
         }
-        for certificate in certificates {
-            let certificate = decode(certificate, "certificate")?;
-            let issued = certificate.parse_x509().ok().filter(|certificate| {
-                !certificate.is_ca() && certificate.verify_signature(Some(own.public_key())).is_ok()
-            });
-            let serial = issued.ok_or(CaError::Foreign("certificate"))?.raw_serial().to_vec();
-            revoked.entry(serial).or_insert(period.not_before + BACKDATE);
+        for text in certificates {
+            let mut has_leaf = false;
+            for block in Pem::iter_from_buffer(text.as_bytes()) {
+                let block = block.map_err(|_| CaError::Foreign("certificate"))?;
+                if block.label != "CERTIFICATE" {
+                    continue;
+                }
+                let certificate = block.parse_x509().map_err(|_| CaError::Foreign("certificate"))?;
+                if certificate.is_ca() {
+                    continue;
+                }
+                certificate
+                    .verify_signature(Some(own.public_key()))
+                    .map_err(|_| CaError::Foreign("certificate"))?;
+                revoked.entry(certificate.raw_serial().to_vec()).or_insert(period.not_before + BACKDATE);
+                has_leaf = true;
+            }
+            if !has_leaf {
+                return Err(CaError::Foreign("certificate"));
+            }
         }
         let key_id = own.extensions().iter().find_map(|extension| match extension.parsed_extension() {
             ParsedExtension::SubjectKeyIdentifier(id) => Some(KeyIdMethod::PreSpecified(id.0.to_vec())),
@@ -66,4 +80,22 @@ impl CertificateAuthority {
 
 fn decode(text: &str, kind: &'static str) -> Result<Pem, CaError> {
     parse_x509_pem(text.as_bytes()).map(|(_, pem)| pem).map_err(|_| CaError::Foreign(kind))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Owner;
+
+    #[test]
+    fn every_certificate_of_a_bundle_is_revoked() {
+        let (authority, own) = CertificateAuthority::create("tests", 1).expect("a CA");
+        let issue = |name: &str| authority.issue(&Owner::Client(name.into()), 1).expect("issued").certificate;
+        let bundle = [issue("a"), own.certificate.clone(), issue("b")].concat();
+        let list = authority.revoke(None, &[bundle.as_str()], 1).expect("revoked");
+        let list = decode(&list, "revocation list").expect("PEM");
+        let (_, list) = x509_parser::parse_x509_crl(&list.contents).expect("a list");
+        assert_eq!(list.iter_revoked_certificates().count(), 2);
+        assert!(authority.revoke(None, &[own.certificate.as_str()], 1).is_err());
+    }
 }

@@ -7,6 +7,7 @@
 
 mod addresses;
 mod dns;
+mod environment;
 mod error;
 mod join;
 mod paths;
@@ -28,6 +29,7 @@ use quorate_frontends::hosts::AllowedHosts;
 use quorate_frontends::zookeeper::settings::ZooKeeperSettings;
 use quorate_transport::security::AdminAccess;
 
+pub use self::environment::unknown_variables;
 pub use self::error::ConfigError;
 pub use self::join::DefaultAccess;
 pub use self::paths::check_literal;

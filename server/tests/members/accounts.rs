@@ -98,3 +98,27 @@ END
         assert!(output.contains(expected), "no {expected} in {output}\n{}", cluster.file("two.log"));
     }
 }
+
+#[tokio::test]
+async fn commands_report_access_that_continues_or_is_lost() {
+    let cluster = SharedCluster::start(&[]);
+    cluster.run_as("shop", "quorate service register shop/web a --port 80 --persistent; quorate service export shop/web --to east").await;
+    cluster.run_as("ann", "quorate config export shop --to east").await;
+    for (client, command, code) in [
+        ("ann", "config export shop.key --to east --stop", 2),
+        ("ann", "config export shop --to eats --stop", 3),
+        ("shop", "service export shop/web --to eats --stop", 3),
+        ("shop", "service export shop/web --to east --stop", 0),
+        ("shop", "service export shop/web --to east --stop", 0),
+    ] {
+        assert_eq!(
+            cluster.try_as(client, &format!("quorate {command}")).await.status.code(),
+            Some(code),
+            "{command}"
+        );
+    }
+    let watch = "timeout 60 quorate watch /retail 2>watch.log &
+        for _ in $(seq 600); do if grep -q watching watch.log; then break; fi; sleep 0.1; done
+        quorate --endpoints unix:data/admin.sock role revoke shop x509:CN=shop; wait $!";
+    assert_eq!(cluster.try_as("shop", watch).await.status.code(), Some(6), "{}", cluster.file("watch.log"));
+}

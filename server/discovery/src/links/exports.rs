@@ -45,7 +45,15 @@ impl Links {
         check_label("to", to)?;
         let path = service.export_path(to);
         if stop {
-            return self.revoke_export(path, identities).await;
+            self.discovery.wait_directory(Consistency::Linearizable).await?;
+            let exports = self.exports();
+            self.revoke_export(path, identities).await?;
+            let is_exported = exports.values().any(|services| services.contains(service));
+            let is_readable = self.discovery.check_readable(service, identities).is_ok();
+            return match is_exported && is_readable && !exports.contains_key(to) {
+                true => Err(unknown_importer(&service.to_string(), to)),
+                false => Ok(()),
+            };
         }
         self.discovery.create_parents(service.export_parents(), identities).await?;
         let create = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
@@ -67,6 +75,15 @@ impl Links {
         });
         exports
     }
+}
+
+/// Returns the error for stopping an export under a name to which nothing is exported. The name is probably
+/// misspelt, and success would hide that the export continues.
+pub(super) fn unknown_importer(exported: &str, to: &str) -> Error {
+    let detail = format!(
+        "no export to {to}; {exported} is still exported to another cluster: see `quorate link list`"
+    );
+    Error::new(ErrorKind::NoNode, detail)
 }
 
 /// The exporting side of one stream to a linked cluster. It computes the changes to send.

@@ -17,11 +17,13 @@ use quorate_core::registry::configuration::{self, MirrorStep, ROOT};
 use quorate_core::registry::names::check_label;
 use quorate_core::reply::{Child, ReadResult};
 use quorate_core::request::ReadRequest;
-use quorate_core::state::Caller;
+use quorate_core::roles::Role;
+use quorate_core::state::{Caller, State};
 use quorate_core::znode::CreateMode;
 use quorate_proto::v1;
 
 use super::acceptance::{Item, marker};
+use super::exports::unknown_importer;
 use super::record::Link;
 use super::{Links, create_readable, delete};
 
@@ -53,12 +55,38 @@ impl Links {
         configuration::path(prefix)?;
         let path = format!("{EXPORTS}/{to}/{prefix}");
         if stop {
-            return self.revoke_export(path, identities).await;
+            self.revoke_export(path, identities).await?;
+            return self.check_stopped(prefix, to, identities);
         }
         let above = ["/quorate".to_owned(), EXPORTS.to_owned(), format!("{EXPORTS}/{to}"), path];
         self.coordinator
             .create_missing_nodes(above.map(|path| (path, CreateMode::Persistent)), identities)
             .await
+    }
+
+    /// Checks that no other export continues to send the values that the caller has just stopped exporting.
+    fn check_stopped(&self, prefix: &str, to: &str, identities: &[Identity]) -> Result<(), Error> {
+        let path = configuration::path(prefix)?;
+        let may_know = |state: &State| {
+            state.roles_permit_read(&path, identities) || state.has_role(identities, Role::Reader)
+        };
+        if !self.coordinator.with_state(may_know) {
+            return Ok(());
+        }
+        let exports = self.exported_values();
+        let overlaps = |other: &String| is_under(prefix, other) || is_under(other, prefix);
+        match exports.get(to) {
+            Some(remaining) => match remaining.iter().find(|other| is_under(prefix, other)) {
+                Some(parent) => {
+                    let detail =
+                        format!("{prefix} is still exported to {to} as part of {parent}: stop that export");
+                    Err(Error::new(ErrorKind::BadArguments, detail))
+                }
+                None => Ok(()),
+            },
+            None if exports.values().flatten().any(overlaps) => Err(unknown_importer(prefix, to)),
+            None => Ok(()),
+        }
     }
 
     /// Returns the exported configuration prefixes, keyed by the name of the importing cluster.

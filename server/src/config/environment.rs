@@ -1,0 +1,72 @@
+//! Finds `QUORATE_*` environment variables that set no key, so that a misspelt one does not go unnoticed.
+
+use clap::{Args, Command};
+
+use super::Settings;
+
+const PREFIX: &str = "QUORATE_";
+/// Variables that are valid, but are not keys: `--config`, and those that the CLI reads or sets.
+const OTHERS: [&str; 15] = [
+    "CONFIG",
+    "AUTH",
+    "CLUSTER",
+    "CONSISTENCY",
+    "ELECTION_PATH",
+    "ENDPOINTS",
+    "FENCING_TOKEN",
+    "GZIP",
+    "LOCK_PATH",
+    "OUTPUT",
+    "TIMEOUT",
+    "TLS_CA",
+    "TLS_CERT",
+    "TLS_SERVER_NAME",
+    "ZSTD",
+];
+
+/// Returns a warning for each unknown variable among `names`. It names the most similar key's variable.
+pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
+    let command = Settings::augment_args(Command::new("quorated"));
+    let known: Vec<&str> = command.get_arguments().filter_map(|key| key.get_env()?.to_str()).collect();
+    let is_unknown = |name: &String| {
+        !known.contains(&name.as_str()) && name.strip_prefix(PREFIX).is_some_and(|rest| !is_for_others(rest))
+    };
+    let warning = |name: String| {
+        let nearest =
+            known.iter().copied().min_by_key(|known| edit_distance(known, &name)).unwrap_or_default();
+        format!("ignoring the unknown environment variable {name}; the most similar one is {nearest}")
+    };
+    names.filter(is_unknown).map(warning).collect()
+}
+
+/// Returns whether a variable, without its prefix, belongs to the CLI or to Kubernetes. Kubernetes sets
+/// `NAME_PORT…` and `NAME_SERVICE_…` for each of its services, such as `quorate`.
+fn is_for_others(name: &str) -> bool {
+    OTHERS.contains(&name) || name.split('_').any(|word| matches!(word, "PORT" | "SERVICE"))
+}
+
+/// Returns the Levenshtein distance between two names.
+fn edit_distance(from: &str, to: &str) -> usize {
+    let mut row: Vec<usize> = (0..=to.len()).collect();
+    for (done, letter) in from.bytes().enumerate() {
+        let mut diagonal = std::mem::replace(&mut row[0], done + 1);
+        for (index, other) in to.bytes().enumerate() {
+            let distance = (diagonal + usize::from(letter != other)).min(row[index].min(row[index + 1]) + 1);
+            diagonal = std::mem::replace(&mut row[index + 1], distance);
+        }
+    }
+    row[to.len()]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_misspelt_variable_is_reported() {
+        let names = "PATH QUORATE_DATA_DIR QUORATE_ENDPOINTS QUORATE_PORT_7400_TCP QUORATE_SERVICE_HOST QUORATE_ADMIN_ACESS";
+        let warnings = unknown_variables(names.split(' ').map(String::from));
+        assert_eq!(warnings.len(), 1, "{warnings:?}");
+        assert!(warnings[0].ends_with("QUORATE_ADMIN_ACESS; the most similar one is QUORATE_ADMIN_ACCESS"));
+    }
+}
