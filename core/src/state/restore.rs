@@ -2,7 +2,7 @@
 //!
 //! Clients of the old cluster must never mistake the new cluster for the old one. Therefore sessions, their
 //! ephemeral nodes and cached replies are dropped, and resumed watches get `WatchGap`. The zxid also jumps
-//! far beyond any value that the old cluster can have reached since the snapshot.
+//! beyond any value that the old cluster, or an earlier restore of it, can have reached.
 
 use std::collections::BTreeMap;
 
@@ -14,8 +14,13 @@ use crate::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::request_table::RequestTable;
 
-/// The amount added to the zxid on restore, so that the new cluster does not reuse zxids that the old cluster
-/// issued after the snapshot. It covers twelve days at one million writes per second.
+/// A restored cluster starts at the time of the restore, in milliseconds since the Unix epoch, times this number.
+/// No cluster sustains a million writes per second, so each restore starts above the zxids of all earlier ones.
+/// The result stays below 2⁵³, which JSON parsers read exactly, until the year 2248.
+const ZXIDS_PER_MS: u64 = 1 << 10;
+/// The latest time that counts, so that a wrong clock cannot exhaust the zxids.
+const TIME_MS_MAX: i64 = 1 << 44;
+/// The amount added to the zxid if the clock cannot be used. It covers twelve days at one million writes per second.
 const ZXID_JUMP: u64 = 1 << 40;
 
 /// The maximum number of ancestor cluster ids that a restored cluster retains; the oldest are dropped.
@@ -25,18 +30,18 @@ const ANCESTORS_MAX: usize = 32;
 impl State {
     /// Returns the initial state of the new cluster `id`: the snapshot's tree, ACLs and settings, without
     /// sessions or other client state. `old` is the id of the source cluster. It is used only for snapshots
-    /// of cluster version 1, which do not contain the id.
+    /// of cluster version 1, which do not contain the id. `now` is the time of the restore.
     ///
     /// # Errors
     /// [`LoadError`] only if the state is internally inconsistent.
-    pub fn into_restored(mut self, id: u128, old: u128) -> Result<State, LoadError> {
+    pub fn into_restored(mut self, id: u128, old: u128, now: Timestamp) -> Result<State, LoadError> {
         let header = EntryHeader { time: self.time, entropy: [0; 16] };
         let sessions: Vec<SessionId> = self.sessions().map(|session| session.session).collect();
         for session in sessions {
             let operation = Operation::CloseSession { session, reason: CloseReason::ByOperator };
             self.apply(&header, &Command { origin: Origin::Internal, identities: Vec::new(), operation });
         }
-        self.zxid = Zxid(self.zxid.0 + ZXID_JUMP);
+        self.zxid = first_zxid(self.zxid, self.time, now);
         // Empty the change log through normal eviction, so that ACLs referenced only by changes are released.
         let bytes_max = std::mem::take(&mut self.settings.change_log_bytes);
         self.trim_change_log();
@@ -71,6 +76,16 @@ impl State {
     }
 }
 
+/// Returns the zxid at which a cluster starts that is restored at `now` from a snapshot with `zxid` and `time`.
+fn first_zxid(zxid: Zxid, time: Timestamp, now: Timestamp) -> Zxid {
+    let zxids_in = |ms: i64| ms.clamp(0, TIME_MS_MAX).unsigned_abs() * ZXIDS_PER_MS;
+    match zxids_in(now.0) {
+        by_clock if now > time && by_clock > zxid.0 => Zxid(by_clock),
+        // The clock is behind the snapshot's, or an import has raised the zxid beyond the clock.
+        _ => Zxid(zxid.0 + ZXID_JUMP + zxids_in(now.0.saturating_sub(time.0))),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,9 +117,34 @@ mod tests {
         assert_eq!(upgrade(&mut one, 3, 3), Some(unique_id), "a repeated upgrade keeps the id");
         assert!(upgrade(&mut other, 3, 4).is_some_and(|id| id != unique_id));
         assert_eq!(one.cluster().id, other.cluster().id);
-        let restored = one.into_restored(8, 0).expect("the state is consistent");
+        let restored = one.into_restored(8, 0, Timestamp(2)).expect("the state is consistent");
         assert_eq!(restored.cluster().unique_id, Some(8));
         assert_eq!(restored.cluster().ancestors, [7, unique_id]);
+    }
+
+    #[test]
+    fn each_restore_starts_above_the_zxids_of_earlier_ones() {
+        let at = |seconds: i64| Timestamp(1_800_000_000_000 + 1000 * seconds);
+        // The most that a cluster can write in ten seconds.
+        let after_ten_seconds = |start: Zxid| Zxid(start.0 + 10_000_000);
+        let first = first_zxid(Zxid(50), at(0), at(100));
+        assert!(first.0 < 1 << 53);
+        // The same snapshot, a newer one, and one of the restored cluster.
+        for (zxid, time) in [(Zxid(50), at(0)), (Zxid(60), at(90)), (Zxid(first.0 + 5), at(101))] {
+            let second = first_zxid(zxid, time, at(110));
+            assert!(second > after_ten_seconds(first));
+            assert!(first_zxid(zxid, time, at(120)) > after_ten_seconds(second));
+        }
+        let imported = Zxid(1 << 60);
+        assert!(
+            first_zxid(imported, at(0), at(110)) > after_ten_seconds(first_zxid(imported, at(0), at(100)))
+        );
+        assert_eq!(
+            first_zxid(first, at(101), Timestamp(0)),
+            Zxid(first.0 + ZXID_JUMP),
+            "the clock is behind"
+        );
+        assert!(first_zxid(first, at(101), Timestamp(i64::MAX)).0 < 1 << 55, "the clock is far ahead");
     }
 
     #[test]
@@ -140,7 +180,7 @@ mod tests {
         apply(origin, create("/gone", CreateMode::Ephemeral));
         let before = state.zxid();
 
-        let mut restored = state.into_restored(8, 7).expect("the state is consistent");
+        let mut restored = state.into_restored(8, 7, Timestamp(0)).expect("the state is consistent");
         let exists = |path: &str| {
             let request = ReadRequest::Exists { path: path.into(), watch: None };
             restored.read(&request, &Caller { identities: &[], session: None }).is_ok()

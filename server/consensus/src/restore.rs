@@ -66,7 +66,7 @@ pub fn begin(
     let incarnation_ids = BTreeMap::from([(config.member.0, incarnation_id)]);
     let cluster = cluster_id::by_initial_members(&config.cluster_name, &incarnation_ids);
     let contradiction = |error: LoadError| StorageError::State(error.to_string());
-    let state = state()?.into_restored(cluster, old).map_err(contradiction)?;
+    let state = state()?.into_restored(cluster, old, environment.wall_clock()).map_err(contradiction)?;
     let restored = Restored { znodes: state.counts().znodes, zxid: state.zxid().0 };
     let member = config.member.0;
     let nodes = BTreeMap::from([(member, config.advertise.clone())]);
