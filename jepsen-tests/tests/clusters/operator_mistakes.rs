@@ -45,6 +45,9 @@ fn a_replacement_keeps_the_role_and_prints_no_steps_if_rejected() -> Result<(), 
         let lost = cluster.add_slot(2, true)?;
         let add = format!("cluster add 2 --peer {} --client {}", lost.peer, lost.client);
         expect(&cluster, 0, &add).await;
+        let running = cluster.member(1);
+        let add = format!("cluster add 4 --peer {} --client {}", running.peer, running.client);
+        assert!(expect(&cluster, 2, &add).await.contains("member 1 is running at"));
         for ids in ["9 3", "2 1", "2 2"] {
             let printed = expect(&cluster, 2, &format!("cluster replace {ids} {addresses}")).await;
             assert!(!printed.contains("Start member"), "{printed}");
@@ -80,6 +83,38 @@ fn a_named_cluster_wins_over_the_environment() -> Result<(), Failure> {
         assert!(output.status.success(), "{}", output_text(&output));
         expect(&named, 0, "get /meant").await;
         expect(&exported, 3, "get /meant").await;
+        Ok(())
+    })
+}
+
+#[test]
+fn restoring_the_root_leaves_revoked_access_revoked() -> Result<(), Failure> {
+    run_local(async {
+        let (cluster, directory) = (Cluster::start(Options::members(1)).await?, tempfile::tempdir()?);
+        let location = directory.path().display().to_string();
+        expect(&cluster, 0, "role grant operator x509:CN=revoked").await;
+        expect(&cluster, 0, "create /app before").await;
+        expect(&cluster, 0, &format!("backup run --once --to {location}")).await;
+        expect(&cluster, 0, "role revoke operator x509:CN=revoked").await;
+        expect(&cluster, 0, "role grant reader x509:CN=granted").await;
+        expect(&cluster, 0, "set /app after").await;
+        let restore = format!("backup restore --from {location} --subtree");
+        assert!(expect(&cluster, 0, &format!("{restore} / --delete")).await.contains("left as they are"));
+        assert!(expect(&cluster, 0, "get /app").await.contains("before"));
+        let roles = expect(&cluster, 0, "role list").await;
+        assert!(roles.contains("CN=granted") && !roles.contains("CN=revoked"), "{roles}");
+        expect(&cluster, 0, &format!("{restore} /quorate/roles")).await;
+        assert!(expect(&cluster, 0, "role list").await.contains("CN=revoked"));
+        Ok(())
+    })
+}
+
+#[test]
+fn a_denied_backup_names_the_role_that_it_needs() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1).flag("--admin-access", "roles")).await?;
+        let back_up = format!("backup run --once --to {}/backup", cluster.base_dir().display());
+        assert!(expect(&cluster, 6, &back_up).await.contains("role grant operator"));
         Ok(())
     })
 }

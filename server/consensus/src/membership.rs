@@ -207,6 +207,7 @@ impl Inner {
         match change {
             MembershipChange::AddLearner { member, address } => {
                 self.check_new(member, &known).await?;
+                self.check_address_free(&address, &known, None).await?;
                 self.add_learner(member, address).await
             }
             MembershipChange::Promote { member } => {
@@ -253,6 +254,7 @@ impl Inner {
                 let has_begun = known.get(&member).is_some_and(|known| known.peer == address.peer);
                 if !has_begun {
                     self.check_new(member, &known).await?;
+                    self.check_address_free(&address, &known, Some(lost)).await?;
                     self.add_learner(member, address).await?;
                 }
                 self.swap_members(lost, member).await
@@ -324,6 +326,28 @@ impl Inner {
             return Err(bad_arguments(format!(
                 "member id {member} was used before; ids are never reused, choose a new one"
             )));
+        }
+        Ok(())
+    }
+
+    /// Fails if a running member other than `replaced` has the peer address of a new member. The address of an
+    /// unreachable member may be reused, because its successor often runs on the same machine.
+    async fn check_address_free(
+        &self,
+        address: &MemberAddress,
+        known: &BTreeMap<u64, MemberAddress>,
+        replaced: Option<u64>,
+    ) -> Result<(), Error> {
+        for (&id, other) in known {
+            if other.peer == address.peer
+                && Some(id) != replaced
+                && (id == self.member.0 || self.check_unreachable(id).await.is_err())
+            {
+                return Err(bad_arguments(format!(
+                    "peer_address: member {id} is running at {}; pass the addresses of the new member",
+                    address.peer
+                )));
+            }
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate::failover::Connection;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_proto::v1;
 use tokio::time::sleep;
 use tonic::Streaming;
@@ -26,6 +27,11 @@ pub async fn current_status(context: &mut Context) -> Outcome<(Connection, v1::S
         let mut client = context.api.admin_client(&member);
         let failure = match respond(&member, context.timeout(), client.status(v1::StatusRequest {})).await {
             Ok(status) => return Ok((member, status)),
+            // The status needs only the role `reader`, which the member's error names, but a backup needs more.
+            Err(failure) if failure.is(ErrorKind::NoAuth) => {
+                let detail = "a backup needs the role operator; to grant it, run: quorate role grant operator SCHEME:ID";
+                return Err(Failure::from_cluster(&Error::new(ErrorKind::NoAuth, detail), ""));
+            }
             Err(failure) => failure,
         };
         if !failure.is_unavailable() || retries == 0 {

@@ -38,6 +38,7 @@ use crate::job::Signals;
 use crate::output::Output;
 use crate::zookeeper::{self, SecurityArguments};
 use copy::CopyStats;
+use scope::Scope;
 use tree_handle::TreeHandle;
 
 /// The maximum number of compare-and-repair rounds while the source keeps changing.
@@ -215,10 +216,18 @@ pub async fn write_subtree(
     if state.is_importing(&options.path) {
         context.output.warn(&format!("{} was still being imported at the restore point", options.path));
     }
+    let excluded = Scope::restored(&options.path).excluded;
+    if !excluded.is_empty() {
+        context.output.warn(&format!(
+            "{} are left as they are, so that revoked access stays revoked; to restore one, name it in --subtree",
+            excluded.join(" and ")
+        ));
+    }
     interruptible(context.output, async |progress| match exact::connect(context).await? {
         Ok(loader) => restore::run(loader, state, &options, progress).await,
         Err(reason) => {
-            let (source, target) = (TreeHandle::backup(state), TreeHandle::quorate(context.session().await?));
+            let source = TreeHandle::backup(state).without(&excluded);
+            let target = TreeHandle::quorate(context.session().await?).without(&excluded);
             plain::run((&source, &target), Some(reason), &options, progress).await
         }
     })

@@ -20,7 +20,7 @@ pub(super) async fn run(
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Outcome {
-    let (scope, output) = (Scope::subtree(&options.path), progress.output);
+    let (scope, output) = (Scope::restored(&options.path), progress.output);
     let (ephemerals, persistent): (Vec<_>, Vec<_>) = state
         .scan(&scope.top, None)
         .filter(|node| scope.contains(&node.path))
@@ -32,7 +32,7 @@ pub(super) async fn run(
     drop(state);
 
     // The deletions are read after the target, so that they cover every node that the target lacks.
-    let mut target = exact::read_target(&mut loader, &scope, progress).await?;
+    let mut target = read_target(&mut loader, &scope, &source, progress).await?;
     let outermost = target.missing.first().map_or(&scope.top, |(ancestor, _)| ancestor);
     let (deletions, has_forgotten) = loader.deletions(outermost, restore_point).await?;
     let is_missing = |node: &NodeImage| target.missing.iter().any(|(ancestor, _)| *ancestor == node.path);
@@ -68,7 +68,7 @@ pub(super) async fn run(
         }
         let has_skipped = exact::apply(&mut loader, plan, progress).await?;
         source.retain(|path, _| scope.contains(path));
-        target = exact::read_target(&mut loader, &scope, progress).await?;
+        target = read_target(&mut loader, &scope, &source, progress).await?;
         // Do not undo what clients have done to the restored nodes, such as taking items from a queue.
         if !has_skipped {
             break;
@@ -81,6 +81,23 @@ pub(super) async fn run(
         &output,
         "clients have changed the subtree since, or own ephemeral nodes in it, which are never replaced",
     )
+}
+
+/// Reads the cluster's nodes in `scope`. The ancestors of excluded subtrees cannot be deleted, so those that
+/// `source` lacks are left out too.
+async fn read_target(
+    loader: &mut Loader,
+    scope: &Scope,
+    source: &Nodes,
+    progress: &Progress<'_>,
+) -> Outcome<Target> {
+    let mut target = exact::read_target(loader, scope, progress).await?;
+    for ancestor in scope.excluded.iter().flat_map(|root| ancestors(root)) {
+        if !source.contains_key(ancestor) {
+            target.nodes.remove(ancestor);
+        }
+    }
+    Ok(target)
 }
 
 fn planner<'a>(

@@ -1,6 +1,7 @@
 //! Which nodes an exact copy covers: one subtree without `/zookeeper`, and possibly the subtree's quotas.
 
 use quorate_core::path::{self, is_within};
+use quorate_core::roles::admin_only_below;
 use quorate_core::tenants::QUOTA_ROOT;
 
 use super::copy::is_user_path;
@@ -12,12 +13,21 @@ pub(super) struct Scope {
     pub top: String,
     /// The root of the quota nodes that are covered too.
     quotas: Option<String>,
+    /// The roots of the subtrees that are left out.
+    pub excluded: Vec<&'static str>,
 }
 
 impl Scope {
     /// Covers the subtree at `top`. Quota nodes are covered only if `top` is one.
     pub fn subtree(top: &str) -> Scope {
-        Scope { top: top.to_owned(), quotas: is_within(top, QUOTA_ROOT).then(|| top.to_owned()) }
+        let quotas = is_within(top, QUOTA_ROOT).then(|| top.to_owned());
+        Scope { top: top.to_owned(), quotas, excluded: Vec::new() }
+    }
+
+    /// Covers what a restore of `top` writes. Roles and links are covered only if `top` is among them, because
+    /// restoring them revives revoked access.
+    pub fn restored(top: &str) -> Scope {
+        Scope { excluded: admin_only_below(top).collect(), ..Scope::subtree(top) }
     }
 
     /// Covers the subtree at `top`, and the quotas of all nodes in it.
@@ -29,7 +39,7 @@ impl Scope {
     /// Returns whether the node at `path` is covered.
     pub fn contains(&self, path: &str) -> bool {
         match is_user_path(path) {
-            true => is_within(path, &self.top),
+            true => is_within(path, &self.top) && !self.excluded.iter().any(|root| is_within(path, root)),
             false => path != QUOTA_ROOT && self.quotas.as_ref().is_some_and(|quotas| is_within(path, quotas)),
         }
     }

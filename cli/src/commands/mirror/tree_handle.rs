@@ -21,6 +21,8 @@ pub(super) struct TreeHandle {
     tree: Tree,
     /// The paths of the persistent nodes that have been read from this tree.
     seen: Mutex<BTreeSet<String>>,
+    /// The paths of the nodes that their parents do not list.
+    hidden: Vec<&'static str>,
 }
 
 #[derive(Debug)]
@@ -66,7 +68,12 @@ impl TreeHandle {
     }
 
     fn of(tree: Tree) -> TreeHandle {
-        TreeHandle { tree, seen: Mutex::default() }
+        TreeHandle { tree, seen: Mutex::default(), hidden: Vec::new() }
+    }
+
+    /// Hides the subtrees at `roots` from a traversal.
+    pub fn without(self, roots: &[&'static str]) -> TreeHandle {
+        TreeHandle { hidden: roots.to_vec(), ..self }
     }
 
     /// Returns the session, if this is a Quorate cluster.
@@ -94,7 +101,14 @@ impl TreeHandle {
 
     /// Reads a node's data, ACL and children. Returns `None` if the node does not exist.
     pub async fn read(&self, path: &str) -> Outcome<Option<Node>> {
-        let node = self.fetch(path).await?;
+        let mut node = self.fetch(path).await?;
+        if let Some(node) = &mut node {
+            for root in &self.hidden {
+                if let Some((_, name)) = root.rsplit_once('/').filter(|(parent, _)| *parent == path) {
+                    node.children.retain(|child| child != name);
+                }
+            }
+        }
         if node.as_ref().is_some_and(|node| !node.is_ephemeral) {
             self.seen().insert(path.to_owned());
         }
