@@ -3,6 +3,7 @@
 //! Each member has its own thread, runtime, ports and data directory, and syncs to disk as it does under
 //! `serve`. The members share only the process.
 
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::path::PathBuf;
 use std::thread;
 
@@ -23,6 +24,8 @@ use crate::{process, server};
 const CLUSTER: &str = "dev";
 /// The console's port is the first member's client port plus this offset.
 const CONSOLE_PORT_OFFSET: u16 = 85;
+/// The standard port of Consul's HTTP API.
+const CONSUL_PORT: u16 = 8500;
 
 /// Returns the client, peer and HTTP ports of member `index`, counted from 1.
 fn ports(base: u16, index: u64) -> Result<(u16, u16, u16), ServerError> {
@@ -53,6 +56,16 @@ pub struct Ports {
     pub zookeeper_base: u16,
     /// The DNS port; 0 disables DNS.
     pub dns_base: u16,
+    /// The port for Consul's API, which only the first member serves; 0 disables it. `None` selects Consul's
+    /// standard port if that is free.
+    pub consul: Option<u16>,
+}
+
+/// Reserves Consul's standard port if it is free. Of several clusters that start at once, only one can bind the
+/// returned UDP socket, so only one goes on to listen on the TCP port.
+fn reserve_consul_port() -> Option<UdpSocket> {
+    let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, CONSUL_PORT)).ok()?;
+    TcpListener::bind((Ipv4Addr::LOCALHOST, CONSUL_PORT)).is_ok().then_some(reservation)
 }
 
 /// Runs a cluster of `members` members until SIGINT or SIGTERM. If `tls` is set, the members require TLS.
@@ -62,7 +75,10 @@ pub fn run(
     first_ports: Ports,
     tls: bool,
 ) -> Result<(), ServerError> {
-    let Ports { base, zookeeper_base, dns_base } = first_ports;
+    let Ports { base, zookeeper_base, dns_base, consul } = first_ports;
+    let reservation = if consul.is_none() { reserve_consul_port() } else { None };
+    let consul = consul.or(reservation.as_ref().map(|_| CONSUL_PORT)).filter(|port| *port > 0);
+    let first_ports = Ports { consul, ..first_ports };
     logging::install(false, &format!("warn,{}", quorate_consensus::LOG_FILTER));
     if let Some(directory) = &data_dir {
         crate::config::check_literal("--data-dir", directory)?;
@@ -102,6 +118,7 @@ pub fn run(
             http_listen: Some(format!("127.0.0.1:{http}")),
             console_listen: (index == 1).then(|| format!("127.0.0.1:{console}")),
             console_writes: Some(true),
+            consul_listen: consul.filter(|_| index == 1).map(|port| format!("127.0.0.1:{port}")),
             zookeeper_listen: consecutive_port(zookeeper_base, index)?
                 .map(|port| format!("127.0.0.1:{port}")),
             dns_listen: consecutive_port(dns_base, index)?.map(|port| format!("127.0.0.1:{port}")),
@@ -182,7 +199,7 @@ fn with_tls(settings: Settings, certificates: &Development, id: u64) -> Settings
 /// Returns the startup banner: the members' addresses and some example commands.
 fn banner(
     members: u64,
-    Ports { base, zookeeper_base, dns_base }: Ports,
+    Ports { base, zookeeper_base, dns_base, consul }: Ports,
     data: &str,
     quorate: &str,
     certificates: Option<&Development>,
@@ -197,6 +214,10 @@ fn banner(
         base => row("ZooKeeper", base.into(), 1),
     };
     let dns = if dns_base == 0 { String::new() } else { row("DNS", dns_base.into(), 1) };
+    let consul = match consul {
+        None => "  Consul    off; enable it with --consul-port PORT\n".to_owned(),
+        Some(port) => format!("  Consul    127.0.0.1:{port}\n"),
+    };
     let (grpc, http, peers) =
         (row("gRPC", first, 10), row("HTTP", first + 80, 10), row("peers", first + 1, 10));
     let (version, metrics, console) =
@@ -223,7 +244,7 @@ fn banner(
         "\
 Quorate {version}: {members} members run.
 
-{grpc}{zookeeper}{dns}{http}{peers}  metrics   {scheme}://127.0.0.1:{metrics}/metrics
+{grpc}{zookeeper}{dns}{consul}{http}{peers}  metrics   {scheme}://127.0.0.1:{metrics}/metrics
   console   {scheme}://127.0.0.1:{console}  ({browser})
   data      {data}
 
@@ -280,7 +301,7 @@ mod tests {
     fn the_banner_lists_addresses_and_example_commands() {
         let output = banner(
             2,
-            Ports { base: 7400, zookeeper_base: 2181, dns_base: 0 },
+            Ports { base: 7400, zookeeper_base: 2181, dns_base: 0, consul: Some(8500) },
             "/tmp/x",
             "target/release/quorate",
             None,
@@ -288,6 +309,7 @@ mod tests {
         for line in [
             "  gRPC      127.0.0.1:7400  127.0.0.1:7410\n",
             "  ZooKeeper 127.0.0.1:2181  127.0.0.1:2182\n",
+            "  Consul    127.0.0.1:8500\n",
             "  HTTP      127.0.0.1:7480  127.0.0.1:7490\n",
             "  peers     127.0.0.1:7401  127.0.0.1:7411\n",
             "  console   http://127.0.0.1:7485  (open it in a browser)\n",
@@ -295,8 +317,13 @@ mod tests {
         ] {
             assert!(output.contains(line), "{output}");
         }
-        let output =
-            banner(1, Ports { base: 9000, zookeeper_base: 0, dns_base: 5300 }, "/tmp/x", "quorate", None);
+        let output = banner(
+            1,
+            Ports { base: 9000, zookeeper_base: 0, dns_base: 5300, consul: None },
+            "/tmp/x",
+            "quorate",
+            None,
+        );
         assert!(output.contains("  quorate --endpoints 127.0.0.1:9000 get /a\n"), "{output}");
         assert!(output.contains("ZooKeeper off") && output.contains("DNS       127.0.0.1:5300"), "{output}");
     }

@@ -13,6 +13,7 @@ use futures_util::stream::select;
 use quorate_console as console;
 use quorate_console::logins::Logins;
 use quorate_console::samples::Samples;
+use quorate_consul::ConsulFrontend;
 use quorate_frontends::administration::Administration;
 use quorate_frontends::{Backend, dns, grpc, http, peer_port, zookeeper};
 use quorate_runtime::environment::Environment;
@@ -38,6 +39,7 @@ pub struct Frontends {
     dns: Option<dns::Sockets>,
     limits: ConnectionLimits,
     console: console::ConsoleFrontend,
+    consul: Option<ConsulFrontend>,
     /// Gives the HTTP frontend access to the backend. Set once the member has started.
     backend: Arc<OnceLock<Backend>>,
     /// Gives the HTTP frontend access to the statistics of the ZooKeeper frontend.
@@ -90,6 +92,10 @@ impl Frontends {
                 console::serve(listener, settings.hosts.clone(), console.clone()),
             ));
         }
+        let consul = config.consul.clone().map(|settings| ConsulFrontend::new(settings, switch.clone()));
+        if let Some((listener, frontend)) = listeners.consul.zip(consul.clone()) {
+            tasks.push(TaskGuard::spawn("consul", frontend.serve(listener)));
+        }
         let mut rejecting = Vec::new();
         if let Some(sockets) = listeners.dns.clone() {
             rejecting.push(TaskGuard::spawn("dns during bootstrap", dns::serve_during_startup(sockets)));
@@ -107,6 +113,7 @@ impl Frontends {
             dns,
             limits,
             console,
+            consul,
             backend,
             admin_server,
             rejecting: (started, rejecting),
@@ -131,6 +138,9 @@ impl Frontends {
             authenticator: authenticator.clone(),
             administration: administration.clone(),
         });
+        if let Some(consul) = &self.consul {
+            consul.start(backend.clone(), authenticator.clone(), administration.clone());
+        }
         let connections = match admin_socket::open(&config.replica.data_dir, self.limits.admin) {
             Ok(local) => select(self.clients.next_server(), local).boxed(),
             Err(error) => {

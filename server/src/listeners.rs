@@ -24,6 +24,7 @@ pub struct Listeners {
     pub peers: Listener,
     pub http: Listener,
     pub console: Option<Listener>,
+    pub consul: Option<Listener>,
     /// The plaintext and TLS listeners for ZooKeeper clients, whichever are configured.
     pub zookeeper: Vec<(TcpListener, Option<Acceptor>)>,
     pub dns: Option<dns::Sockets>,
@@ -52,6 +53,7 @@ impl Listeners {
             peers: Listener::new(peers, acceptors.for_port(Port::Members, tls.members), limits.peers.clone()),
             http: Listener::new(http, acceptors.for_port(Port::Http, tls.http), limits.http.clone()),
             console: None,
+            consul: None,
             zookeeper: Vec::new(),
             dns: None,
             limits,
@@ -73,6 +75,12 @@ impl Listeners {
             let listener = listen("console_listen", &console.listen).await?;
             let acceptor = acceptors.for_port(Port::Console, tls.clients);
             listeners.console = Some(Listener::new(listener, acceptor, listeners.limits.clients.clone()));
+        }
+        if let Some(consul) = &config.consul {
+            // This port needs the same TLS configuration as the console: HTTP/1.1 with client certificates.
+            let listener = listen("consul_listen", &consul.listen).await?;
+            let acceptor = acceptors.for_port(Port::Console, tls.clients);
+            listeners.consul = Some(Listener::new(listener, acceptor, listeners.limits.clients.clone()));
         }
         Ok(listeners)
     }

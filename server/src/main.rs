@@ -49,6 +49,9 @@ enum Command {
         /// DNS port of the first member; further members use consecutive ports. 0 disables DNS.
         #[arg(long, default_value_t = 0)]
         dns_port: u16,
+        /// Port on which the first member serves Consul's discovery API. 0 disables it. Default: 8500 if that is free.
+        #[arg(long)]
+        consul_port: Option<u16>,
         /// Require TLS, using certificates generated for this cluster.
         #[arg(long)]
         tls: bool,
@@ -111,12 +114,13 @@ fn main() -> ExitCode {
     quorate_allocator::configure();
     process::raise_file_limit();
     let result = match Arguments::parse().command {
-        Command::Dev { members, data_dir, port, zookeeper_port, dns_port, tls } => {
+        Command::Dev { members, data_dir, port, zookeeper_port, dns_port, consul_port, tls } => {
             let default = if port == DEV_PORT { ZOOKEEPER_PORT } else { 0 };
             let ports = dev::Ports {
                 base: port,
                 zookeeper_base: zookeeper_port.unwrap_or(default),
                 dns_base: dns_port,
+                consul: consul_port,
             };
             dev::run(members, data_dir, ports, tls)
         }

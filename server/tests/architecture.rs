@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates below `server/`, from the bottom up. Each may depend only on those before it.
-const LAYERS: [&str; 10] = [
+const LAYERS: [&str; 11] = [
     "runtime",
     "state",
     "storage",
@@ -17,9 +17,10 @@ const LAYERS: [&str; 10] = [
     "admin",
     "frontends",
     "console",
+    "consul",
 ];
 /// The layers that serve clients.
-const FRONTENDS: [&str; 2] = ["frontends", "console"];
+const FRONTENDS: [&str; 3] = ["frontends", "console", "consul"];
 /// The maximum number of lines in one crate. A larger crate should be split.
 const CRATE_LINES_MAX: usize = 15_000;
 

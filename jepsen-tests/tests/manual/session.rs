@@ -23,15 +23,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The port ranges that the manual uses. Each range is mapped to the given offset in a block of 128 free
 /// ports. The first range covers `quorated dev` and members that a page starts. The second covers the
-/// ZooKeeper ports.
-const PORTS: [(std::ops::Range<u16>, u16); 2] = [(7400..7520, 0), (2181..2189, 120)];
+/// ZooKeeper ports, and the third the port for Consul's API.
+const PORTS: [(std::ops::Range<u16>, u16); 3] = [(7400..7520, 0), (2181..2189, 120), (8500..8501, 86)];
 
 /// A script that starts the cluster, waits until it is ready and runs the page. $1 is the cluster's first
 /// port.
 const TERMINAL: &str = r#"
 (read -r _ <&3; kill -KILL 0) &
 exec 3<&-
-quorated dev --port "$1" --zookeeper-port "$(($1 + 120))" --data-dir ../data >../cluster.log 2>&1 &
+quorated dev --port "$1" --zookeeper-port "$(($1 + 120))" --consul-port "$(($1 + 86))" --data-dir ../data >../cluster.log 2>&1 &
 until quorate --timeout 5s cluster digest >/dev/null 2>&1; do
   sleep 0.1
   kill -0 $! 2>/dev/null || { cat ../cluster.log; exit 1; }

@@ -6,6 +6,7 @@
 //! commented file.
 
 mod addresses;
+mod consul;
 mod dns;
 mod environment;
 mod error;
@@ -22,6 +23,7 @@ mod zookeeper;
 use std::path::PathBuf;
 
 use quorate_consensus::config::ReplicaConfig;
+use quorate_consul::ConsulSettings;
 use quorate_coordination::auth::Authenticator;
 use quorate_coordination::limits::Limits;
 use quorate_frontends::dns::responder::DnsSettings;
@@ -68,6 +70,8 @@ pub struct Config {
     pub console: Option<Console>,
     /// The DNS frontend's configuration, if DNS is enabled.
     pub dns: Option<DnsSettings>,
+    /// The configuration of the frontend for Consul's API, if it is enabled.
+    pub consul: Option<ConsulSettings>,
     /// The listen address for plaintext ZooKeeper clients, if enabled.
     pub zookeeper_listen: Option<String>,
     /// The listen address for ZooKeeper clients that use TLS, if enabled.

@@ -74,6 +74,24 @@ pub struct Settings {
     /// Comma-separated map from client networks to availability zones, such as `10.1.0.0/16=a,10.2.0.0/16=b`.
     #[arg(long, env = "QUORATE_DNS_ZONES")]
     pub dns_zones: Option<String>,
+    /// Address to listen on for clients of Consul's service discovery API. Default: disabled.
+    #[arg(long, env = "QUORATE_CONSUL_LISTEN")]
+    pub consul_listen: Option<String>,
+    /// Comma-separated Host headers that consul_listen accepts, as for http_hosts.
+    #[arg(long, env = "QUORATE_CONSUL_HOSTS")]
+    pub consul_hosts: Option<String>,
+    /// Datacenter name reported to Consul clients. Default: dc1.
+    #[arg(long, env = "QUORATE_CONSUL_DATACENTER")]
+    pub consul_datacenter: Option<String>,
+    /// Comma-separated addresses or networks of proxies whose X-Forwarded-For header identifies a Consul client.
+    #[arg(long, env = "QUORATE_CONSUL_PROXIES")]
+    pub consul_proxies: Option<String>,
+    /// Make the service ids of Consul clients unique in the cluster, instead of on each client's host.
+    #[arg(long, env = "QUORATE_CONSUL_SHARED_IDS", num_args = 0..=1, default_missing_value = "true")]
+    pub consul_shared_ids: Option<bool>,
+    /// Maximum number of blocking queries that wait on this member. Default: 16384.
+    #[arg(long, env = "QUORATE_CONSUL_BLOCKING_QUERIES")]
+    pub consul_blocking_queries: Option<usize>,
     /// Address to listen on for ZooKeeper clients. Default: disabled.
     #[arg(long, env = "QUORATE_ZOOKEEPER_LISTEN")]
     pub zookeeper_listen: Option<String>,
@@ -274,6 +292,12 @@ impl Settings {
             dns_ttl_s: self.dns_ttl_s.or(base.dns_ttl_s),
             dns_max_stale_s: self.dns_max_stale_s.or(base.dns_max_stale_s),
             dns_zones: self.dns_zones.or(base.dns_zones),
+            consul_listen: self.consul_listen.or(base.consul_listen),
+            consul_hosts: self.consul_hosts.or(base.consul_hosts),
+            consul_datacenter: self.consul_datacenter.or(base.consul_datacenter),
+            consul_proxies: self.consul_proxies.or(base.consul_proxies),
+            consul_shared_ids: self.consul_shared_ids.or(base.consul_shared_ids),
+            consul_blocking_queries: self.consul_blocking_queries.or(base.consul_blocking_queries),
             zookeeper_listen: self.zookeeper_listen.or(base.zookeeper_listen),
             zookeeper_tls_listen: self.zookeeper_tls_listen.or(base.zookeeper_tls_listen),
             zookeeper_connections: self.zookeeper_connections.or(base.zookeeper_connections),

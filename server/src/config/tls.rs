@@ -137,6 +137,12 @@ impl Settings {
                 "requires client_tls with client certificates",
             ),
             (
+                "consul_listen",
+                self.consul_listen.is_some(),
+                tls.accepts_clients,
+                "requires grpc_clients = true",
+            ),
+            (
                 "console_listen",
                 self.console_listen.is_some(),
                 tls.accepts_clients,

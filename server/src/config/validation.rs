@@ -40,6 +40,7 @@ impl Settings {
         self.check_paths()?;
         let cluster_name = self.cluster_name.clone().unwrap_or_else(|| "quorate".into());
         let dns = self.dns()?;
+        let consul = self.consul()?;
         let resources = self.resources()?;
         if self.super_digest.as_deref().is_some_and(|digest| !is_digest(digest)) {
             return Err(invalid("super_digest", INVALID_DIGEST));
@@ -163,6 +164,7 @@ impl Settings {
                 Console { listen, hosts, may_write: self.console_writes.unwrap_or(false) }
             }),
             dns,
+            consul,
             http_listen,
             zookeeper_listen: self.zookeeper_listen,
             zookeeper_tls_listen: self.zookeeper_tls_listen,

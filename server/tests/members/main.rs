@@ -9,6 +9,7 @@ mod bootstrap;
 mod certificate_trust;
 mod console;
 mod console_changes;
+mod consul;
 mod dev;
 mod disk_reserve;
 mod divergent_state;

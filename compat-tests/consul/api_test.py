@@ -1,0 +1,204 @@
+"""Tests what Quorate adds to Consul's API or must get right by itself: hosts, blocking, permissions and failures."""
+
+import re
+import time
+from concurrent import futures
+
+from fixtures import TIMEOUT, Backend, Quorate, run_tests, wait_for
+
+POOL = futures.ThreadPoolExecutor(16)
+PASSING = {"TTL": "10m", "Status": "passing"}
+
+
+def block(api, path):
+    """Starts a blocking query for the current result of `path`, which must end in `?` or `&`."""
+    return POOL.submit(api.get, f"{path}index={api.get(path).index}&wait=50s")
+
+
+def are_waiting(*queries):
+    return not futures.wait(queries, timeout=0.5, return_when=futures.FIRST_COMPLETED).done
+
+
+def test_ids_belong_to_the_callers_host_on_every_member(cluster):
+    first, second = ([api.on_host(host) for api in cluster.apis] for host in ("127.0.0.2", "127.0.0.3"))
+    first[0].register("Order_Service", ID="10.0.0.5:8080", Port=1, Check={"TTL": "10m"})
+    second[1].register("Order_Service", ID="10.0.0.5:8080", Port=2, Check={"TTL": "10m"})
+    assert [own["Port"] for own in first[2].get("agent/services").json().values()] == [1]
+    assert second[2].get("agent/service/10.0.0.5%3A8080").json()["Port"] == 2
+    first[1].put("agent/check/pass/service:10.0.0.5:8080")
+    (entry,) = cluster.apis[0].get("health/service/order_service?passing").json()
+    assert (entry["Node"]["Address"], entry["Service"]["Service"], entry["Service"]["Address"]) == ("127.0.0.2", "Order_Service", "")
+    assert list(cluster.apis[1].get("catalog/node/127.0.0.3").json()["Services"]) == ["10.0.0.5:8080"]
+    assert cluster.apis[0].call("PUT", "agent/check/pass/service:10.0.0.5:8080").status == 404
+    first[2].put("agent/service/deregister/10.0.0.5:8080")
+    assert [item["ServicePort"] for item in first[0].get("catalog/service/Order_Service").json()] == [2]
+
+
+def test_only_configured_proxies_forward_addresses(cluster):
+    forwarded = cluster.apis[0].with_header("X-Forwarded-For", "127.0.0.7, 127.0.0.8")
+    assert forwarded.on_host("127.0.0.9").get("agent/self").json()["Config"]["NodeName"] == "127.0.0.8"
+    assert forwarded.on_host("127.0.0.2").get("agent/self").json()["Config"]["NodeName"] == "127.0.0.2"
+
+
+def test_an_id_moves_to_another_service(cluster):
+    api = cluster.apis[0]
+    api.register("before", ID="moving", Check=PASSING)
+    api.register("after", ID="moving", Check=PASSING)
+    assert (api.ids("before"), api.ids("after")) == ([], ["moving"])
+
+
+def test_there_is_one_registry(cluster):
+    api = cluster.apis[0]
+    cluster.cli("service", "register", "native", "a", "--address", "127.0.0.4", "--port", "80", "--persistent", "--tag", "blue")
+    (entry,) = api.get("health/service/native?passing&tag=blue").json()
+    assert (entry["Service"]["ID"], entry["Service"]["Address"], entry["Service"]["Port"]) == ("a", "127.0.0.4", 80)
+    api.register("native", ID="b", Address="127.0.0.5", Port=81, Tags=["green"])
+    assert "127.0.0.5" in cluster.cli("service", "show", "native")
+    assert api.get("catalog/services").json()["native"] == ["blue", "green"]
+    assert [(check["Status"], check["ServiceTags"]) for check in api.get("health/checks/native").json()] == [("passing", ["blue"])]
+
+
+def test_queries_wake_only_when_their_result_changes(cluster):
+    writer, reader = cluster.apis[:2]
+    writer.register("watched", ID="w1", Tags=["a"], Check=PASSING)
+    paths = ["health/service/watched?passing&", "health/service/watched?tag=b&", "catalog/service/watched?"]
+    passing, tagged, catalog, services, absent = (block(reader, path) for path in [*paths, "catalog/services?", "health/service/absent?"])
+    writer.register("native", ID="c", Port=82, Tags=["green"])
+    writer.register("watched", ID="w1", Tags=["a"], Check=PASSING)
+    writer.put("agent/check/pass/service:w1?note=still+fine")
+    assert are_waiting(passing, tagged, catalog, services, absent)
+    writer.put("agent/check/fail/service:w1")
+    assert passing.result(TIMEOUT).json() == []
+    assert are_waiting(tagged, catalog, services, absent)
+    before = reader.get("catalog/service/watched").index
+    writer.put("agent/service/deregister/w1")
+    assert catalog.result(TIMEOUT).json() == [] and catalog.result().index > before
+    assert "watched" not in services.result(TIMEOUT).json()
+    writer.register("absent")
+    writer.register("watched", Tags=["B"])
+    assert len(absent.result(TIMEOUT).json()) == len(tagged.result(TIMEOUT).json()) == 1
+
+
+def test_an_index_is_valid_on_every_member(cluster):
+    first, second, _ = cluster.apis
+    first.register("roaming", Check=PASSING)
+    passing = second.get("health/service/roaming")
+    first.put("agent/check/fail/service:roaming")
+    failing = first.get("health/service/roaming")
+    first.put("agent/check/pass/service:roaming")
+    # The second member never encoded the failing result, and its result is the same as before.
+    now = second.get(f"health/service/roaming?index={failing.index}&wait=50s")
+    assert passing.index < failing.index < now.index
+    assert first.get(f"health/service/roaming?index={now.index}&wait=100ms").index == now.index
+
+
+def test_repeated_calls_write_nothing(cluster):
+    def zxid():
+        """Returns the zxid of a new transaction."""
+        api.register("marker", Port=next(ports))
+        return api.get("agent/service/marker").json()["ModifyIndex"]
+
+    api, ports = cluster.apis[1], iter([1, 2])
+    api.register("steady", Check=PASSING)
+    before = zxid()
+    for number in range(25):
+        api.register("steady", Check=PASSING)
+        api.put(f"agent/check/pass/service:steady?note={number}")
+    assert zxid() == before + 1
+    assert api.get("agent/checks").json()["service:steady"]["Output"] == "24"
+
+
+def test_checks_stay_within_check_targets(cluster):
+    inside, outside = Backend("127.0.0.6"), Backend("127.0.1.6")
+    api = cluster.apis[0]
+    check = {"TCP": f"127.0.1.6:{outside.server_port}", "Interval": "1s"}
+    for address in ("127.0.1.6", "127.0.0.6"):
+        response = api.call("PUT", "agent/service/register", {"Name": "probed", "Address": address, "Check": check})
+        assert response.status == 400 and "check_targets" in response.text, response
+    check = {"HTTP": f"http://localhost:{inside.server_port}/health?full", "Interval": "1s"}
+    api.on_host("127.0.0.6").register("probed", Check=check)
+    wait_for(["probed"], lambda: api.ids("probed?passing"))
+    assert inside.last[0] == "/health?full"
+
+
+def test_a_leader_change_fails_no_check_and_a_lone_member_serves_only_stale_reads(cluster):
+    leader = cluster.peers.index(cluster.apis[0].get("status/leader").json())
+    survivor, other = (number for number in range(3) if number != leader)
+    api = cluster.apis[survivor]
+    api.register("beating", Check={"TTL": "4s", "Status": "passing"})
+    before = api.get("health/checks/beating").json()
+    cluster.processes[leader].kill()
+    for _ in range(10):
+        wait_for(200, lambda: api.call("PUT", "agent/check/pass/service:beating").status)
+        time.sleep(0.5)
+    assert api.get("health/checks/beating").json() == before
+
+    waiting = block(api, "health/service/steady?")
+    cluster.processes[other].kill()
+    assert waiting.result(TIMEOUT).status == 503
+    stale = api.get("health/service/steady?stale")
+    assert len(stale.json()) == 1 and stale.headers["X-Consul-KnownLeader"] == "false"
+    assert api.get("health/service/steady?stale&max_stale=1ms").status == 503
+    assert api.get("status/leader").json() == ""
+
+
+def shared_ids_and_the_limit_on_blocking_queries():
+    with Quorate(1, "--consul-shared-ids", "--consul-blocking-queries", "4") as cluster:
+        (api,) = cluster.apis
+        api.on_host("127.0.0.2").register("web", Check={"TTL": "10m"})
+        api.on_host("127.0.0.3").put("agent/check/pass/service:web")
+        assert [entry["Service"]["Address"] for entry in api.get("health/service/web?passing").json()] == ["127.0.0.2"]
+        queries = [block(api, "health/service/web?") for _ in range(4)]
+        rejected = next(futures.as_completed(queries, TIMEOUT)).result()
+        assert rejected.status == 429 and "consul_blocking_queries" in rejected.text, rejected
+        api.put("agent/service/deregister/web")
+        assert sorted(query.result(TIMEOUT).status for query in queries) == [200, 200, 200, 429]
+
+
+def tokens_and_roles():
+    with Quorate(1) as cluster:
+        (anonymous,) = cluster.apis
+
+        def admin(*arguments):
+            return cluster.cli(*arguments, endpoints=f"unix:{cluster.directory}/1/admin.sock")
+
+        admin("role", "grant", "admin", "token:operator")
+        tokens = {name: re.search(r"qt_[\w-]+", admin("token", "create", name))[0] for name in ("shop", "pay")}
+        for name in tokens:
+            admin("team", "create", name, f"token:{name}")
+        admin("policy", "set", "--default-access", "deny")
+        anonymous = anonymous.with_header("X-Consul-Namespace", "shop")
+        shop, pay = (anonymous.with_header("X-Consul-Token", token) for token in tokens.values())
+        shop.register("cart", ID="secret", Check=PASSING)
+
+        reads = ["agent/services", "agent/checks", "agent/service/secret", "catalog/services", "catalog/service/cart", "catalog/nodes"]
+        reads += ["catalog/node/127.0.0.1", "health/service/cart", "health/checks/cart", "health/state/any"]
+        for path in reads:
+            assert shop.get(path).json(), path
+            for stranger in (anonymous, pay):
+                response = stranger.get(path)
+                assert response.status == 404 or not response.json(), (path, response)
+        writes = [("service/register", {"Name": "cart", "ID": "secret", "Check": PASSING}), ("service/register", {"Name": "new"})]
+        writes += [("check/register", {"Name": "extra", "ServiceID": "secret", "TTL": "1m"}), ("check/update/service:secret", {"Status": "passing"})]
+        writes += [(f"check/{action}/service:secret", None) for action in ("pass", "warn", "fail", "deregister")]
+        writes += [("service/maintenance/secret?enable=true", None), ("service/deregister/secret", None)]
+        for path, body in writes:
+            for stranger in (anonymous, pay):
+                response = stranger.call("PUT", f"agent/{path}", body)
+                assert response.status == 403 and "Permission denied" in response.text, (path, response)
+        assert anonymous.get("status/peers").status == 403
+        assert anonymous.get("status/leader").json() == "member-1"
+
+        assert anonymous.ids(f"cart?passing&token={tokens['shop']}") == ["secret"]
+        assert anonymous.with_header("Authorization", f"Bearer {tokens['shop']}").ids("cart") == ["secret"]
+        granted, revoked = block(pay, "health/service/cart?"), block(shop, "health/service/cart?")
+        assert are_waiting(granted, revoked)
+        admin("role", "grant", "shop", "token:pay")
+        assert len(granted.result(TIMEOUT).json()) == 1
+        admin("token", "revoke", "shop")
+        assert revoked.result(TIMEOUT).status == 403 and "ACL not found" in revoked.result().text
+
+
+with Quorate(3, "--check-targets", "127.0.0.0/24", "--consul-proxies", "127.0.0.9") as three:
+    run_tests(globals(), three)
+run_tests({f"test_{test.__name__}": test for test in (shared_ids_and_the_limit_on_blocking_queries, tokens_and_roles)})

@@ -1,0 +1,194 @@
+"""Clusters of Quorate and of Consul on loopback, a plain client for their API, and an HTTP backend."""
+
+import http.client
+import json
+import os
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from dataclasses import dataclass, field, replace
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+from ports import free_port
+
+TIMEOUT = 60
+
+
+@dataclass
+class Response:
+    status: int
+    headers: http.client.HTTPMessage
+    text: str
+
+    def json(self):
+        assert self.status == 200, (self.status, self.text)
+        return json.loads(self.text)
+
+    @property
+    def index(self):
+        return int(self.headers["X-Consul-Index"])
+
+
+@dataclass(frozen=True)
+class Api:
+    """Calls Consul's API on a port, from the loopback address `source`, which stands for a host."""
+
+    port: int
+    source: str = "127.0.0.1"
+    headers: dict = field(default_factory=dict)
+
+    def on_host(self, source):
+        return replace(self, source=source)
+
+    def with_header(self, name, value):
+        return replace(self, headers={**self.headers, name: value})
+
+    def call(self, method, path, body=None):
+        connection = http.client.HTTPConnection("127.0.0.1", self.port, TIMEOUT, (self.source, 0))
+        try:
+            connection.request(method, f"/v1/{path}", None if body is None else json.dumps(body), self.headers)
+            response = connection.getresponse()
+            return Response(response.status, response.headers, response.read().decode())
+        finally:
+            connection.close()
+
+    def get(self, path):
+        return self.call("GET", path)
+
+    def put(self, path, body=None):
+        response = self.call("PUT", path, body)
+        assert response.status == 200, (path, response.status, response.text)
+
+    def register(self, name, **fields):
+        self.put("agent/service/register", {"Name": name, **fields})
+
+    def ids(self, query):
+        return sorted(entry["Service"]["ID"] for entry in self.get(f"health/service/{query}").json())
+
+
+def wait_for(expected, observe, timeout=TIMEOUT):
+    """Polls until `observe` returns `expected`. A connection that fails counts as another result."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            seen = observe()
+        except ConnectionError as error:
+            seen = error
+        if seen == expected:
+            return
+        assert time.monotonic() < deadline, f"expected {expected}, got {seen}"
+        time.sleep(0.05)
+
+
+class Servers:
+    """A context manager that runs one process for each command, and waits until all of `apis` serve reads."""
+
+    def __init__(self):
+        self.directory = Path(tempfile.mkdtemp(dir=os.environ["WORK"]))
+        self.commands, self.apis, self.processes = [], [], []
+
+    def __enter__(self):
+        try:
+            for number, command in enumerate(self.commands, 1):
+                with (self.directory / f"{number}.log").open("w") as log:
+                    self.processes.append(subprocess.Popen(command, stdout=log, stderr=log))
+            for api in self.apis:
+                wait_for(200, lambda api=api: api.get("catalog/services").status)
+        except BaseException:
+            self.__exit__(*sys.exc_info())
+            raise
+        return self
+
+    def __exit__(self, kind, *_):
+        for process in self.processes:
+            process.kill()
+            process.wait()
+        for log in sorted(self.directory.glob("*.log")) if kind else []:
+            print(f"--- last lines of {log.name}", *log.read_text().splitlines()[-8:], sep="\n", file=sys.stderr)
+
+
+class Quorate(Servers):
+    def __init__(self, members, *options):
+        super().__init__()
+        ports = [[free_port() for _ in range(4)] for _ in range(members)]
+        self.endpoints = ",".join(f"127.0.0.1:{client}" for client, *_ in ports)
+        self.peers = [f"127.0.0.1:{peer}" for _, peer, *_ in ports]
+        initial = ",".join(f"{number}=127.0.0.1:{own[1]}/127.0.0.1:{own[0]}" for number, own in enumerate(ports, 1))
+        for number, own in enumerate(ports, 1):
+            command = [os.environ["QUORATED"], "serve", "--member-id", str(number), "--initial-cluster", initial]
+            command += ["--data-dir", self.directory / str(number), "--disk-reserve-mb", "16", *options]
+            for name, port in zip(("client", "peer", "http", "consul"), own, strict=True):
+                command += [f"--{name}-listen", f"127.0.0.1:{port}"]
+            self.commands.append(command)
+            self.apis.append(Api(own[3]))
+
+    def cli(self, *arguments, endpoints=None):
+        program = Path(os.environ["QUORATED"]).with_name("quorate")
+        return run(program, "--endpoints", endpoints or self.endpoints, *arguments)
+
+
+class Consul(Servers):
+    def __init__(self, servers):
+        super().__init__()
+        ports = [{name: free_port() for name in ("http", "server", "serf_lan")} for _ in range(servers)]
+        for number, own in enumerate(ports, 1):
+            configuration = {
+                "server": True,
+                "bootstrap_expect": servers,
+                "node_name": f"server-{number}",
+                "data_dir": str(self.directory / str(number)),
+                "bind_addr": "127.0.0.1",
+                "ports": {**own, "dns": -1, "serf_wan": -1},
+                "retry_join": [f"127.0.0.1:{other['serf_lan']}" for other in ports if other is not own],
+                "retry_interval": "1s",
+                "performance": {"raft_multiplier": 1},
+                "limits": {"http_max_conns_per_client": 100_000},
+                "disable_update_check": True,
+                "log_level": "warn",
+            }
+            path = self.directory / f"{number}.json"
+            path.write_text(json.dumps(configuration))
+            self.commands.append([os.environ["CONSUL"], "agent", "-config-file", path])
+            self.apis.append(Api(own["http"]))
+
+
+def run(*command):
+    result = subprocess.run(command, check=False, capture_output=True, text=True, timeout=TIMEOUT)
+    assert result.returncode == 0, (command, result.stdout, result.stderr)
+    return result.stdout
+
+
+class Backend(ThreadingHTTPServer):
+    """Responds with `status` and its own address, and keeps the last request's path and headers."""
+
+    def __init__(self, address="127.0.0.1"):
+        super().__init__((address, 0), Handler)
+        self.status, self.last = 200, None
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def handle_error(self, *_):
+        pass  # proxies may close their connections abruptly
+
+
+class Handler(BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.server.last = (self.path, self.headers)
+        body = self.server.server_address[0].encode()
+        self.send_response(self.server.status)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, *_):
+        pass
+
+
+def run_tests(scope, *arguments):
+    """Runs the functions in `scope` whose names start with `test_`, in order."""
+    for name, test in [each for each in scope.items() if each[0].startswith("test_")]:
+        started = time.monotonic()
+        test(*arguments)
+        print(f"passed in {time.monotonic() - started:.1f} s: {name}", flush=True)

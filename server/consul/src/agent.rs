@@ -1,0 +1,126 @@
+//! The reads that do not block: what the caller's node has registered, and descriptions of the node and the cluster.
+//!
+//! The lists contain only the caller's own instances, because clients such as Nomad deregister listed instances that
+//! they do not know.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::response::{IntoResponse, Response};
+use quorate_coordination::serving::Serving;
+use quorate_core::registry::layout;
+use quorate_core::roles::Role;
+use quorate_discovery::directory::Found;
+use serde_json::json;
+
+use crate::failure::Failure;
+use crate::node;
+use crate::record::Record;
+use crate::registration::{in_namespace, unknown};
+use crate::request::Call;
+
+/// The release of Consul whose API this frontend implements. Clients select features by it.
+const API_VERSION: &str = "1.7.3";
+
+/// Handles `agent/self`.
+pub fn describe(call: &Call<'_>) -> Result<Response, Failure> {
+    let node = call.node()?;
+    let description = json!({
+        "Config": {
+            "Datacenter": call.datacenter(),
+            "NodeName": node.name,
+            "NodeID": node::id_of(&node.name),
+            "Revision": concat!("quorate-", env!("CARGO_PKG_VERSION")),
+            "Server": false,
+            "Version": API_VERSION,
+        },
+        "DebugConfig": {},
+        "Member": { "Name": node.name, "Addr": node.address, "Port": 0, "Status": 1, "Tags": { "dc": call.datacenter() } },
+        "Meta": {},
+    });
+    Ok(Json(description).into_response())
+}
+
+/// Handles `agent/services`.
+pub async fn services(call: &Call<'_>) -> Result<Response, Failure> {
+    let found = own_instances(call, None).await?;
+    let records: Vec<_> = found.iter().map(|(service, entry)| Record::new(service, entry)).collect();
+    let services: BTreeMap<_, _> =
+        records.iter().map(|record| (&record.alias.id, record.service())).collect();
+    Ok(Json(services).into_response())
+}
+
+/// Handles `agent/service/ID`.
+pub async fn service(call: &Call<'_>, id: &str) -> Result<Response, Failure> {
+    let found = own_instances(call, Some(id)).await?;
+    let (service, entry) = found.first().ok_or_else(|| unknown(id))?;
+    let record = Record::new(service, entry);
+    Ok(Json(record.service()).into_response())
+}
+
+/// Handles `agent/checks`. Unlike the health queries, it reports each check's latest output, which only the leader has.
+pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
+    let mut found = own_instances(call, None).await?;
+    found.sort_by(|(a, _), (b, _)| a.cmp(b));
+    let latest = found.chunk_by(|(a, _), (b, _)| a == b).map(|of_service| async move {
+        let entries: Vec<_> = of_service.iter().map(|(_, entry)| entry).collect();
+        call.discovery().check_results(&of_service[0].0, &entries).await
+    });
+    let latest: Vec<_> = latest.collect();
+    let mut outputs = BTreeMap::new();
+    for result in futures_util::future::join_all(latest).await.into_iter().flatten().flatten() {
+        outputs.extend(result.last.map(|last| (result.check.id, last.output)));
+    }
+    let records: Vec<_> = found.iter().map(|(service, entry)| Record::new(service, entry)).collect();
+    let mut checks = BTreeMap::new();
+    for mut check in records.iter().flat_map(Record::checks) {
+        if let Some(output) = outputs.remove(&check.check_id) {
+            check.output = output;
+        }
+        checks.insert(check.check_id.clone(), check);
+    }
+    Ok(Json(checks).into_response())
+}
+
+/// Returns the instances of the caller's node that it may read: all of them, or those registered as `id`.
+async fn own_instances(call: &Call<'_>, id: Option<&str>) -> Result<Vec<Found>, Failure> {
+    let (discovery, node) = (call.discovery(), call.node()?);
+    discovery.wait_directory(call.consistency()?).await?;
+    call.coordinator()
+        .audit_registry_read(|| format!("{}/{}", layout::ROOT, call.namespace), &call.identities);
+    let found = match id {
+        Some(id) => discovery.find_by_alias(&node.name, id),
+        None => discovery.instances_of_node(&node.name),
+    };
+    let mut found = in_namespace(call, found);
+    found.retain(|(service, entry)| !discovery.visible(service, [entry], &call.identities).is_empty());
+    Ok(found)
+}
+
+/// Handles `catalog/datacenters`.
+pub fn datacenters(call: &Call<'_>) -> Response {
+    Json([call.datacenter()]).into_response()
+}
+
+/// Handles `status/leader`: the leader's peer address, or an empty string if this member is stale.
+///
+/// Clients use this as a health check and send no token. So a caller without the reader role is not rejected, but
+/// gets the leader's name instead of its address.
+pub fn leader(call: &Call<'_>) -> Response {
+    let (coordinator, admin) = (call.coordinator(), &call.components.backend.admin);
+    let leader = admin.leader().filter(|_| coordinator.serving() == Serving::Current);
+    let leader = admin.members().into_iter().find(|member| Some(member.id) == leader);
+    let is_reader = !coordinator.requires_roles()
+        || coordinator.with_state(|state| state.has_role(&call.identities, Role::Reader));
+    let shown =
+        leader.map(|leader| if is_reader { leader.address.peer } else { format!("member-{}", leader.id) });
+    Json(shown.unwrap_or_default()).into_response()
+}
+
+/// Handles `status/peers`: the peer addresses of the voters.
+pub async fn peers(call: &Call<'_>) -> Result<Response, Failure> {
+    let administration = &call.components.administration;
+    administration.authorise(call.coordinator(), "status", &call.identities, Role::Reader).await?;
+    let voters = call.components.backend.admin.members().into_iter().filter(|member| member.is_voter);
+    Ok(Json(voters.map(|member| member.address.peer).collect::<Vec<_>>()).into_response())
+}

@@ -1,0 +1,180 @@
+//! Responds to catalog and health queries. A *blocking query* names the index of the result that its client has,
+//! and waits until the result differs or its `wait` time ends.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use quorate_coordination::access::revocation::{Dependency, Grant};
+use quorate_coordination::client_memory::client_share;
+use quorate_coordination::serving::Serving;
+use quorate_core::error::ErrorKind;
+use quorate_core::id::Zxid;
+use quorate_core::registry::{Service, layout};
+use quorate_core::request::Consistency;
+use quorate_discovery::Discovery;
+use quorate_discovery::directory::RegistryChange;
+use tokio::sync::{broadcast, watch};
+use tokio::time::{Instant, sleep};
+
+use crate::failure::{Failure, quoted};
+use crate::query::Query;
+use crate::request::Call;
+use crate::views::{Encoded, View};
+
+/// Consul's default for `wait`.
+const WAIT: Duration = Duration::from_secs(5 * 60);
+/// Consul's maximum for `wait`. A longer one is lowered to it.
+const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
+/// After a change that left its result the same, a query pauses for this multiple of the time that it took to find
+/// that out, within [`PAUSE`]. This limits the cost of queries over a large registry that changes constantly.
+const PAUSE_FACTOR: u32 = 10;
+/// The minimum and maximum of that pause.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+
+/// Returns the result of `query`, after waiting for a change if the request has an index.
+pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure> {
+    let index = call.nonempty("index").unwrap_or("0");
+    let invalid =
+        |_| Failure::invalid(format!("Invalid index: {} is not an unsigned integer", quoted(index)));
+    let index: u64 = index.parse().map_err(invalid)?;
+    let wait = call.duration("wait")?.filter(|wait| !wait.is_zero()).unwrap_or(WAIT).min(WAIT_MAX);
+    let (coordinator, consistency) = (call.coordinator(), call.consistency()?);
+    call.discovery().wait_directory(consistency).await?;
+    let path =
+        || query.service().map_or_else(|| format!("{}/{}", layout::ROOT, query.namespace), |own| own.path());
+    coordinator.audit_registry_read(path, &call.identities);
+
+    let view = call.shared.views.get(query);
+    let mut result = view.read(call, query, coordinator.last_zxid(), index).await;
+    if result.index <= index {
+        result = wait_for_change(call, query, &view, index, wait).await?;
+    }
+    let is_current = coordinator.serving() == Serving::Current;
+    let (age, mode) = match consistency {
+        Consistency::Linearizable => (Duration::ZERO, "consistent"),
+        // A member that has not been current since it started cannot tell how old its data is.
+        _ => {
+            (coordinator.data_age().unwrap_or(Duration::from_millis(i32::MAX.unsigned_abs().into())), "stale")
+        }
+    };
+    let headers = [
+        ("x-consul-index", result.index.to_string()),
+        ("x-consul-knownleader", is_current.to_string()),
+        ("x-consul-lastcontact", age.as_millis().to_string()),
+        ("x-consul-effective-consistency", mode.to_owned()),
+    ];
+    Ok(([(header::CONTENT_TYPE, "application/json")], headers, result.body).into_response())
+}
+
+/// Waits until the result differs from the one at `index`, `wait` has passed or the caller's roles change.
+async fn wait_for_change(
+    call: &Call<'_>,
+    query: &Query,
+    view: &View,
+    index: u64,
+    wait: Duration,
+) -> Result<Encoded, Failure> {
+    let coordinator = call.coordinator();
+    let mut slot = call.shared.waiters.charge(call.caller.address.map(|address| address.ip()));
+    slot.add(1).map_err(|_| too_many(call.shared.settings.blocking_queries_max))?;
+    let grant = Grant {
+        caller: call.caller.clone(),
+        identities: call.identities.clone(),
+        dependency: Dependency::View,
+        access: call.access.clone(),
+    };
+    let changed = tokio::select! {
+        result = next_result(call, query, view, index) => Some(result),
+        () = sleep(wait) => None,
+        failure = until_too_stale(call) => return Err(failure),
+        error = coordinator.until_revoked(grant) => match error.kind {
+            // The caller's roles have changed. Respond with what it may see now.
+            ErrorKind::Unavailable => None,
+            _ => return Err(error.into()),
+        },
+    };
+    coordinator.check_credentials(&call.identities)?;
+    match changed {
+        Some(result) => Ok(result),
+        None => Ok(view.read(call, query, coordinator.last_zxid(), 0).await),
+    }
+}
+
+fn too_many(limit: usize) -> Failure {
+    let message = format!(
+        "too many blocking queries: consul_blocking_queries allows {limit} on this member, and {} from one address",
+        client_share(limit)
+    );
+    Failure::new(StatusCode::TOO_MANY_REQUESTS, message)
+}
+
+/// Resolves with the first result that is newer than `index` and has different content.
+async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) -> Encoded {
+    let mut changes = Changes::subscribe(call.discovery(), query);
+    // The digest of the client's result. It is unknown while `index` is ahead of this member.
+    let (mut known, mut has_woken) = (None, false);
+    loop {
+        let started = Instant::now();
+        let result = view.read(call, query, Zxid(0), if known.is_some() { 0 } else { index }).await;
+        if result.index > index && known != Some(result.digest) {
+            return result;
+        }
+        if result.index == index {
+            known = Some(result.digest);
+        }
+        drop(result);
+        if has_woken {
+            sleep((started.elapsed() * PAUSE_FACTOR).clamp(PAUSE.0, PAUSE.1)).await;
+        }
+        changes.next().await;
+        has_woken = true;
+    }
+}
+
+/// Resolves when this member can no longer provide the consistency that the request asks for.
+async fn until_too_stale(call: &Call<'_>) -> Failure {
+    loop {
+        call.coordinator().until_stale().await;
+        match call.consistency() {
+            Ok(Consistency::Linearizable) => {
+                if let Err(error) = call.coordinator().ensure_serving().await {
+                    return error.into();
+                }
+            }
+            // The data may yet become older than `max_stale`.
+            _ => sleep(PAUSE.1).await,
+        }
+    }
+}
+
+/// Notifies of the changes that may affect a query.
+enum Changes {
+    Service(watch::Receiver<Arc<Service>>),
+    Registry(broadcast::Receiver<RegistryChange>),
+}
+
+impl Changes {
+    fn subscribe(discovery: &Discovery, query: &Query) -> Changes {
+        match query.service() {
+            Some(name) => Changes::Service(discovery.subscribe(name)),
+            None => Changes::Registry(discovery.subscribe_all()),
+        }
+    }
+
+    /// Waits for a change, and marks all changes so far as seen.
+    async fn next(&mut self) {
+        let is_open = match self {
+            Changes::Service(service) => service.changed().await.is_ok(),
+            Changes::Registry(registry) => {
+                let received = registry.recv().await;
+                *registry = registry.resubscribe();
+                !matches!(received, Err(broadcast::error::RecvError::Closed))
+            }
+        };
+        if !is_open {
+            std::future::pending::<()>().await;
+        }
+    }
+}

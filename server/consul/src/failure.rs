@@ -1,0 +1,102 @@
+//! Error responses. As in Consul they are plain text, and some clients match parts of that text.
+
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use quorate_core::error::{Error, ErrorKind};
+
+/// The registry's field names and their names in Consul's API. A name precedes the names that are its prefixes.
+const FIELD_NAMES: [(&str, &str); 16] = [
+    ("instance.address", "Address"),
+    ("instance.alias.id", "ID"),
+    ("instance.alias.service", "Name"),
+    ("instance.tags", "Tags"),
+    ("instance.metadata", "Meta"),
+    ("instance.maintenance_reason", "reason"),
+    ("instance.checks.id", "CheckID"),
+    ("instance.checks.name", "Check.Name"),
+    ("instance.checks.notes", "Check.Notes"),
+    ("instance.checks.ttl_ms", "Check.TTL in milliseconds"),
+    ("instance.checks.interval_ms", "Check.Interval in milliseconds"),
+    ("instance.checks.http.path", "the path of Check.HTTP"),
+    ("instance.checks.http.method", "Check.Method"),
+    ("instance.checks.http.headers", "Check.Header"),
+    ("instance.checks.http.body", "Check.Body"),
+    ("instance.checks ", "Checks "),
+];
+
+/// Why a request failed.
+#[derive(Debug)]
+pub struct Failure {
+    status: StatusCode,
+    message: String,
+}
+
+impl Failure {
+    pub fn new(status: StatusCode, message: impl Into<String>) -> Failure {
+        Failure { status, message: message.into() }
+    }
+
+    /// Returns a failure with status 400.
+    pub fn invalid(message: impl Into<String>) -> Failure {
+        Failure::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    /// Returns a failure with status 404.
+    pub fn not_found(message: impl Into<String>) -> Failure {
+        Failure::new(StatusCode::NOT_FOUND, message)
+    }
+
+    /// Returns the `outcome` label of `quorate_requests_total`, which is a gRPC status code in every protocol.
+    pub fn outcome(&self) -> &'static str {
+        match self.status.as_u16() {
+            403 => "permission_denied",
+            404 => "not_found",
+            408 => "deadline_exceeded",
+            409 => "aborted",
+            429 => "resource_exhausted",
+            500 => "internal",
+            501 => "unimplemented",
+            503 => "unavailable",
+            _ => "invalid_argument",
+        }
+    }
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        let status = match error.kind {
+            ErrorKind::BadArguments | ErrorKind::TooLarge => {
+                let rename = |text: String, (own, consul): &(&str, &str)| text.replacen(own, consul, 1);
+                return Failure::invalid(FIELD_NAMES.iter().fold(error.detail, rename));
+            }
+            ErrorKind::AuthFailed => {
+                return Failure::new(StatusCode::FORBIDDEN, format!("ACL not found: {}", error.detail));
+            }
+            ErrorKind::NoAuth => {
+                return Failure::new(StatusCode::FORBIDDEN, format!("Permission denied: {}", error.detail));
+            }
+            ErrorKind::NoNode => StatusCode::NOT_FOUND,
+            ErrorKind::NodeExists | ErrorKind::BadVersion | ErrorKind::GuardFailed => StatusCode::CONFLICT,
+            ErrorKind::Throttled | ErrorKind::Overloaded | ErrorKind::QuotaExceeded => {
+                StatusCode::TOO_MANY_REQUESTS
+            }
+            ErrorKind::Unavailable | ErrorKind::MemberBehind | ErrorKind::OutcomeUnknown => {
+                StatusCode::SERVICE_UNAVAILABLE
+            }
+            ErrorKind::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+            _ => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        Failure::new(status, error.to_string())
+    }
+}
+
+impl IntoResponse for Failure {
+    fn into_response(self) -> Response {
+        (self.status, self.message).into_response()
+    }
+}
+
+/// Quotes a client's text for an error message, truncated if it is long.
+pub fn quoted(text: &str) -> String {
+    format!("{:?}", &text[..text.floor_char_boundary(300)])
+}

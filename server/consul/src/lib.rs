@@ -1,0 +1,103 @@
+//! Serves the service discovery part of Consul's HTTP API from Quorate's registry.
+//!
+//! Consul expects an agent on every host, and scopes ids to it. Here any member acts as the agent of the host that
+//! calls it: the caller's address is its [`node`].
+//!
+//! - [`routes`] selects the endpoint, [`request`] authenticates and parses a request, and [`failure`] reports errors;
+//! - [`registration`] changes the registry, as described by a [`service_definition`] or a [`check_definition`],
+//!   which are parsed with [`fields`] and [`duration`];
+//! - [`agent`] lists the caller's own instances, and describes the cluster;
+//! - [`query`] encodes the catalog and health results from [`record`]s, [`views`] shares them between callers, and
+//!   [`blocking`] waits until they change.
+//!
+//! KV, sessions, Connect and filter expressions are deliberately absent.
+
+mod agent;
+mod blocking;
+mod check_definition;
+mod duration;
+mod failure;
+mod fields;
+mod node;
+mod query;
+mod record;
+mod registration;
+mod request;
+mod routes;
+mod service_definition;
+mod views;
+
+use std::sync::{Arc, OnceLock};
+
+use quorate_coordination::auth::Authenticator;
+use quorate_coordination::client_memory::RequestBudget;
+use quorate_core::acl::Identity;
+use quorate_frontends::Backend;
+use quorate_frontends::administration::Administration;
+use quorate_frontends::hosts::AllowedHosts;
+use quorate_transport::http_server;
+use quorate_transport::listener::Listener;
+use quorate_transport::peer::PeerSwitch;
+
+use self::views::Views;
+
+/// The `consul_*` settings.
+#[derive(Clone, Debug)]
+pub struct ConsulSettings {
+    /// The listen address, as `HOST:PORT`.
+    pub listen: String,
+    /// The accepted values of the `Host` header.
+    pub hosts: AllowedHosts,
+    /// The name of the only datacenter.
+    pub datacenter: String,
+    /// The networks of the proxies whose `X-Forwarded-For` header is trusted, as `ip` identities.
+    pub proxies: Vec<Identity>,
+    /// Whether all callers share one node, so that ids are unique in the cluster instead of on a host.
+    pub has_shared_ids: bool,
+    /// The maximum number of blocking queries that wait on this member.
+    pub blocking_queries_max: usize,
+}
+
+/// The state shared by all requests. Cheap to clone.
+#[derive(Clone)]
+pub struct ConsulFrontend(Arc<Shared>);
+
+struct Shared {
+    settings: ConsulSettings,
+    /// Reports what the member is waiting for before it has joined its cluster.
+    switch: PeerSwitch,
+    components: OnceLock<Components>,
+    views: Views,
+    /// Counts the blocking queries, in total and by client address.
+    waiters: RequestBudget,
+}
+
+/// The components that become available once the member has joined its cluster.
+struct Components {
+    backend: Backend,
+    authenticator: Authenticator,
+    administration: Administration,
+}
+
+impl ConsulFrontend {
+    /// Creates a frontend that responds with 503 until [`ConsulFrontend::start`] is called.
+    pub fn new(settings: ConsulSettings, switch: PeerSwitch) -> ConsulFrontend {
+        let waiters = RequestBudget::new(settings.blocking_queries_max);
+        let (components, views) = (OnceLock::new(), Views::default());
+        ConsulFrontend(Arc::new(Shared { settings, switch, components, views, waiters }))
+    }
+
+    /// Starts serving clients from `backend`.
+    pub fn start(&self, backend: Backend, authenticator: Authenticator, administration: Administration) {
+        self.0.components.get_or_init(|| Components { backend, authenticator, administration });
+    }
+
+    /// Serves requests until the future is dropped.
+    pub async fn serve(self, listener: Listener) {
+        let router = routes::router(self.0.clone());
+        tokio::select! {
+            () = http_server::serve(listener, router, |socket| socket.caller().clone()) => {}
+            () = self.0.views.run_eviction() => {}
+        }
+    }
+}

@@ -1,0 +1,72 @@
+//! Derives the caller's node from its address. All members derive the same node, so any of them can serve it.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+
+use axum::http::HeaderMap;
+use quorate_coordination::auth::ip_identity;
+use quorate_core::roles;
+use quorate_frontends::Backend;
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::ConsulSettings;
+use crate::failure::{Failure, quoted};
+
+/// The name of the only node if `consul_shared_ids` is set.
+const SHARED: &str = "shared";
+
+/// A host that registers instances.
+pub struct Node {
+    /// The scope of the host's service ids and check ids.
+    pub name: String,
+    /// The address of instances that register without one.
+    pub address: String,
+}
+
+impl Node {
+    /// Returns the node of a request that arrived from `remote`.
+    pub fn of_caller(
+        settings: &ConsulSettings,
+        backend: &Backend,
+        remote: IpAddr,
+        headers: &HeaderMap,
+    ) -> Result<Node, Failure> {
+        let address = match client_address(settings, remote.to_canonical(), headers)? {
+            // Otherwise the local callers of all members would be one node, with an address that no other host reaches.
+            IpAddr::V4(Ipv4Addr::LOCALHOST) | IpAddr::V6(Ipv6Addr::LOCALHOST) => {
+                member_host(backend).unwrap_or_else(|| Ipv4Addr::LOCALHOST.to_string())
+            }
+            address => address.to_string(),
+        };
+        Ok(Node { name: if settings.has_shared_ids { SHARED.into() } else { address.clone() }, address })
+    }
+}
+
+/// Returns a node's id: a hash of its name in the format of a UUID.
+pub fn id_of(name: &str) -> String {
+    let hash = format!("{:032x}", xxh3_128(name.as_bytes()));
+    [&hash[..8], &hash[8..12], &hash[12..16], &hash[16..20], &hash[20..]].join("-")
+}
+
+/// Follows `X-Forwarded-For` from the right for as long as the sender is a trusted proxy.
+fn client_address(settings: &ConsulSettings, remote: IpAddr, headers: &HeaderMap) -> Result<IpAddr, Failure> {
+    let values = headers.get_all("x-forwarded-for").iter().map(|value| value.to_str().unwrap_or_default());
+    let mut address = remote;
+    for hop in values.flat_map(|value| value.split(',')).map(str::trim).rev() {
+        let sender = ip_identity(Some(address));
+        if !settings.proxies.iter().any(|proxy| roles::is(proxy, &sender)) {
+            break;
+        }
+        let parsed = hop.parse::<IpAddr>().or_else(|_| hop.parse::<SocketAddr>().map(|socket| socket.ip()));
+        let invalid = |_| Failure::invalid(format!("X-Forwarded-For: {} is not an IP address", quoted(hop)));
+        address = parsed.map_err(invalid)?.to_canonical();
+    }
+    Ok(address)
+}
+
+/// Returns the host at which other members reach this one, unless it is a loopback address.
+fn member_host(backend: &Backend) -> Option<String> {
+    let own = backend.admin.members().into_iter().find(|member| member.id == backend.coordinator.member())?;
+    let host = own.address.peer.rsplit_once(':')?.0.trim_matches(['[', ']']);
+    let is_loopback = host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+    (!is_loopback).then(|| host.to_owned())
+}

@@ -1,0 +1,152 @@
+//! The catalog and health queries: which instances each selects, and how it encodes them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use quorate_core::registry::{Entry, Health, ServiceName};
+use serde::Serialize;
+
+use crate::node;
+use crate::record::{CheckJson, NodeJson, Record, ServiceJson, health_name};
+
+/// Everything that determines a result, apart from the registry and the caller's permissions.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Query {
+    pub namespace: String,
+    pub selection: Selection,
+    /// Whether the query selects nodes by their metadata. Nodes have none, so nothing matches.
+    pub needs_node_meta: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum Selection {
+    /// All service names, with their tags.
+    Services,
+    /// All nodes that have instances.
+    Nodes,
+    /// The instances of the node with this lowercase name or id.
+    Node(String),
+    /// All checks, or those with this health.
+    State(Option<Health>),
+    /// The instances of one service that have all of the lowercase `tags`.
+    Service { name: ServiceName, shape: Shape, tags: BTreeSet<String>, is_passing_only: bool },
+}
+
+/// How the instances of one service are encoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Shape {
+    Catalog,
+    Health,
+    Checks,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct HealthJson<'a> {
+    node: NodeJson<'a>,
+    service: ServiceJson<'a>,
+    checks: Vec<CheckJson<'a>>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct NodeServicesJson<'a> {
+    node: NodeJson<'a>,
+    services: BTreeMap<String, ServiceJson<'a>>,
+}
+
+impl Query {
+    /// Returns the only service that the result depends on, or `None` if it depends on the whole namespace.
+    pub fn service(&self) -> Option<&ServiceName> {
+        match &self.selection {
+            Selection::Service { name, .. } => Some(name),
+            _ => None,
+        }
+    }
+
+    /// Returns the approximate size of the query in bytes.
+    pub fn bytes(&self) -> usize {
+        match &self.selection {
+            Selection::Service { tags, .. } => tags.iter().map(|tag| size_of::<String>() + tag.len()).sum(),
+            Selection::Node(name) => name.len(),
+            _ => 0,
+        }
+    }
+
+    /// Encodes the result, given the instances that the caller may see.
+    pub fn encode<'a>(
+        &self,
+        instances: impl Iterator<Item = (&'a ServiceName, &'a Arc<Entry>)>,
+        datacenter: &str,
+    ) -> String {
+        let selected = instances.filter(|(_, entry)| self.selects(entry));
+        let mut records: Vec<Record> = selected.map(|(service, entry)| Record::new(service, entry)).collect();
+        records.sort_by(|a, b| (&a.alias.node, &a.alias.id).cmp(&(&b.alias.node, &b.alias.id)));
+        let nodes = || records.chunk_by(|a, b| a.alias.node == b.alias.node);
+        match &self.selection {
+            Selection::Services => to_json(&tags_by_service(&records)),
+            Selection::Nodes => list(nodes().map(|records| records[0].node(datacenter))),
+            Selection::Node(name) => {
+                let is_named = |node: &str| node.eq_ignore_ascii_case(name) || node::id_of(node) == *name;
+                let found = nodes().find(|records| is_named(&records[0].alias.node));
+                to_json(&found.map(|records| node_services(records, datacenter)))
+            }
+            Selection::State(health) => {
+                let checks = nodes().flat_map(|records| {
+                    std::iter::once(records[0].node_check()).chain(records.iter().flat_map(Record::checks))
+                });
+                list(checks.filter(|check| health.is_none_or(|health| health_name(health) == check.status)))
+            }
+            Selection::Service { shape: Shape::Catalog, .. } => {
+                list(records.iter().map(|record| record.catalog_item(datacenter)))
+            }
+            Selection::Service { shape: Shape::Checks, .. } => list(records.iter().flat_map(Record::checks)),
+            Selection::Service { shape: Shape::Health, .. } => {
+                list(records.iter().map(|record| HealthJson {
+                    node: record.node(datacenter),
+                    service: record.service(),
+                    checks: std::iter::once(record.node_check()).chain(record.checks()).collect(),
+                }))
+            }
+        }
+    }
+
+    fn selects(&self, entry: &Entry) -> bool {
+        match &self.selection {
+            _ if self.needs_node_meta => false,
+            Selection::Service { tags, is_passing_only, .. } => {
+                tags.iter().all(|tag| entry.instance.has_tag(tag))
+                    && (!is_passing_only || Record::is_passing(entry))
+            }
+            _ => true,
+        }
+    }
+}
+
+fn tags_by_service<'a>(records: &'a [Record<'a>]) -> BTreeMap<&'a str, BTreeSet<&'a str>> {
+    let mut services: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
+    for record in records {
+        services.entry(&record.alias.service).or_default().extend(record.entry.instance.tags());
+    }
+    services
+}
+
+/// Lists one node's instances by id. Ids from other APIs are unique only in their service, so a repeated one is
+/// prefixed with the service's name.
+fn node_services<'a>(records: &'a [Record<'a>], datacenter: &'a str) -> NodeServicesJson<'a> {
+    let mut services = BTreeMap::new();
+    for record in records {
+        let (id, service) = (&record.alias.id, &record.alias.service);
+        let key = if services.contains_key(id) { format!("{service}/{id}") } else { id.clone() };
+        services.insert(key, record.service());
+    }
+    NodeServicesJson { node: records[0].node(datacenter), services }
+}
+
+fn list(items: impl Iterator<Item = impl Serialize>) -> String {
+    to_json(&items.collect::<Vec<_>>())
+}
+
+fn to_json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("a result has only string keys")
+}

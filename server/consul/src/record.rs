@@ -1,0 +1,253 @@
+//! Presents an instance as Consul's node, service and check objects.
+//!
+//! An instance that was registered through another API has no alias. Its node is its own address, and one synthetic
+//! check reports its health.
+
+use std::collections::BTreeMap;
+
+use quorate_core::registry::{Alias, CheckState, Entry, Health, HealthCheck, Mode, ServiceName, Status};
+use serde::Serialize;
+
+use crate::node;
+
+/// The prefix of the id of the check that stands for maintenance.
+pub const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
+
+/// Parses the status of a check.
+pub fn parse_health(text: &str) -> Option<Health> {
+    [Health::Passing, Health::Warning, Health::Critical]
+        .into_iter()
+        .find(|health| health_name(*health) == text)
+}
+
+/// Returns the status of a check with this health.
+pub fn health_name(health: Health) -> &'static str {
+    match health {
+        Health::Passing => "passing",
+        Health::Warning => "warning",
+        Health::Critical => "critical",
+    }
+}
+
+/// An instance with its names decoded.
+pub struct Record<'a> {
+    pub entry: &'a Entry,
+    pub alias: Alias,
+    is_native: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct NodeJson<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    node: &'a str,
+    address: &'a str,
+    datacenter: &'a str,
+    tagged_addresses: NodeAddresses<'a>,
+    meta: Empty,
+}
+
+#[derive(Serialize)]
+struct NodeAddresses<'a> {
+    lan: &'a str,
+    wan: &'a str,
+}
+
+#[derive(Default, Serialize)]
+struct Empty {}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Weights {
+    passing: u32,
+    warning: u32,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct ServiceJson<'a> {
+    #[serde(rename = "ID")]
+    id: &'a str,
+    service: &'a str,
+    tags: Vec<&'a str>,
+    address: &'a str,
+    meta: BTreeMap<&'a String, &'a String>,
+    port: u16,
+    weights: Weights,
+    enable_tag_override: bool,
+    create_index: u64,
+    modify_index: u64,
+}
+
+/// An item of `catalog/service/NAME`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct CatalogJson<'a> {
+    #[serde(rename = "ID")]
+    id: String,
+    node: &'a str,
+    address: &'a str,
+    datacenter: &'a str,
+    tagged_addresses: NodeAddresses<'a>,
+    node_meta: Empty,
+    service_kind: &'a str,
+    #[serde(rename = "ServiceID")]
+    service_id: &'a str,
+    service_name: &'a str,
+    service_tags: Vec<&'a str>,
+    service_address: &'a str,
+    service_weights: Weights,
+    service_meta: BTreeMap<&'a String, &'a String>,
+    service_port: u16,
+    service_enable_tag_override: bool,
+    create_index: u64,
+    modify_index: u64,
+}
+
+/// A check, without its definition: the headers of an HTTP probe may be secret.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct CheckJson<'a> {
+    node: &'a str,
+    #[serde(rename = "CheckID")]
+    pub check_id: String,
+    name: String,
+    pub status: &'static str,
+    notes: String,
+    pub output: String,
+    #[serde(rename = "ServiceID")]
+    service_id: &'a str,
+    service_name: &'a str,
+    service_tags: Vec<&'a str>,
+    r#type: &'static str,
+    definition: Empty,
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl<'a> Record<'a> {
+    pub fn new(service: &ServiceName, entry: &'a Entry) -> Record<'a> {
+        let instance = &entry.instance;
+        // The names in an imported instance's alias are unique only in its own cluster.
+        let alias = instance.alias().filter(|_| !entry.is_imported());
+        let is_native = alias.is_none();
+        let alias = alias.unwrap_or_else(|| {
+            let name = instance.alias().map_or_else(|| service.service().to_owned(), |alias| alias.service);
+            let mut alias = Alias::new(name, &instance.id, &instance.address);
+            alias.node_address.clone_from(&instance.address);
+            alias
+        });
+        Record { entry, alias, is_native }
+    }
+
+    /// Returns whether all of the instance's checks pass.
+    pub fn is_passing(entry: &Entry) -> bool {
+        entry.instance.status() == Status::Passing
+    }
+
+    pub fn node(&'a self, datacenter: &'a str) -> NodeJson<'a> {
+        let (node, address) = (self.alias.node.as_str(), self.alias.node_address.as_str());
+        let tagged_addresses = NodeAddresses { lan: address, wan: address };
+        NodeJson { id: node::id_of(node), node, address, datacenter, tagged_addresses, meta: Empty {} }
+    }
+
+    pub fn service(&self) -> ServiceJson<'_> {
+        let (instance, alias) = (&self.entry.instance, &self.alias);
+        let warning = alias.warning_weight.unwrap_or(if self.is_native { instance.weight } else { 1 });
+        ServiceJson {
+            id: &alias.id,
+            service: &alias.service,
+            tags: instance.tags().collect(),
+            address: if alias.uses_node_address { "" } else { &instance.address },
+            meta: instance.user_metadata().collect(),
+            port: instance.port("").unwrap_or(0),
+            weights: Weights { passing: instance.weight, warning },
+            enable_tag_override: false,
+            create_index: self.entry.registered.0,
+            modify_index: self.entry.changed.0,
+        }
+    }
+
+    pub fn catalog_item(&'a self, datacenter: &'a str) -> CatalogJson<'a> {
+        let (node, service) = (self.node(datacenter), self.service());
+        CatalogJson {
+            id: node.id,
+            node: node.node,
+            address: node.address,
+            datacenter,
+            tagged_addresses: node.tagged_addresses,
+            node_meta: node.meta,
+            service_kind: "",
+            service_id: service.id,
+            service_name: service.service,
+            service_tags: service.tags,
+            service_address: service.address,
+            service_weights: service.weights,
+            service_meta: service.meta,
+            service_port: service.port,
+            service_enable_tag_override: service.enable_tag_override,
+            create_index: service.create_index,
+            modify_index: service.modify_index,
+        }
+    }
+
+    /// Returns the check that Consul reports for every live agent. Some clients expect it in each health result.
+    pub fn node_check(&self) -> CheckJson<'_> {
+        CheckJson {
+            node: &self.alias.node,
+            check_id: "serfHealth".into(),
+            name: "Serf Health Status".into(),
+            status: health_name(Health::Passing),
+            output: "nodes are not monitored".into(),
+            ..CheckJson::default()
+        }
+    }
+
+    /// Returns the instance's checks, including those that stand for its reported health and for its mode.
+    pub fn checks(&self) -> Vec<CheckJson<'_>> {
+        let (instance, id) = (&self.entry.instance, &self.alias.id);
+        let own = if self.is_native { Vec::new() } else { instance.checks() };
+        let mut checks: Vec<_> = own.into_iter().map(|check| self.stored_check(check)).collect();
+        if checks.is_empty() && (self.is_native || instance.health != Health::Passing) {
+            let name = format!("Service '{}' check", self.alias.service);
+            let output = instance.reason.clone();
+            checks.push(CheckJson { output, ..self.check(format!("service:{id}"), name, instance.health) });
+        }
+        let notes = match (instance.mode, instance.maintenance_reason()) {
+            (Mode::Serving, _) => return checks,
+            (Mode::Draining { .. }, _) => "the instance is draining",
+            (Mode::Maintenance, "") => "no reason was given",
+            (Mode::Maintenance, reason) => reason,
+        };
+        let name = "Service Maintenance Mode".to_owned();
+        let check = self.check(format!("{MAINTENANCE_PREFIX}{id}"), name, Health::Critical);
+        checks.push(CheckJson { notes: notes.into(), r#type: "maintenance", ..check });
+        checks
+    }
+
+    fn stored_check(&self, check: HealthCheck) -> CheckJson<'_> {
+        let CheckState { health, reason, is_initial, .. } = check.state;
+        CheckJson {
+            notes: check.notes,
+            output: if is_initial { String::new() } else { reason },
+            r#type: check.probe.name(),
+            ..self.check(check.id, check.name, health)
+        }
+    }
+
+    fn check(&self, check_id: String, name: String, health: Health) -> CheckJson<'_> {
+        CheckJson {
+            node: &self.alias.node,
+            check_id,
+            name,
+            status: health_name(health),
+            service_id: &self.alias.id,
+            service_name: &self.alias.service,
+            service_tags: self.entry.instance.tags().collect(),
+            create_index: self.entry.registered.0,
+            modify_index: self.entry.changed.0,
+            ..CheckJson::default()
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The agent endpoints that change the registry. They find instances and checks by their ids on the caller's node,
+//! and never on another node. The discovery layer authorizes each change.
+
+use quorate_core::acl::Permissions;
+use quorate_core::error::ErrorKind;
+use quorate_core::registry::{Alias, Entry, Health, HealthCheck, Instance, Mode, ServiceName};
+use quorate_core::request::Consistency;
+use quorate_discovery::directory::Found;
+use quorate_discovery::registrar::{Inheritance, Lifetime};
+
+use crate::failure::{Failure, quoted};
+use crate::fields::Fields;
+use crate::node::Node;
+use crate::record::{MAINTENANCE_PREFIX, parse_health};
+use crate::request::Call;
+use crate::{check_definition, service_definition};
+
+/// Handles `agent/service/register`.
+pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
+    let (discovery, node) = (call.discovery(), call.node()?);
+    let (instance, alias) = service_definition::parse(fields, &node)?;
+    let (service, id) = (call.service_name(&alias.service)?, instance.id.clone());
+    let inheritance = match call.flag("replace-existing-checks")? {
+        Some(true) => Inheritance::Nothing,
+        _ => Inheritance::MaintenanceAndChecks,
+    };
+    check_ids_are_free(call, &node, &id, &instance.checks()).await?;
+    // Many clients repeat their registration periodically. That should neither write to the log nor be throttled.
+    if is_registered(call, &service, &instance, inheritance) {
+        discovery.wait_directory(Consistency::Linearizable).await?;
+        if is_registered(call, &service, &instance, inheritance) {
+            return Ok(());
+        }
+    }
+    let (lifetime, identities) = (Lifetime::Persistent, call.identities.clone());
+    let registered =
+        discovery.register_inheriting(&service, instance, inheritance, lifetime, None, identities).await?;
+    // An id belongs to one service, so it leaves the services in which it was registered earlier.
+    for (earlier, entry) in in_namespace(call, discovery.find_by_alias(&node.name, &alias.id)) {
+        if earlier != service
+            && entry.registered < registered.zxid
+            && let Err(error) = discovery.deregister(&earlier, &entry.instance.id, &call.identities).await
+        {
+            if error.kind == ErrorKind::NoAuth {
+                discovery.deregister(&service, &id, &call.identities).await?;
+            }
+            return Err(error.into());
+        }
+    }
+    Ok(())
+}
+
+/// Returns whether the caller may register `instance`, and doing so would change nothing.
+fn is_registered(
+    call: &Call<'_>,
+    service: &ServiceName,
+    instance: &Instance,
+    inheritance: Inheritance,
+) -> bool {
+    let Some(entry) = call.discovery().service(service).entry(&instance.id).cloned() else { return false };
+    let (mut instance, existing) = (instance.clone(), &entry.instance);
+    instance.init_health(Some(existing));
+    if inheritance != Inheritance::Nothing && existing.mode == Mode::Maintenance {
+        instance.set_mode(Mode::Maintenance, existing.maintenance_reason());
+    }
+    let may_write = || {
+        let (path, identities) = (entry.path(service), &call.identities);
+        call.coordinator()
+            .with_state(|state| state.permits_path(&path, Permissions::WRITE, identities).unwrap_or(false))
+    };
+    let is_only =
+        |alias: Alias| in_namespace(call, call.discovery().find_by_alias(&alias.node, &alias.id)).len() == 1;
+    instance == *existing && may_write() && existing.alias().is_some_and(is_only)
+}
+
+/// Rejects check ids that another instance of the node uses, because a heartbeat names only the check.
+async fn check_ids_are_free(
+    call: &Call<'_>,
+    node: &Node,
+    instance: &str,
+    checks: &[HealthCheck],
+) -> Result<(), Failure> {
+    let is_taken = |check: &&HealthCheck| {
+        let owners = in_namespace(call, call.discovery().find_by_check(&node.name, &check.id));
+        owners.iter().any(|(_, entry)| entry.instance.id != instance)
+    };
+    if checks.iter().any(|check| is_taken(&check)) {
+        // The other instance may have just deregistered through another member.
+        call.discovery().wait_directory(Consistency::Linearizable).await?;
+    }
+    let Some(check) = checks.iter().find(is_taken) else { return Ok(()) };
+    Err(Failure::invalid(format!("CheckID {} belongs to another service of this node", quoted(&check.id))))
+}
+
+/// Handles `agent/service/deregister/ID`. An unknown id is not an error.
+pub async fn deregister(call: &Call<'_>, id: &str) -> Result<(), Failure> {
+    for (service, entry) in find_instances(call, id).await? {
+        call.discovery().deregister(&service, &entry.instance.id, &call.identities).await?;
+    }
+    Ok(())
+}
+
+/// Handles `agent/service/maintenance/ID`.
+pub async fn maintenance(call: &Call<'_>, id: &str) -> Result<(), Failure> {
+    let is_enabled = call.nonempty("enable").and(call.flag("enable")?);
+    let mode = match is_enabled.ok_or_else(|| Failure::invalid("Missing value for enable"))? {
+        true => Mode::Maintenance,
+        false => Mode::Serving,
+    };
+    let (service, entry) = find_instances(call, id).await?.into_iter().next().ok_or_else(|| unknown(id))?;
+    set_mode(call, &service, &entry, mode).await
+}
+
+async fn set_mode(call: &Call<'_>, service: &ServiceName, entry: &Entry, mode: Mode) -> Result<(), Failure> {
+    let instance = &entry.instance;
+    // As in Consul, enabling maintenance again keeps the first reason.
+    let reason = match instance.mode {
+        Mode::Maintenance => instance.maintenance_reason().to_owned(),
+        _ => call.nonempty("reason").unwrap_or_default().replace(char::is_control, " "),
+    };
+    call.discovery().set_mode_with_reason(service, &instance.id, mode, &reason, &call.identities).await?;
+    Ok(())
+}
+
+/// Handles `agent/check/register`.
+pub async fn register_check(call: &Call<'_>, mut fields: Fields) -> Result<(), Failure> {
+    let (id, owner) = (fields.text("ID")?, fields.text("ServiceID")?);
+    if owner.is_empty() {
+        return Err(fields.invalid("ServiceID", "is required: checks of a whole node are not supported"));
+    }
+    let Some((service, entry)) = find_instances(call, &owner).await?.into_iter().next() else {
+        return Err(Failure::invalid(format!("ServiceID {} does not exist on this node", quoted(&owner))));
+    };
+    let mut check = check_definition::parse(fields, &entry.instance.address)?;
+    if check.name.is_empty() {
+        return Err(Failure::invalid("Missing check name: Name is required"));
+    }
+    if !id.is_empty() {
+        check.id = id;
+    } else if check.id.is_empty() {
+        check.id.clone_from(&check.name);
+    }
+    check_ids_are_free(call, &call.node()?, &entry.instance.id, std::slice::from_ref(&check)).await?;
+    call.discovery().put_check(&service, &entry.instance.id, check, &call.identities).await?;
+    Ok(())
+}
+
+/// Handles `agent/check/deregister/ID`. An unknown id is not an error.
+pub async fn deregister_check(call: &Call<'_>, id: &str) -> Result<(), Failure> {
+    if let Some(owner) = id.strip_prefix(MAINTENANCE_PREFIX) {
+        for (service, entry) in find_instances(call, owner).await? {
+            set_mode(call, &service, &entry, Mode::Serving).await?;
+        }
+        return Ok(());
+    }
+    let (discovery, node) = (call.discovery(), call.node()?);
+    discovery.wait_directory(Consistency::Linearizable).await?;
+    for (service, entry) in in_namespace(call, discovery.find_by_check(&node.name, id)) {
+        discovery.remove_check(&service, &entry.instance.id, id, &call.identities).await?;
+    }
+    Ok(())
+}
+
+/// Handles `agent/check/update/ID`.
+pub async fn update_check(call: &Call<'_>, id: &str, mut fields: Fields) -> Result<(), Failure> {
+    let (status, output) = (fields.text("Status")?, fields.text("Output")?);
+    let health = parse_health(&status);
+    let health = health.ok_or_else(|| fields.invalid("Status", "must be passing, warning or critical"))?;
+    heartbeat(call, id, health, &output).await
+}
+
+/// Handles `agent/check/pass/ID`, `warn` and `fail`.
+pub async fn heartbeat(call: &Call<'_>, id: &str, health: Health, output: &str) -> Result<(), Failure> {
+    let (discovery, node) = (call.discovery(), call.node()?);
+    let report = || async {
+        let Some((service, entry)) =
+            in_namespace(call, discovery.find_by_check(&node.name, id)).into_iter().next()
+        else {
+            return Ok(false);
+        };
+        match discovery.report_check(&service, &entry.instance.id, id, health, output, &call.identities).await
+        {
+            Err(error) if matches!(error.kind, ErrorKind::NoNode | ErrorKind::BadArguments) => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
+    };
+    if report().await? {
+        return Ok(());
+    }
+    // The check may have just been registered through another member.
+    discovery.wait_directory(Consistency::Linearizable).await?;
+    match report().await? {
+        true => Ok(()),
+        // Client libraries match this text to decide that they must register again.
+        false => Err(Failure::not_found(format!("CheckID {} does not have associated TTL", quoted(id)))),
+    }
+}
+
+/// Returns the current instances that the caller's node has registered as `id`, newest first.
+async fn find_instances(call: &Call<'_>, id: &str) -> Result<Vec<Found>, Failure> {
+    let node = call.node()?;
+    call.discovery().wait_directory(Consistency::Linearizable).await?;
+    Ok(in_namespace(call, call.discovery().find_by_alias(&node.name, id)))
+}
+
+/// Keeps the instances of the request's namespace.
+pub fn in_namespace(call: &Call<'_>, mut found: Vec<Found>) -> Vec<Found> {
+    found.retain(|(service, _)| service.namespace() == call.namespace);
+    found
+}
+
+/// Returns the failure for a service id that the caller's node has not registered.
+pub fn unknown(id: &str) -> Failure {
+    Failure::not_found(format!("unknown service ID {} on this node", quoted(id)))
+}

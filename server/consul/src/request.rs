@@ -1,0 +1,193 @@
+//! An authenticated request, and the parameters that all endpoints share.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Query;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use futures_util::StreamExt;
+use quorate_coordination::Coordinator;
+use quorate_core::access::Access;
+use quorate_core::acl::Identity;
+use quorate_core::registry::ServiceName;
+use quorate_core::registry::layout::NAMESPACE;
+use quorate_core::registry::names::{check_label, to_label};
+use quorate_core::request::Consistency;
+use quorate_discovery::Discovery;
+use quorate_frontends::credentials::authenticate;
+use quorate_transport::security::socket::Caller;
+use tokio::time::timeout;
+
+use crate::failure::{Failure, quoted};
+use crate::fields::Fields;
+use crate::node::Node;
+use crate::{Components, Shared, duration};
+
+/// The maximum size of a request body, in bytes.
+const BODY_BYTES_MAX: usize = 128 << 10;
+/// How long a client may take to send a request body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the rest of an oversized body is discarded. Most clients read the response only after sending all of it.
+const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
+/// Query parameters that would change the result, and what Quorate lacks to honour them.
+const UNSUPPORTED: [(&str, &str); 4] = [
+    ("filter", "filter expressions; select by tag or passing"),
+    ("peer", "cluster peering; instances of linked clusters appear in their services"),
+    ("sameness-group", "sameness groups"),
+    ("hash", "hash-based blocking queries"),
+];
+
+/// A request whose caller has been authenticated.
+pub struct Call<'a> {
+    pub shared: &'a Shared,
+    pub components: &'a Components,
+    pub caller: Caller,
+    pub identities: Vec<Identity>,
+    /// The roles as they were before the caller was authenticated.
+    pub access: Arc<Access>,
+    pub namespace: String,
+    headers: HeaderMap,
+    parameters: Vec<(String, String)>,
+}
+
+impl<'a> Call<'a> {
+    /// Authenticates the caller, and validates the shared parameters.
+    pub async fn new(
+        shared: &'a Shared,
+        components: &'a Components,
+        caller: Caller,
+        head: Parts,
+    ) -> Result<Call<'a>, Failure> {
+        let Query(parameters) = Query::<Vec<(String, String)>>::try_from_uri(&head.uri)
+            .map_err(|error| Failure::invalid(error.body_text()))?;
+        let (coordinator, headers) = (&components.backend.coordinator, head.headers);
+        let (access, identities, namespace) = (coordinator.access(), Vec::new(), String::new());
+        let mut call =
+            Call { shared, components, caller, identities, access, namespace, headers, parameters };
+        if let Some(token) = call.nonempty("token").map(HeaderValue::from_str) {
+            let token = token.map_err(|_| Failure::invalid("token contains a control character"))?;
+            call.headers.insert("x-consul-token", token);
+        }
+        call.identities =
+            authenticate(&components.authenticator, coordinator, &call.caller, &call.headers).await?;
+        let in_header = call.headers.get("x-consul-namespace").and_then(|value| value.to_str().ok());
+        let namespace =
+            call.nonempty("ns").or(in_header).filter(|name| !name.is_empty()).unwrap_or(NAMESPACE);
+        check_label("ns", namespace)?;
+        call.namespace = namespace.to_owned();
+        call.check_supported()?;
+        Ok(call)
+    }
+
+    fn check_supported(&self) -> Result<(), Failure> {
+        for (name, feature) in UNSUPPORTED {
+            if self.values(name).any(|value| !value.is_empty()) {
+                return Err(Failure::invalid(format!("{name} is not supported: Quorate has no {feature}")));
+            }
+        }
+        if self.nonempty("partition").is_some_and(|partition| partition != "default") {
+            return Err(Failure::invalid("partition is not supported: Quorate has no admin partitions"));
+        }
+        match self.nonempty("dc") {
+            Some(other) if !other.eq_ignore_ascii_case(self.datacenter()) => Err(Failure::invalid(format!(
+                "No path to datacenter: dc is {}, but consul_datacenter is {:?}",
+                quoted(other),
+                self.datacenter()
+            ))),
+            _ => Ok(()),
+        }
+    }
+
+    pub fn coordinator(&self) -> &'a Coordinator {
+        &self.components.backend.coordinator
+    }
+
+    pub fn discovery(&self) -> &'a Discovery {
+        &self.components.backend.discovery
+    }
+
+    pub fn datacenter(&self) -> &'a str {
+        &self.shared.settings.datacenter
+    }
+
+    /// Returns the caller's node.
+    pub fn node(&self) -> Result<Node, Failure> {
+        let remote =
+            self.caller.address.ok_or_else(|| Failure::invalid("the caller's address is unknown"))?;
+        Node::of_caller(&self.shared.settings, &self.components.backend, remote.ip(), &self.headers)
+    }
+
+    /// Returns the registry's name for the service that a client calls `name`.
+    pub fn service_name(&self, name: &str) -> Result<ServiceName, Failure> {
+        Ok(ServiceName::new(&self.namespace, &to_label(name))?)
+    }
+
+    /// Returns all values of a query parameter.
+    pub fn values(&self, name: &'static str) -> impl Iterator<Item = &str> {
+        self.parameters.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
+    }
+
+    /// Returns the first value of a query parameter, unless it is empty.
+    pub fn nonempty(&self, name: &'static str) -> Option<&str> {
+        self.values(name).next().filter(|value| !value.is_empty())
+    }
+
+    /// Returns a boolean query parameter. One without a value is true.
+    pub fn flag(&self, name: &'static str) -> Result<Option<bool>, Failure> {
+        match self.values(name).next() {
+            None => Ok(None),
+            Some("" | "1" | "t" | "T" | "true" | "True" | "TRUE") => Ok(Some(true)),
+            Some("0" | "f" | "F" | "false" | "False" | "FALSE") => Ok(Some(false)),
+            Some(other) => {
+                Err(Failure::invalid(format!("{name} must be true or false, not {}", quoted(other))))
+            }
+        }
+    }
+
+    /// Returns a query parameter that is a duration.
+    pub fn duration(&self, name: &'static str) -> Result<Option<Duration>, Failure> {
+        self.nonempty(name).map(|text| duration::parse(name, text)).transpose()
+    }
+
+    /// Returns the consistency that a read needs at this moment.
+    pub fn consistency(&self) -> Result<Consistency, Failure> {
+        let has = |name| self.values(name).next().is_some();
+        let age_max = self.duration("max_stale")?;
+        let allows_stale = has("stale") || has("cached") || age_max.is_some();
+        if allows_stale && has("consistent") {
+            return Err(Failure::invalid("consistent cannot be combined with stale, max_stale or cached"));
+        }
+        let is_too_old = age_max.is_some_and(|max| self.coordinator().data_age().is_none_or(|age| age > max));
+        Ok(if allows_stale && !is_too_old { Consistency::Session } else { Consistency::Linearizable })
+    }
+
+    /// Reads the request body, which must be a JSON object whatever its `Content-Type` says.
+    pub async fn json(&self, body: Body) -> Result<Fields, Failure> {
+        let declared = self.headers.get(header::CONTENT_LENGTH);
+        let declared: usize = declared.and_then(|value| value.to_str().ok()?.parse().ok()).unwrap_or(0);
+        let mut charge = self.coordinator().request_budget().charge(self.caller.address.map(|own| own.ip()));
+        let (mut chunks, mut received) = (body.into_data_stream(), Vec::new());
+        let receive = async {
+            while declared.max(received.len()) <= BODY_BYTES_MAX {
+                let Some(chunk) = chunks.next().await else { return Ok::<_, Failure>(true) };
+                let chunk =
+                    chunk.map_err(|error| Failure::invalid(format!("cannot read the body: {error}")))?;
+                charge.add(chunk.len())?;
+                received.extend_from_slice(&chunk);
+            }
+            Ok(false)
+        };
+        let is_complete = timeout(BODY_TIMEOUT, receive).await.map_err(|_| {
+            let message = format!("the request body did not arrive within {} s", BODY_TIMEOUT.as_secs());
+            Failure::new(StatusCode::REQUEST_TIMEOUT, message)
+        })??;
+        if is_complete {
+            return Fields::parse(&received);
+        }
+        let _ = timeout(DISCARD_TIMEOUT, async { while let Some(Ok(_)) = chunks.next().await {} }).await;
+        let message = format!("the request body exceeds the limit of {BODY_BYTES_MAX} bytes");
+        Err(Failure::new(StatusCode::PAYLOAD_TOO_LARGE, message))
+    }
+}

@@ -1,0 +1,92 @@
+//! Converts the body of a service registration into an instance.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use quorate_core::registry::names::scoped_label;
+use quorate_core::registry::{Alias, HealthCheck, Instance};
+use serde_json::Value;
+
+use crate::check_definition;
+use crate::failure::{Failure, quoted};
+use crate::fields::{Fields, is_empty};
+use crate::node::Node;
+
+/// Returns the instance that `node` registers, and the names that it gave.
+pub fn parse(mut fields: Fields, node: &Node) -> Result<(Instance, Alias), Failure> {
+    let name = fields.text("Name")?;
+    if name.is_empty() {
+        return Err(Failure::invalid("Missing service name: Name is required"));
+    }
+    let id = Some(fields.text("ID")?).filter(|id| !id.is_empty()).unwrap_or_else(|| name.clone());
+    let mut alias = Alias::new(name, id, &node.name);
+    let mut address = fields.text("Address")?;
+    if address.trim_matches(['[', ']']).parse().is_ok_and(|address: IpAddr| address.is_unspecified()) {
+        return Err(fields.invalid("Address", "must not be a wildcard; omit it to use the caller's address"));
+    }
+    if address.is_empty() {
+        // A node that all hosts share has no address that clients could fall back to.
+        alias.uses_node_address = node.name == node.address;
+        address.clone_from(&node.address);
+    }
+    alias.node_address.clone_from(&node.address);
+
+    let mut instance = Instance::new(scoped_label(&node.name, &alias.id), address, fields.number("Port")?);
+    instance.ports.retain(|_, port| *port != 0);
+    instance.metadata = metadata(&mut fields)?;
+    instance.set_tags(fields.take::<Vec<String>>("Tags", "a list of strings")?);
+    if let Some(weights) = fields.value("Weights") {
+        let mut weights = Fields::nested("Weights", weights)?;
+        instance.weight = weights.number("Passing")?.into();
+        if instance.weight == 0 {
+            return Err(weights.invalid("Passing", "must be an integer from 1 to 65535"));
+        }
+        alias.warning_weight = Some(weights.number("Warning")?.into());
+        weights.finish()?;
+    }
+    instance.set_alias(Some(&alias));
+    let checks = checks(&mut fields, &alias, &instance.address)?;
+    instance.set_checks(&checks);
+    // As in Consul, a failing check takes an instance out of service even if all others fail too.
+    instance.set_allows_panic(false);
+
+    // This only allows writes to the catalog to change the tags, and there are no such writes.
+    fields.flag("EnableTagOverride")?;
+    fields.reject(&["Kind", "Connect", "Proxy"], "Consul Connect")?;
+    fields.reject(&["TaggedAddresses", "SocketPath"], "additional addresses for an instance")?;
+    fields.reject(&["Locality", "Ports"], "such field in this API")?;
+    fields.finish()?;
+    Ok((instance, alias))
+}
+
+/// Takes `Meta`. Consul's rule for keys also excludes the registry's reserved keys, which contain a colon.
+fn metadata(fields: &mut Fields) -> Result<BTreeMap<String, String>, Failure> {
+    let metadata: BTreeMap<String, Option<String>> = fields.take("Meta", "an object with string values")?;
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    if let Some(key) = metadata.keys().find(|key| !key.bytes().all(is_allowed)) {
+        let reason = format!("has the key {}, but keys may contain only A-Z, a-z, 0-9, - and _", quoted(key));
+        return Err(fields.invalid("Meta", &reason));
+    }
+    Ok(metadata.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect())
+}
+
+/// Takes `Check` and `Checks`, and gives the checks Consul's default ids and names.
+fn checks(fields: &mut Fields, alias: &Alias, address: &str) -> Result<Vec<HealthCheck>, Failure> {
+    let single = fields.value("Check").map(|check| ("Check".to_owned(), check));
+    let listed = fields.take::<Vec<Value>>("Checks", "a list of objects")?.into_iter().enumerate();
+    let all = single.into_iter().chain(listed.map(|(index, check)| (format!("Checks[{index}]"), check)));
+    let given: Vec<_> = all.filter(|(_, check)| !is_empty(check)).collect();
+    let is_only = given.len() == 1;
+    let parse = |(index, (path, check)): (usize, (String, Value))| {
+        let mut check = check_definition::parse(Fields::nested(&path, check)?, address)?;
+        if check.id.is_empty() {
+            let suffix = if is_only { String::new() } else { format!(":{}", index + 1) };
+            check.id = format!("service:{}{suffix}", alias.id);
+        }
+        if check.name.is_empty() {
+            check.name = format!("Service '{}' check", alias.service);
+        }
+        Ok(check)
+    };
+    given.into_iter().enumerate().map(parse).collect()
+}

@@ -1,0 +1,212 @@
+//! Caches the encoded result of each query, so that one encoding serves all callers that may see the same instances.
+//!
+//! Invariants:
+//! - A result's index is a zxid at which the query had that result, so it means the same on every member.
+//! - The index stays the same while the result does, unless a client presents a later index. That index comes from
+//!   another member, and may stand for a result that this member skipped.
+//! - Permissions only add to what an anonymous caller may read. So each caller is checked only against the
+//!   *restricted* instances, which such a caller may not read.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate_core::access::Access;
+use quorate_core::id::Zxid;
+use quorate_core::registry::{Entry, Service};
+use tokio::time::{Instant, sleep};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::query::Query;
+use crate::request::Call;
+
+/// How long a view is kept after its last request began. It must outlast the pause between a client's queries.
+const RETENTION: Duration = Duration::from_secs(60);
+/// After the views have grown by this many bytes, all that are not in use are evicted.
+const GROWTH_BYTES_MAX: usize = 64 << 20;
+/// The assumed size of a view without its query and results.
+const VIEW_BYTES: usize = 1024;
+/// The maximum number of results of one query, for callers with different permissions. Beyond it, all are dropped.
+const RESULTS_MAX: usize = 64;
+
+/// The views of all recent queries.
+#[derive(Default)]
+pub struct Views {
+    /// Each view, and when it was last seen in use.
+    by_query: Mutex<HashMap<Query, (Arc<View>, Instant)>>,
+    /// The bytes added since the last eviction of all unused views.
+    growth: AtomicUsize,
+    /// The roles that the last request saw, and the zxid at which a request first saw them.
+    roles: Mutex<Option<(Arc<Access>, Zxid)>>,
+}
+
+/// The cached results of one query. Callers wait for the lock while the first of them encodes a new result.
+#[derive(Default)]
+pub struct View(tokio::sync::Mutex<Cached>);
+
+#[derive(Default)]
+struct Cached {
+    /// The version of the data that `services` has, or 0 before the first load.
+    version: u64,
+    /// The last transaction whose permissions the restricted instances reflect.
+    checked: Zxid,
+    /// The services that the query reads, each with its restricted instances.
+    services: Vec<(Arc<Service>, Vec<Arc<Entry>>)>,
+    /// The results, by a hash of the restricted instances that they include.
+    results: HashMap<u128, Encoded>,
+}
+
+/// A query's result. Cheap to clone.
+#[derive(Clone)]
+pub struct Encoded {
+    /// The value of `X-Consul-Index`, which is at least 1.
+    pub index: u64,
+    /// Equal for two results that have the same content.
+    pub digest: u128,
+    pub body: Bytes,
+    /// The version of the data that was encoded.
+    version: u64,
+}
+
+impl Views {
+    /// Returns the view of a query.
+    pub fn get(&self, query: &Query) -> Arc<View> {
+        let mut views = lock(&self.by_query);
+        if self.growth.load(Ordering::Relaxed) > GROWTH_BYTES_MAX {
+            self.growth.store(0, Ordering::Relaxed);
+            views.retain(|_, (view, _)| Arc::strong_count(view) > 1);
+        }
+        let (view, used) = views.entry(query.clone()).or_insert_with(|| {
+            self.growth.fetch_add(VIEW_BYTES + query.bytes(), Ordering::Relaxed);
+            (Arc::default(), Instant::now())
+        });
+        *used = Instant::now();
+        view.clone()
+    }
+
+    /// Periodically evicts the views that have not been used for [`RETENTION`].
+    pub async fn run_eviction(&self) {
+        loop {
+            sleep(RETENTION / 2).await;
+            lock(&self.by_query).retain(|_, (view, used)| {
+                if Arc::strong_count(view) > 1 {
+                    *used = Instant::now();
+                }
+                used.elapsed() < RETENTION
+            });
+        }
+    }
+
+    /// Returns a zxid that increases when roles change, which can change results while the registry does not.
+    fn roles_version(&self, call: &Call<'_>) -> Zxid {
+        let (now, mut known) = (call.coordinator().access(), lock(&self.roles));
+        let (access, version) = known.get_or_insert_with(|| (now.clone(), Zxid(0)));
+        if !Arc::ptr_eq(access, &now) {
+            (*access, *version) = (now, call.coordinator().last_zxid());
+        }
+        *version
+    }
+}
+
+impl View {
+    /// Returns the caller's current result, with permissions as of `checked` or later. `client_index` is the index of
+    /// the result that the client already has, or 0.
+    pub async fn read(&self, call: &Call<'_>, query: &Query, checked: Zxid, client_index: u64) -> Encoded {
+        let mut cached = self.0.lock().await;
+        cached.refresh(call, query, checked);
+        let Cached { version, services, results, .. } = &mut *cached;
+
+        let (mut granted, mut key) = (HashSet::new(), Xxh3::new());
+        for (service, restricted) in services.iter().filter(|(_, restricted)| !restricted.is_empty()) {
+            for entry in call.discovery().visible(service.name(), restricted, &call.identities) {
+                granted.insert(Arc::as_ptr(entry));
+                key.update(entry.path(service.name()).as_bytes());
+            }
+        }
+        let key = key.digest128();
+        let earlier = results.get(&key).cloned();
+        let mut result = match earlier {
+            Some(current) if current.version == *version => current,
+            _ => {
+                let all_restricted = services.iter().flat_map(|(_, restricted)| restricted).map(Arc::as_ptr);
+                let hidden: HashSet<_> = all_restricted.filter(|entry| !granted.contains(entry)).collect();
+                let instances = services.iter().flat_map(|(service, _)| {
+                    service.entries().iter().map(move |entry| (service.name(), entry))
+                });
+                let visible = instances.filter(|(_, entry)| !hidden.contains(&Arc::as_ptr(entry)));
+                let body = query.encode(visible, call.datacenter());
+                let growth =
+                    body.len().saturating_sub(earlier.as_ref().map_or(0, |earlier| earlier.body.len()));
+                call.shared.views.growth.fetch_add(growth, Ordering::Relaxed);
+                let digest = digest_of(&body);
+                let index =
+                    earlier.filter(|earlier| earlier.digest == digest).map_or(*version, |same| same.index);
+                Encoded {
+                    index,
+                    digest,
+                    body: body.into_bytes().into_boxed_slice().into(),
+                    version: *version,
+                }
+            }
+        };
+        if result.index < client_index && client_index <= *version {
+            result.index = *version;
+        }
+        if results.len() >= RESULTS_MAX && !results.contains_key(&key) {
+            results.clear();
+        }
+        results.insert(key, result.clone());
+        result
+    }
+}
+
+impl Cached {
+    /// Loads the services and determines their restricted instances, unless both are current.
+    fn refresh(&mut self, call: &Call<'_>, query: &Query, checked: Zxid) {
+        let (discovery, applied) = (call.discovery(), call.coordinator().last_zxid());
+        let registry_version = discovery.registry_version();
+        let only = query.service().map(|name| discovery.service(name));
+        // A service without instances may have been removed, and then has no version of its own.
+        let own_version = only.as_ref().filter(|only| !only.entries().is_empty()).map(|only| only.version());
+        let version =
+            own_version.unwrap_or(registry_version).max(call.shared.views.roles_version(call)).0.max(1);
+        if version <= self.version && checked <= self.checked {
+            return;
+        }
+        let mut services = only.map_or_else(|| discovery.services(), |only| vec![only]);
+        services.retain(|service| service.name().namespace() == query.namespace);
+        let newest = services.iter().map(|service| service.version().0).max().unwrap_or(0);
+        let with_restricted = |service: Arc<Service>| {
+            let mut public = discovery.visible(service.name(), service.entries(), &[]).into_iter().peekable();
+            let is_restricted =
+                |entry: &&Arc<Entry>| public.next_if(|next| Arc::ptr_eq(next, entry)).is_none();
+            let restricted = service.entries().iter().filter(is_restricted).cloned().collect();
+            (service.clone(), restricted)
+        };
+        let services: Vec<(_, Vec<_>)> = services.into_iter().map(with_restricted).collect();
+        let version = version.max(newest).max(self.version);
+        let restricted = |services: &[(Arc<Service>, Vec<Arc<Entry>>)]| -> Vec<_> {
+            services.iter().flat_map(|(_, restricted)| restricted).map(Arc::as_ptr).collect()
+        };
+        // An ACL can change without a new version of its service, and a service can vanish during the load.
+        let has_changed = version == self.version
+            && (services.len() != self.services.len() || restricted(&services) != restricted(&self.services));
+        self.version = if has_changed { call.coordinator().last_zxid().0.max(version + 1) } else { version };
+        (self.services, self.checked) = (services, applied);
+    }
+}
+
+/// Hashes a result without the values of `ModifyIndex`, which also increases with changes that the result omits.
+fn digest_of(body: &str) -> u128 {
+    let mut digest = Xxh3::new();
+    for part in body.split("\"ModifyIndex\":") {
+        digest.update(part.trim_start_matches(|character: char| character.is_ascii_digit()).as_bytes());
+    }
+    digest.digest128()
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
