@@ -23,6 +23,10 @@ use crate::record::parse_health;
 use crate::request::Call;
 use crate::{Components, Shared, agent, blocking, registration};
 
+/// Asks clients to drop an idle connection before the server does, after 20 s. Otherwise a heartbeat with that period
+/// would often be sent on a connection that is just closing.
+const KEEP_ALIVE: &str = "timeout=15";
+
 #[derive(Clone, Copy)]
 enum Endpoint {
     Read(Read),
@@ -124,6 +128,7 @@ async fn handle(
     requests.with_label_values(&["consul", route.trim_end_matches('/'), outcome]).inc();
     let mut response = result.into_response();
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response.headers_mut().insert("keep-alive", HeaderValue::from_static(KEEP_ALIVE));
     response
 }
 

@@ -14,8 +14,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::access::Access;
+use quorate_core::acl::Identity;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{Entry, Service};
+use quorate_discovery::Discovery;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::Xxh3;
 
@@ -120,7 +122,7 @@ impl View {
 
         let (mut granted, mut key) = (HashSet::new(), Xxh3::new());
         for (service, restricted) in services.iter().filter(|(_, restricted)| !restricted.is_empty()) {
-            for entry in call.discovery().visible(service.name(), restricted, &call.identities) {
+            for entry in readable(call.discovery(), service, restricted, &call.identities) {
                 granted.insert(Arc::as_ptr(entry));
                 key.update(entry.path(service.name()).as_bytes());
             }
@@ -179,7 +181,7 @@ impl Cached {
         services.retain(|service| service.name().namespace() == query.namespace);
         let newest = services.iter().map(|service| service.version().0).max().unwrap_or(0);
         let with_restricted = |service: Arc<Service>| {
-            let mut public = discovery.visible(service.name(), service.entries(), &[]).into_iter().peekable();
+            let mut public = readable(discovery, &service, service.entries(), &[]).into_iter().peekable();
             let is_restricted =
                 |entry: &&Arc<Entry>| public.next_if(|next| Arc::ptr_eq(next, entry)).is_none();
             let restricted = service.entries().iter().filter(is_restricted).cloned().collect();
@@ -195,6 +197,19 @@ impl Cached {
             && (services.len() != self.services.len() || restricted(&services) != restricted(&self.services));
         self.version = if has_changed { call.coordinator().last_zxid().0.max(version + 1) } else { version };
         (self.services, self.checked) = (services, applied);
+    }
+}
+
+/// Returns those of a service's `entries` that the caller may read. A service that roles hide costs only one check.
+fn readable<'a>(
+    discovery: &Discovery,
+    service: &Service,
+    entries: &'a [Arc<Entry>],
+    identities: &[Identity],
+) -> Vec<&'a Arc<Entry>> {
+    match discovery.check_readable(service.name(), identities) {
+        Ok(()) => discovery.visible(service.name(), entries, identities),
+        Err(_) => Vec::new(),
     }
 }
 
