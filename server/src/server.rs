@@ -64,6 +64,7 @@ async fn run(
     let workers = &threads.workers;
     let listeners =
         workers.run(Listeners::bind(config.clone(), acceptors.clone(), threads.consensus.clone())).await?;
+    let probes_max = listeners.limits.health_checks;
     check_audit_log(&config)?;
     let _lock = lock_data_dir(&config.replica.data_dir).map_err(StorageError::from)?;
     let _renewal = workers.enter(|| acceptors.renewal());
@@ -103,7 +104,7 @@ async fn run(
     let administration = Administration { access, audit, xds };
     workers.enter(|| {
         member.tasks.extend(frontends.serve_clients(&config, &member.backend, administration, &environment));
-        member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, ready));
+        member.tasks.extend(spawn_host_tasks(&config, &member.backend, &acceptors, probes_max, ready));
     });
     member
         .tasks
@@ -148,6 +149,7 @@ fn spawn_host_tasks(
     config: &Config,
     backend: &Backend,
     acceptors: &Acceptors,
+    probes_max: usize,
     ready: oneshot::Sender<()>,
 ) -> [TaskGuard; 5] {
     let Backend { coordinator, discovery, links, admin, monitor, .. } = backend.clone();
@@ -156,7 +158,7 @@ fn spawn_host_tasks(
     [
         TaskGuard::spawn("resource guard", admin.run_resource_guard(data_dir, config.disk_reserve_bytes)),
         TaskGuard::spawn("monitor", monitor.run(acceptors.certificates.clone())),
-        TaskGuard::spawn("health checks", discovery.run_checks(prober)),
+        TaskGuard::spawn("health checks", discovery.run_checks(prober, probes_max)),
         TaskGuard::spawn("links", links.run(LinkDialer::new(acceptors.certificates.clone()))),
         TaskGuard::spawn("ready", async move {
             coordinator.until_current().await;

@@ -8,6 +8,7 @@
 //! `GuardFailed` or `BadVersion` and retries. The version alone is not enough, because a replaced node starts
 //! at version 0 again.
 
+use super::layout::{RegistryPath, classify};
 use super::service::Entry;
 use super::{Instance, Mode, ServiceName};
 use crate::acl::AclEntry;
@@ -185,4 +186,78 @@ fn guarded(
 ) -> Operation {
     let guard = MultiOperation::Guard(Guard::Created { path, zxid: existing.registered });
     Operation::Multi(std::iter::once(guard).chain(operations).collect())
+}
+
+/// Returns whether replacing the data `old` at `path` with `new` changes only the status of an instance: its
+/// health, mode, load or the states of its checks. Such a change is exempt from byte quotas, because rejecting it
+/// would keep traffic on a dead instance. These fields have small limits of their own.
+///
+/// Apply calls this function, so changing its result for any input requires a new cluster version.
+pub fn is_status_change(path: &str, old: &[u8], new: &[u8]) -> bool {
+    if !matches!(classify(path), RegistryPath::Instance(..)) {
+        return false;
+    }
+    let (Ok(mut expected), Ok(new)) = (Instance::decode(old), Instance::decode(new)) else { return false };
+    let (before, after) = (expected.checks(), new.checks());
+    if before.len() != after.len() || !before.iter().zip(&after).all(|(one, other)| one.is_same_check(other))
+    {
+        return false;
+    }
+    expected.set_checks(&after);
+    expected.set_mode(new.mode, new.maintenance_reason());
+    (expected.health, expected.reason, expected.load) = (new.health, new.reason.clone(), new.load);
+    expected == new && new.validate_extensions().is_ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::{Command, EntryHeader, Origin};
+    use crate::id::MemberId;
+    use crate::registry::{CheckState, Health, HealthCheck, Probe};
+    use crate::state::State;
+
+    /// Returns whether `change` is applied to an instance whose namespace has used up its byte quota.
+    fn passes_a_full_quota(cluster_version: u32, change: fn(&mut Instance)) -> bool {
+        let mut state = State::new();
+        let mut apply = |operation| {
+            let (before, origin) =
+                (state.zxid(), Origin::Call { member: MemberId(1), ticket: 1, request: None });
+            state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+            state.zxid() > before
+        };
+        let create = |path: &str, data: &str| {
+            let (data, acl) = (Some(data.to_owned().into()), AclEntry::open());
+            Operation::Create(Create { path: path.into(), data, acl, mode: CreateMode::Persistent })
+        };
+        apply(Operation::Upgrade { cluster_version, release: String::new(), cluster: 7 });
+        let service: ServiceName = "web".parse().expect("a valid name");
+        for (path, _) in service.parents() {
+            apply(create(&path, ""));
+        }
+        let mut instance = Instance::new("a", "10.0.0.1", 80);
+        instance.set_checks(&[HealthCheck::new("ttl", Probe::Ttl { ttl_ms: 1000 })]);
+        assert!(apply(register(&service, &instance, None, None).expect("a valid instance")));
+        assert!(apply(create("/zookeeper/quota/quorate", "")));
+        assert!(apply(create("/zookeeper/quota/quorate/zookeeper_limits", "byteHardLimit=1")));
+        assert!(apply(create("/zookeeper/quota/quorate/zookeeper_stats", "")));
+        change(&mut instance);
+        apply(Operation::SetData {
+            path: service.instance_path("a"),
+            data: Some(instance.encode()),
+            version: -1,
+        })
+    }
+
+    #[test]
+    fn a_full_quota_rejects_growth_but_not_a_change_of_status() {
+        let drain: fn(&mut Instance) = |instance| instance.mode = Mode::Draining { window_ms: 30_000 };
+        assert!(passes_a_full_quota(3, drain) && !passes_a_full_quota(2, drain));
+        assert!(passes_a_full_quota(3, |instance| {
+            let mut checks = instance.checks();
+            checks[0].state = CheckState::new(Health::Critical, &"x".repeat(200));
+            instance.set_checks(&checks);
+        }));
+        assert!(!passes_a_full_quota(3, |instance| instance.set_tags(["tag"])));
+    }
 }

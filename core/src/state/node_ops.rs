@@ -172,7 +172,14 @@ impl State {
         self.check_role(path, data)?;
         self.check_limits(path, data)?;
         let growth = data.map_or(0, Bytes::len) as i64 - self.tree.data_length(slot) as i64;
-        self.check_quota(transaction, path, 0, growth)?;
+        if let Err(exceeded) = self.check_quota(transaction, path, 0, growth) {
+            let old = self.tree.data_ref(slot).unwrap_or_default();
+            let is_exempt = self.cluster_version().supports_extended_registry()
+                && data.is_some_and(|new| crate::registry::registration::is_status_change(path, old, new));
+            if !is_exempt {
+                return Err(exceeded);
+            }
+        }
         expect_version(version, self.tree.node(slot).version, path)?;
         Ok(WriteResult::DataSet(self.replace_data(transaction, slot, path, data)))
     }

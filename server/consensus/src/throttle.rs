@@ -8,8 +8,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use quorate_core::acl::Identity;
 use quorate_core::command::{Command, Operation, Origin};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::path::is_within;
+use quorate_core::registry::layout;
 use quorate_core::tenants::{Tenants, covering, is_exempt_at_root};
 use quorate_state::local_state::LocalState;
 use tokio::sync::watch;
@@ -68,6 +71,12 @@ impl Throttle {
         if !operation.paths().any(|path| covering(tenants, path, |limits| limits.writes).next().is_some()) {
             return encoded;
         }
+        // The cluster writes check results and imports as the superuser. A client that uses up a namespace's
+        // quota must not delay them, or traffic would stay on dead instances.
+        let is_superuser = identities.iter().any(|identity| identity.scheme == Identity::SUPER);
+        if is_superuser && operation.paths().all(|path| is_within(path, layout::ROOT)) {
+            return encoded;
+        }
         let (levels, authorized) = self
             .local
             .with_state(|state| (state.quota_levels(), state.authorize_write(operation, identities)));
@@ -108,7 +117,7 @@ impl Throttle {
 mod tests {
     use std::time::Duration;
 
-    use quorate_core::acl::{AclEntry, Identity};
+    use quorate_core::acl::AclEntry;
     use quorate_core::command::{Create, EntryHeader, MultiOperation};
     use quorate_core::id::MemberId;
     use quorate_core::state::State;
@@ -136,7 +145,12 @@ mod tests {
             })
         };
         apply(create("/closed".into(), "", AclEntry::readable()));
-        for (path, limits) in [("/a", "writes=10"), ("/a/wide", "writes=100"), ("/closed", "writes=10")] {
+        for (path, limits) in [
+            ("/a", "writes=10"),
+            ("/a/wide", "writes=100"),
+            ("/closed", "writes=10"),
+            ("/quorate", "writes=10"),
+        ] {
             apply(create(format!("/zookeeper/quota{path}"), "", AclEntry::open()));
             apply(create(format!("/zookeeper/quota{path}/quorate_limits"), limits, AclEntry::open()));
         }
@@ -169,6 +183,13 @@ mod tests {
         assert_eq!(passed("/other /a/b /a/c"), 10, "a transaction counts once, whichever path comes first");
         tokio::time::advance(Duration::from_secs(1)).await;
         assert_eq!(passed("/a/wide/b"), 10, "a deeper quota does not lift its parent's");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_clusters_own_registry_writes_are_not_limited() {
+        let (mut throttle, path) = (throttle(), "/quorate/registry/shop/web/instances/a");
+        assert_eq!(rejections(&mut throttle, &[], path).len(), 90);
+        assert_eq!(rejections(&mut throttle, &[Identity::superuser()], path).len(), 0);
     }
 
     #[tokio::test(start_paused = true)]

@@ -37,6 +37,8 @@ pub struct ConnectionLimits {
     pub admin: ConnectionLimit,
     /// The number of descriptors that are set aside for DNS over TCP.
     pub dns: usize,
+    /// The number of descriptors that are set aside for the probes of health checks.
+    pub health_checks: usize,
     /// How many calls to one peer the workers may have in flight. Each takes a connection.
     pub calls_per_peer: usize,
 }
@@ -53,7 +55,8 @@ impl ConnectionLimits {
         let reserve = (files / 4).clamp(64, 2048);
         let (peers, http) = (reserve / 2, (files / 32).clamp(8, 1024));
         let [admin, dns, closing] = [(files / 64).clamp(4, 256); 3];
-        let available = files.saturating_sub(reserve + http + admin + dns + closing).max(1);
+        let health_checks = (files / 8).clamp(16, 1024);
+        let available = files.saturating_sub(reserve + http + admin + dns + health_checks + closing).max(1);
         let clients = configured.map_or(available, |configured| configured.min(available));
         let closing = Arc::new(Semaphore::new(closing));
         let limit = |name, max: usize, per_address: usize, replaces| {
@@ -68,6 +71,7 @@ impl ConnectionLimits {
             peers: limit("peer", peers, peers, Replaces::InHandshake),
             admin: limit("admin socket", admin, admin, Replaces::None),
             dns,
+            health_checks,
             calls_per_peer: (peers / 16).max(4),
         }
     }
@@ -245,7 +249,8 @@ mod tests {
             let limits = ConnectionLimits::for_file_limit(files, None, PER_ADDRESS_DEFAULT);
             let listeners = [&limits.clients, &limits.http, &limits.admin].map(|limit| limit.0.max);
             let closing = limits.clients.0.closing.available_permits();
-            assert_eq!(listeners.iter().sum::<usize>() + limits.dns + closing, files - reserve);
+            let others = limits.dns + limits.health_checks + closing;
+            assert_eq!(listeners.iter().sum::<usize>() + others, files - reserve);
         }
     }
 

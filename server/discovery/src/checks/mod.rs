@@ -6,6 +6,7 @@
 //!
 //! - `scheduler`: the leader's state, which decides what to probe and to write; `tracked`: its state per instance;
 //! - `removal`: when instances are removed, and the protection against removing many at once;
+//! - `probe_queue`: shares the concurrent probes between namespaces and services;
 //! - `probing`: runs a probe, and has other members confirm a failure;
 //! - `heartbeats`: TTL checks; `operations`: adds and removes checks, and reads their results;
 //! - `peers`: the requests between members; `mailbox`: batches them.
@@ -17,6 +18,7 @@ mod heartbeats;
 mod mailbox;
 mod operations;
 mod peers;
+mod probe_queue;
 mod probing;
 mod removal;
 mod scheduler;
@@ -40,7 +42,8 @@ pub use self::probing::{ProbeResult, Prober};
 
 use self::heartbeats::Heartbeat;
 use self::mailbox::Mailbox;
-use self::probing::Target;
+use self::probe_queue::ProbeQueue;
+use self::probing::{LimitedProber, Target};
 use self::scheduler::{Scheduler, Update};
 use crate::Discovery;
 
@@ -48,8 +51,6 @@ use crate::Discovery;
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
 /// A scan that is this late means that the leader was paused, and could not receive heartbeats.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
-/// Maximum number of concurrent probes. Further due checks wait.
-const PROBES_MAX: usize = 512;
 /// Maximum number of concurrent result writes. Further results are queued, at most one per instance.
 const WRITES_MAX: usize = 64;
 /// Maximum number of concurrent requests for the leader's last results. Further requests wait.
@@ -104,22 +105,25 @@ impl Drop for TermGuard<'_> {
 
 impl Discovery {
     /// Runs health checks and ends drain windows whenever this member is the leader. On every member, also
-    /// forwards heartbeats, and repeats probes for the leader.
-    pub async fn run_checks(self, prober: Arc<dyn Prober>) {
+    /// forwards heartbeats, and repeats probes for the leader. At most `probes_max` probes run at once.
+    pub async fn run_checks(self, prober: Arc<dyn Prober>, probes_max: usize) {
+        let prober: Arc<dyn Prober> = Arc::new(LimitedProber::new(prober, probes_max));
         let _handler = self.serve_peers(prober.clone());
         tokio::join!(
-            self.coordinator.while_leader(|leader| self.fenced(leader).check_instances(prober.clone())),
+            self.coordinator
+                .while_leader(|leader| self.fenced(leader).check_instances(prober.clone(), probes_max)),
             self.forward_heartbeats(),
-            self.request_confirmations(),
+            self.request_confirmations(probes_max),
         );
     }
 
     /// Runs health checks for as long as this member's current term as leader lasts.
-    async fn check_instances(self, prober: Arc<dyn Prober>) {
+    async fn check_instances(self, prober: Arc<dyn Prober>, probes_max: usize) {
         let checks = &self.shared.checks;
         checks.set_scheduler(Some(Scheduler::default()));
         let _term = TermGuard(checks);
         let (mut probes, mut writes) = (FuturesUnordered::new(), FuturesUnordered::new());
+        let mut queue = ProbeQueue::new(probes_max);
         let (mut next_scan, mut changes_seen) = (Instant::now(), None);
         loop {
             let now = Instant::now();
@@ -128,20 +132,25 @@ impl Discovery {
                 next_scan = now + SCAN_INTERVAL;
             }
             let wake = checks.with_scheduler(|scheduler| {
-                while probes.len() < PROBES_MAX
-                    && let Some(probe) = scheduler.next_probe(now)
-                {
-                    probes.push(self.run_probe(prober.as_ref(), probe));
+                while let Some(probe) = scheduler.next_probe(now) {
+                    queue.push(probe, now);
+                }
+                while let Some(probe) = queue.start(now) {
+                    match scheduler.is_current(&probe) {
+                        true => probes.push(self.run_probe(prober.as_ref(), probe)),
+                        false => queue.finish(&probe.key.0),
+                    }
                 }
                 while writes.len() < WRITES_MAX
                     && let Some((key, update)) = scheduler.next_update()
                 {
                     writes.push(self.write_update(key, update));
                 }
-                scheduler.wake(next_scan, probes.len())
+                scheduler.wake(next_scan)
             });
             tokio::select! {
                 Some((probe, result)) = probes.next(), if !probes.is_empty() => {
+                    queue.finish(&probe.key.0);
                     checks.with_scheduler(|scheduler| scheduler.record_result(&probe, &result, Instant::now()));
                 }
                 Some(key) = writes.next(), if !writes.is_empty() => {

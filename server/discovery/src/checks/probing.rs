@@ -2,12 +2,14 @@
 //! that a leader that cannot reach the instances does not take them out of service.
 
 use std::fmt::Debug;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{BoxFuture, join_all};
 use quorate_core::id::MemberId;
 use quorate_core::registry::{CheckState, Health, HealthCheck};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::peers::{PEER_TIMEOUT, PeerRequest};
@@ -43,6 +45,29 @@ pub enum ProbeResult {
 pub trait Prober: Send + Sync + Debug + 'static {
     /// Probes `address` (host:port) as `check` describes.
     fn probe<'a>(&'a self, address: &'a str, check: &'a HealthCheck) -> BoxFuture<'a, ProbeResult>;
+}
+
+/// A prober that skips probes beyond a limit, because each one holds a file descriptor. The limit covers this
+/// member's own probes, and those that it repeats for the leader.
+#[derive(Debug)]
+pub(super) struct LimitedProber {
+    inner: Arc<dyn Prober>,
+    slots: Semaphore,
+}
+
+impl LimitedProber {
+    pub(super) fn new(inner: Arc<dyn Prober>, probes_max: usize) -> LimitedProber {
+        LimitedProber { inner, slots: Semaphore::new(probes_max) }
+    }
+}
+
+impl Prober for LimitedProber {
+    fn probe<'a>(&'a self, address: &'a str, check: &'a HealthCheck) -> BoxFuture<'a, ProbeResult> {
+        Box::pin(async move {
+            let Ok(_slot) = self.slots.try_acquire() else { return ProbeResult::Skipped };
+            self.inner.probe(address, check).await
+        })
+    }
 }
 
 /// A check, and the address to probe.
@@ -98,8 +123,11 @@ impl Discovery {
 
     /// Has other members repeat the leader's failed probes. Responds with `None` if a failure stands, or else with
     /// the result that replaces it.
-    pub(super) async fn request_confirmations(&self) {
-        self.shared.checks.confirmations.serve(BATCHES_MAX, |targets| self.confirm(targets)).await;
+    pub(super) async fn request_confirmations(&self, probes_max: usize) {
+        // Each batch occupies one of the calls to a peer. Their limit also follows from the limit on open files,
+        // and this leaves half of them to others.
+        let batches_max = (probes_max / 32).clamp(2, BATCHES_MAX);
+        self.shared.checks.confirmations.serve(batches_max, |targets| self.confirm(targets)).await;
     }
 
     async fn confirm(&self, targets: Vec<Target>) -> Vec<Option<ProbeResult>> {
@@ -153,7 +181,28 @@ fn overrule<'a>(
 
 #[cfg(test)]
 mod tests {
+    use futures_util::FutureExt;
+
     use super::*;
+
+    #[derive(Debug)]
+    struct Hung;
+
+    impl Prober for Hung {
+        fn probe<'a>(&'a self, _: &'a str, _: &'a HealthCheck) -> BoxFuture<'a, ProbeResult> {
+            Box::pin(std::future::pending())
+        }
+    }
+
+    #[test]
+    fn a_probe_beyond_the_limit_is_skipped() {
+        let (prober, check) = (LimitedProber::new(Arc::new(Hung), 1), HealthCheck::default());
+        let mut first = prober.probe("a:1", &check);
+        assert_eq!((&mut first).now_or_never(), None);
+        assert_eq!(prober.probe("a:1", &check).now_or_never(), Some(ProbeResult::Skipped));
+        drop(first);
+        assert_eq!(prober.probe("a:1", &check).now_or_never(), None);
+    }
 
     #[test]
     fn a_failure_stands_only_if_it_is_confirmed_and_no_member_succeeds() {

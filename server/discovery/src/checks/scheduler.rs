@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::removal::{Failures, RemovalGuard};
 use super::tracked::{TrackedCheck, TrackedInstance, is_same_target};
-use super::{InstanceKey, PROBES_MAX, ProbeResult, is_change};
+use super::{InstanceKey, ProbeResult, is_change};
 
 /// How long after a TTL expiry the leader verifies that it was written.
 const EXPIRY_RETRY: Duration = Duration::from_secs(1);
@@ -62,13 +62,16 @@ pub(super) enum Update {
 }
 
 impl Scheduler {
-    /// Returns when the loop must wake up if no probe or write completes first. Due checks are ignored while
-    /// [`PROBES_MAX`] probes are in flight, because the loop would otherwise spin.
-    pub(super) fn wake(&self, next_scan: Instant, in_flight: usize) -> Instant {
-        match self.due.first() {
-            Some((due, ..)) if in_flight < PROBES_MAX => next_scan.min(*due),
-            _ => next_scan,
-        }
+    /// Returns when the loop must wake up if no probe or write completes first.
+    pub(super) fn wake(&self, next_scan: Instant) -> Instant {
+        self.due.first().map_or(next_scan, |(due, ..)| next_scan.min(*due))
+    }
+
+    /// Returns whether the instance of a queued probe is still registered at the same address.
+    pub(super) fn is_current(&self, probe: &DueProbe) -> bool {
+        let instance =
+            self.services.get(&probe.key.0).and_then(|service| service.instances.get(&probe.key.1));
+        instance.is_some_and(|instance| is_same_target(&instance.entry, &probe.entry))
     }
 
     /// Synchronizes the tracked instances with all services, which are sorted by name.

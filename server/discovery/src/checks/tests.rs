@@ -257,11 +257,27 @@ fn the_removal_timer_of_a_ttl_check_starts_at_its_first_expiry() {
 }
 
 #[test]
-fn due_checks_do_not_wake_the_loop_at_the_probe_limit() {
-    let fixture = Fixture::new([checked("a1", check(Probe::Tcp, 0))]);
-    let next_scan = fixture.now + Duration::from_secs(2);
-    assert!(fixture.scheduler.wake(next_scan, PROBES_MAX - 1) < next_scan);
-    assert_eq!(fixture.scheduler.wake(next_scan, PROBES_MAX), next_scan);
+fn hung_probes_leave_slots_for_other_services_and_namespaces() {
+    let mut fixture = Fixture::new([checked("a1", check(Probe::Tcp, 0))]);
+    let now = fixture.now + Duration::from_secs(1);
+    let template = fixture.scheduler.next_probe(now).expect("a probe is due");
+    let mut queue = ProbeQueue::new(90);
+    // Queues two rounds of a service's probes, and returns how many start. None of them ends.
+    let mut started = |service: &str, instances: usize| {
+        for number in (0..instances).chain(0..instances) {
+            let key = (service.parse().expect("a valid name"), number.to_string());
+            queue.push(DueProbe { key, ..template.clone() }, now);
+        }
+        std::iter::from_fn(|| queue.start(now)).count()
+    };
+    assert_eq!(started("noisy/a", 1000), 30);
+    assert_eq!(started("noisy/b", 1000), 10);
+    assert_eq!(started("noisy/quiet", 1), 1);
+    assert_eq!(started("other/quiet", 5), 5);
+    let noisy: ServiceName = "noisy/a".parse().expect("a valid name");
+    (0..30).for_each(|_| queue.finish(&noisy));
+    let next = [queue.start(now), queue.start(now)].map(|probe| probe.expect("a free slot").key.0);
+    assert_ne!(next[0], next[1], "waiting services take turns");
 }
 
 #[test]
