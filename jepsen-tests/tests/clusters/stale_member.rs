@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use jepsen_tests::cluster::admin::{channel, http_get, status};
+use jepsen_tests::cluster::admin::{channel, http_get};
 use jepsen_tests::cluster::{Cluster, Options, PortBlock};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
@@ -205,7 +205,8 @@ fn a_new_member_does_not_serve_its_empty_tree() -> Result<(), Failure> {
         let add = ["cluster", "add", "2", "--peer", &member.peer, "--client", &member.client];
         assert!(cluster.quorate(&add).await?.status.success());
         eventually("the member has started", async || {
-            status(&member.client).await.is_ok_and(|status| status.member_id == 2)
+            // `Status` is no use here: it needs the access policy, which this member has not received.
+            http_get(&member.http, "/readyz").await.is_ok_and(|(_, body)| body.contains("is not serving"))
         })
         .await;
         assert_eq!(get_root(&mut znodes(&cluster, 2).await, Level::Session).await, Err(Code::Unavailable));

@@ -37,6 +37,8 @@ use crate::read::{check_paths, required_consistency};
 const BATCH_MAX: usize = 512;
 /// A session that has served reads for this long lets the other connections of its worker thread run.
 const TIME_SLICE: Duration = Duration::from_millis(1);
+/// The number of a reconnecting client's watches that are restored while the state is locked once.
+const REARM_STEP: usize = 1024;
 /// How long a connecting client waits for this member to apply the last zxid that the client has seen.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -257,12 +259,17 @@ impl SessionLoop {
             coordinator.touch(session, epoch);
             // The client's heartbeats may be stuck in the inbox behind this batch, so keep renewing the
             // session until the batch has been served.
+            let began = Instant::now();
             let mut serving = std::pin::pin!(self.serve_batch(&mut taken));
             loop {
                 match timeout(touch_interval, &mut serving).await {
                     Ok(served) => break served?,
                     Err(_) => coordinator.touch(session, epoch),
                 }
+            }
+            // The timer cannot fire during one long read. A ZooKeeper client's response needs a recent renewal.
+            if began.elapsed() > touch_interval / 2 {
+                coordinator.touch(session, epoch);
             }
         }
         Ok(())
@@ -289,7 +296,12 @@ impl SessionLoop {
                     let checked = watches.iter().try_for_each(|(_, path)| limits.check_path(path));
                     if checked.is_ok() {
                         let local = &self.coordinator.shared.local;
-                        local.rearm_for_session(session, epoch, &self.identities, since, &watches);
+                        for (step, watches) in watches.chunks(REARM_STEP).enumerate() {
+                            if step > 0 {
+                                tokio::task::yield_now().await;
+                            }
+                            local.rearm_for_session(session, epoch, &self.identities, since, watches);
+                        }
                     }
                     self.respond_to_read(xid, checked.map(|()| ReadResult::Watch));
                 }

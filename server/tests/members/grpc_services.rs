@@ -367,7 +367,12 @@ async fn an_unauthorized_report_does_not_replace_a_pending_one() {
 
 async fn health(channel: &Channel, service: &str) -> ServingStatus {
     let request = HealthCheckRequest { service: service.into() };
-    let response = HealthClient::new(channel.clone()).check(request).await;
+    let mut client = HealthClient::new(channel.clone());
+    let mut response = client.check(request.clone()).await;
+    // A stale member sends GOAWAY, and the client's transport fails a call that it has queued but not sent.
+    if response.as_ref().is_err_and(|status| std::error::Error::source(status).is_some()) {
+        response = client.check(request).await;
+    }
     response.expect("every member responds").into_inner().status()
 }
 

@@ -320,7 +320,7 @@ impl Wire {
         let mut record = Vec::new();
         record.extend(0_i32.to_be_bytes());
         record.extend(known.zxid.to_be_bytes());
-        record.extend(10_000_i32.to_be_bytes());
+        record.extend(known.timeout_ms.max(10_000).to_be_bytes());
         record.extend(known.id.to_be_bytes());
         put_bytes(&mut record, Some(if known.id == 0 { &[0; 16] } else { &known.password }));
         record.push(known.read_only.into());
