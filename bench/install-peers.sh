@@ -54,6 +54,24 @@ END
 while read -r name; do
   if [[ -e $jars/$name ]]; then cp --dereference "$jars/$name" "$peers/zookeeper/"; fi
 done <"$work/names"
+# Debian's manifests put /usr/share/java on the class path, where another version of ZooKeeper may be installed.
+python3 - "$peers"/zookeeper/*.jar <<'END'
+import re
+import sys
+import zipfile
+
+MANIFEST = "META-INF/MANIFEST.MF"
+for path in sys.argv[1:]:
+    with zipfile.ZipFile(path) as jar:
+        # A line that starts with a space continues the previous one.
+        manifest, found = re.subn(rb"(?m)^Class-Path:.*\n(?: .*\n)*", b"", jar.read(MANIFEST))
+        if not found:
+            continue
+        entries = {name: jar.read(name) for name in jar.namelist()} | {MANIFEST: manifest}
+    with zipfile.ZipFile(path, "w", zipfile.ZIP_DEFLATED) as jar:
+        for name, data in entries.items():
+            jar.writestr(name, data)
+END
 cp "$work/files/usr/bin/etcd" "$peers/"
 version() { dpkg-deb --field "$work/packages/$1"_*.deb Version; }
 version libzookeeper-java >"$peers/zookeeper.version"

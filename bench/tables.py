@@ -12,7 +12,8 @@ ROOT = Path(__file__).resolve().parent.parent
 # Each row's label in the JSON report, its label in the manual, and its cell format.
 ROWS = (
     ("set", "set", "speed"),
-    ("set, 1 in flight", "set, one at a time", "speed"),
+    ("single set, at leader", "set, one at a time, at the leader", "speed"),
+    ("single set, at follower", "set, one at a time, at a follower", "speed"),
     ("set in a large tree", "set, in a tree of a million nodes", "speed"),
     ("create", "create", "speed"),
     ("unary create", "create, without a session", "speed"),
@@ -24,6 +25,7 @@ ROWS = (
     ("fan-out, send to last", "notify 1,000 watchers", "speed"),
     ("load, 100 a transaction", "create, 100 in a transaction", "load"),
     ("failover", "leader killed: until the next write succeeds", "time"),
+    ("failover", "election timeout", "timeouts"),
     ("restart of a follower", "follower killed: until it serves again", "time"),
     ("memory, 1000000 nodes", "memory of a member with a million nodes", "memory"),
     ("at rest, a second", "idle: CPU time of the three members", "rest"),
@@ -87,6 +89,9 @@ def main() -> None:
         return {field: statistics.median(stats[field] for stats in measured) for field in fields}
 
     def row(label: str, name: str, kind: str) -> str:
+        if kind == "timeouts":
+            timeouts = {target["target"]: target["election_timeouts"] for target in report["targets"]}
+            return f"| {name} | {' | '.join(timeouts.get(target, '–') for target in TARGETS)} |"
         return f"| {name} | {' | '.join(cell(median(label, target), kind) for target in TARGETS)} |"
 
     replace_table(

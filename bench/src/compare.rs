@@ -1,8 +1,8 @@
 //! `quorate-bench compare`: runs the same workloads on all targets, interleaved within each round.
 //!
-//! Steady-state workloads share clusters that stay up for all rounds, so that the JVM is as warm as in
-//! production. Each target gets an untimed warm-up before the first round. Disruptive ("hard") workloads get
-//! a dedicated cluster, with no other cluster running. A failed run is reported and the comparison continues.
+//! Steady-state workloads share clusters that stay up for all rounds. Before the first round, each cluster is
+//! warmed up with every workload. Disruptive ("hard") workloads get a dedicated cluster, with no other cluster
+//! running. A failed run is reported and the comparison continues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,11 +10,12 @@ use std::time::Duration;
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::cluster::{Cluster, Programs, processes};
+use crate::cluster::{Cluster, Profile, Programs, Setup, processes};
 use crate::failure::Outcome;
 use crate::floor;
 use crate::report::{FailedRun, Report, Run, TargetInfo};
 use crate::targets::Protocol;
+use crate::warm_up::{WarmUp, Warmed};
 use crate::workloads::{self, Params, Stats, TargetCluster, Workload};
 
 /// Options of `quorate-bench compare`.
@@ -50,6 +51,11 @@ pub struct Comparison {
     /// Skip the baseline measurements (gRPC echo and fsync).
     #[arg(long)]
     pub no_floor: bool,
+    /// The latency to add to the network and the disk.
+    #[arg(long, value_enum, default_value = "loopback")]
+    pub profile: Profile,
+    #[command(flatten)]
+    pub warm_up: WarmUp,
 }
 
 impl Comparison {
@@ -69,9 +75,18 @@ impl Comparison {
         Duration::from_secs_f64(self.seconds.clamp(0.1, 3600.0))
     }
 
-    fn workloads(&self) -> (Vec<Workload>, Vec<Workload>) {
+    fn setup(&self) -> Setup {
+        Setup { profile: self.profile, ..Setup::default() }
+    }
+
+    fn workloads(&self) -> Outcome<(Vec<Workload>, Vec<Workload>)> {
+        // A relay accepts connections for a killed member, which would distort failure detection.
+        let is_valid = |workload: &Workload| self.profile == Profile::Loopback || !workload.kills_members();
+        if !self.workloads.iter().all(is_valid) {
+            return Err("the failover and restart workloads require --profile loopback".into());
+        }
         let all = if self.workloads.is_empty() {
-            <Workload as clap::ValueEnum>::value_variants().to_vec()
+            <Workload as clap::ValueEnum>::value_variants().iter().copied().filter(is_valid).collect()
         } else {
             self.workloads.clone()
         };
@@ -80,7 +95,7 @@ impl Comparison {
         // The disruptive workloads share one cluster. Sort them into declaration order, which runs those that
         // need an empty tree first.
         disruptive.sort();
-        (steady, disruptive)
+        Ok((steady, disruptive))
     }
 
     /// Runs all selected workloads on all targets and returns the report.
@@ -90,7 +105,7 @@ impl Comparison {
     /// report instead.
     pub async fn run(&self, command: String) -> Outcome<Report> {
         let programs = Programs::find()?;
-        let (steady, disruptive) = self.workloads();
+        let (steady, disruptive) = self.workloads()?;
         let steps = (steady.len() * self.rounds + disruptive.len() * self.hard_rounds) * self.targets.len();
         let mut progress = Progress {
             bar: progress_bar(steps as u64),
@@ -98,6 +113,7 @@ impl Comparison {
                 command,
                 machine: processes::machine(),
                 load_average_before: processes::load_average(),
+                conditions: format!("{}; {}", self.profile.description(), self.warm_up.description()),
                 value_bytes: self.value_bytes,
                 seconds: self.seconds,
                 ..Report::default()
@@ -105,7 +121,13 @@ impl Comparison {
         };
         for target in &self.targets {
             let (version, settings) = Cluster::description(*target, &programs);
-            progress.report.targets.push(TargetInfo { target: target.name(), version, settings });
+            let election_timeouts = Cluster::election_timeouts(*target);
+            progress.report.targets.push(TargetInfo {
+                target: target.name(),
+                version,
+                settings,
+                election_timeouts,
+            });
         }
         if !self.no_floor {
             progress.bar.set_message("baseline");
@@ -141,10 +163,14 @@ impl Comparison {
         let mut clusters = BTreeMap::new();
         for target in &self.targets {
             progress.bar.set_message(format!("starting {}", target.name()));
-            let cluster = Cluster::start(*target, programs).await?;
+            let cluster = Cluster::start_with(*target, programs, self.setup()).await?;
             let cluster_info = TargetCluster::of(&cluster);
-            for warm_up in [Workload::Set, Workload::Get] {
-                workloads::run_steady(warm_up, &cluster_info, &self.params(warm_up)).await?;
+            progress.bar.set_message(format!("warming up {}", target.name()));
+            progress.record_warm_up(*target, Workload::Set, self.warm_up.cluster(&cluster).await);
+            for workload in workloads.iter().filter(|one| **one != Workload::Set && one.supports(*target)) {
+                progress.bar.set_message(format!("warming up {workload:?} on {}", target.name()));
+                let warmed = self.warm_up.workload(&cluster, *workload, &self.params(*workload)).await;
+                progress.record_warm_up(*target, *workload, warmed);
             }
             clusters.insert(*target, (cluster, cluster_info));
         }
@@ -176,11 +202,17 @@ impl Comparison {
         if workloads.is_empty() {
             return;
         }
-        let mut cluster = match Cluster::start(target, programs).await {
+        let mut cluster = match Cluster::start_with(target, programs, self.setup()).await {
             Ok(cluster) => cluster,
             Err(error) => return progress.record(round, target, workloads[0], Err(error)),
         };
         for workload in workloads {
+            // Warm up before each of the two, because `Failover` restarts members. `Rest` measures a new
+            // cluster, and `Restart` a new process.
+            if matches!(workload, Workload::Failover | Workload::Growth) {
+                progress.bar.set_message(format!("round {round}: warming up {}", target.name()));
+                progress.record_warm_up(target, *workload, self.warm_up.cluster(&cluster).await);
+            }
             progress.bar.set_message(format!("round {round}: {workload:?} on {}", target.name()));
             let outcome = workloads::run_disruptive(*workload, &mut cluster, &self.params(*workload)).await;
             progress.record(round, target, *workload, outcome);
@@ -196,6 +228,14 @@ struct Progress {
 }
 
 impl Progress {
+    /// Records a warm-up. A failure is reported as round 0 of `workload`.
+    fn record_warm_up(&mut self, target: Protocol, workload: Workload, outcome: Outcome<Option<Warmed>>) {
+        match outcome {
+            Ok(warmed) => self.report.warm_ups.extend(warmed),
+            Err(error) => self.record(0, target, workload, Err(error)),
+        }
+    }
+
     fn record(&mut self, round: usize, target: Protocol, workload: Workload, outcome: Outcome<Vec<Stats>>) {
         let (target, load_average) = (target.name(), processes::load_average());
         match outcome {

@@ -78,7 +78,7 @@ enum Subscriber {
 }
 
 /// The delta xDS stream of one simulated Envoy.
-struct Envoy {
+pub struct Envoy {
     requests: mpsc::Sender<xds::DeltaDiscoveryRequest>,
     responses: Streaming<xds::DeltaDiscoveryResponse>,
 }
@@ -127,7 +127,7 @@ impl Followers {
     /// Registers the instances, subscribes the clients, and measures a series of changes.
     pub async fn measure(&self) -> Outcome<SubscriberCosts> {
         let registry = RegistryClient::new(connect(&self.endpoint).await?);
-        self.register_all(&registry).await?;
+        register_all(&self.endpoint, self.services, self.instances).await?;
         let resident = || {
             resident_mib(&[self.pid])
                 .ok_or("cannot read the member's memory usage: --pid names no running process")
@@ -186,21 +186,18 @@ impl Followers {
         }
         Ok(subscribers)
     }
+}
 
-    async fn register_all(&self, registry: &RegistryClient<Channel>) -> Outcome<()> {
-        let all: Vec<(usize, usize)> = (0..self.services)
-            .flat_map(|service| (0..self.instances).map(move |instance_index| (service, instance_index)))
-            .collect();
-        for batch in all.chunks(MAX_REGISTRATIONS_IN_FLIGHT) {
-            try_join_all(
-                batch
-                    .iter()
-                    .map(|(service, instance_index)| register(registry.clone(), *service, *instance_index)),
-            )
+/// Registers `services` services with `instances` instances each.
+pub async fn register_all(endpoint: &str, services: usize, instances: usize) -> Outcome<()> {
+    let registry = RegistryClient::new(connect(endpoint).await?);
+    let all: Vec<(usize, usize)> =
+        (0..services).flat_map(|service| (0..instances).map(move |instance| (service, instance))).collect();
+    for batch in all.chunks(MAX_REGISTRATIONS_IN_FLIGHT) {
+        try_join_all(batch.iter().map(|(service, instance)| register(registry.clone(), *service, *instance)))
             .await?;
-        }
-        Ok(())
     }
+    Ok(())
 }
 
 /// Opens a connection to a member.
@@ -259,7 +256,7 @@ impl Subscriber {
 impl Envoy {
     /// Opens an xDS stream and subscribes to all clusters and then to their endpoints, as Envoy does. Waits
     /// until both kinds of resource have arrived.
-    async fn open(channel: Channel, number: usize, services: usize) -> Outcome<Envoy> {
+    pub async fn open(channel: Channel, number: usize, services: usize) -> Outcome<Envoy> {
         let (requests, queued) = mpsc::channel(16);
         let node = Some(xds::Node {
             id: format!("envoy-{number}"),

@@ -3,6 +3,8 @@
 //! - `compare` starts a three-member cluster of each on loopback, runs the same workloads on all of them and
 //!   prints the results side by side.
 //! - `run` runs workloads on an existing cluster.
+//! - `isolation` measures how bursts of client work affect another client.
+//! - `threads` measures how a member's CPU time is spread over its threads.
 //! - `scale` measures how costs change when the number of sessions, watches or other resources grows tenfold.
 //! - `followers` measures the cost of pushing a service change to many subscribers.
 //! - `backup` measures backup and restore of a large tree, and the overhead of a continuous backup.
@@ -18,10 +20,13 @@ mod failure;
 mod floor;
 mod followers;
 mod generated;
+mod isolation;
 mod report;
 mod scale;
 mod targets;
+mod threads;
 mod training;
+mod warm_up;
 mod workloads;
 
 use std::path::PathBuf;
@@ -35,9 +40,11 @@ use crate::backups::Backups;
 use crate::compare::Comparison;
 use crate::failure::Outcome;
 use crate::followers::Followers;
+use crate::isolation::Isolation;
 use crate::report::{Report, Run};
 use crate::scale::Scale;
 use crate::targets::Protocol;
+use crate::threads::Threads;
 use crate::workloads::{Params, TargetCluster, Workload};
 
 #[global_allocator]
@@ -66,6 +73,10 @@ enum Command {
     },
     /// Run workloads on a running cluster.
     Run(Load),
+    /// Measure a bystander's longest wait, and count elections, during bursts of client work at the leader.
+    Isolation(Isolation),
+    /// Measure the CPU time of each thread of a member under TLS reads.
+    Threads(Threads),
     /// Measure how costs change when the number of sessions, watches or other resources grows from N to 10 ×
     /// N.
     Scale(Scale),
@@ -143,7 +154,6 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             if !report.floor.is_empty() {
                 println!("{}", report::baseline_text(&report.floor));
             }
-            println!("{}", report::goals_text(&report));
             if let Some(path) = json {
                 std::fs::write(path, serde_json::to_vec_pretty(&report)?)?;
             }
@@ -153,6 +163,10 @@ async fn run(command: Command) -> Outcome<ExitCode> {
             Ok(if report.failed.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
         }
         Command::Run(load) => load.run().await,
+        Command::Isolation(isolation) => {
+            Ok(if isolation.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+        }
+        Command::Threads(threads) => threads.run().await.map(|()| ExitCode::SUCCESS),
         Command::Scale(scale) => Ok(if scale.run().await? { ExitCode::SUCCESS } else { ExitCode::FAILURE }),
         Command::Followers(followers) => {
             followers.run().await?;

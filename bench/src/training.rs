@@ -30,10 +30,7 @@ pub async fn run() -> Outcome<()> {
     let programs = Programs::find()?;
     let bar = progress_bar(PROTOCOLS.len() as u64);
     for (protocol, duration) in bar.wrap_iter(PROTOCOLS.into_iter()) {
-        let params = |workload: Workload| {
-            let (connections, in_flight) = workload.default_concurrency();
-            Params { connections, in_flight, value_bytes: 100, duration, nodes: NODES, kills: 0 }
-        };
+        let params = |workload: Workload| Params { nodes: NODES, ..Params::of(workload, duration) };
         let mut cluster = Cluster::start(protocol, &programs).await?;
         // Omit the process ids. With them, each workload would first wait until the members' CPU usage is
         // low, which training does not need.

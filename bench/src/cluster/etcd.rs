@@ -2,18 +2,23 @@
 
 use std::path::Path;
 
-use super::{MEMBERS, Plan, peer_version, ports::PortBlock};
+use super::ports::{PEER, PortBlock};
+use super::{MEMBERS, Plan, Profile, peer_version};
 use crate::failure::Outcome;
 use crate::targets::etcd_status;
 
-pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
+/// etcd's default timing.
+pub(super) const ELECTION_TIMEOUTS: &str = "1,000 to 2,000 ms";
+
+pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile) -> Vec<Plan> {
     let initial_members: Vec<String> = (0..MEMBERS)
-        .map(|index| format!("member-{}=http://{}", index + 1, ports.address(index, 1)))
+        .map(|index| format!("member-{}=http://{}", index + 1, profile.peer_address(ports, index)))
         .collect();
     let member = |index: usize| {
         let name = format!("member-{}", index + 1);
         let client = format!("http://{}", ports.address(index, 0));
-        let peer = format!("http://{}", ports.address(index, 1));
+        let peer = format!("http://{}", ports.address(index, PEER));
+        let advertised = format!("http://{}", profile.peer_address(ports, index));
         let arguments = [
             "--name",
             &name,
@@ -26,7 +31,7 @@ pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
             "--listen-peer-urls",
             &peer,
             "--initial-advertise-peer-urls",
-            &peer,
+            &advertised,
             "--initial-cluster",
             &initial_members.join(","),
         ];

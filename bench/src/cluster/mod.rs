@@ -3,6 +3,7 @@
 //! - [`Cluster`] starts, kills and restarts members, and kills them all on drop.
 //! - `quorate`, `zookeeper` and `etcd` build each server's command line.
 //! - `guard` cleans up if the benchmark itself is killed.
+//! - `profile` adds network and disk latency, using `relay` and slow_fsync.c.
 //! - `ports` allocates listen ports.
 //! - `processes` reads CPU time and memory usage.
 
@@ -10,7 +11,9 @@ mod etcd;
 mod guard;
 mod ports;
 pub mod processes;
+mod profile;
 mod quorate;
+mod relay;
 pub mod tls;
 mod zookeeper;
 
@@ -28,6 +31,7 @@ use crate::failure::Outcome;
 use crate::targets::{Connection, Freshness, Protocol, within};
 
 use guard::Guard;
+pub use profile::Profile;
 
 /// Cluster size: the smallest that tolerates the failure of one member.
 pub const MEMBERS: usize = 3;
@@ -52,6 +56,15 @@ struct Member {
     child: Option<Child>,
 }
 
+/// How a cluster differs from the default one.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Setup {
+    /// The added network and disk latency.
+    pub profile: Profile,
+    /// Quorate's `worker_threads`, or `None` for the default.
+    pub worker_threads: Option<usize>,
+}
+
 /// Paths of the server executables.
 #[derive(Clone, Debug)]
 pub struct Programs {
@@ -62,12 +75,15 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Locates `quorated` through `$QUORATED`, or else next to this executable. ZooKeeper and etcd are
-    /// expected in `peers/` of the Cargo target directory.
+    /// Locates `quorated` through `$QUORATED`, or else next to this executable. The profile-guided build in
+    /// `tuned/` is never the default, because no package ships it; the one in `release/` is used instead.
+    /// ZooKeeper and etcd are expected in `peers/` of the Cargo target directory.
     pub fn find() -> Outcome<Programs> {
         let executable = std::env::current_exe()?;
+        let target = executable.ancestors().nth(2).unwrap_or(&executable);
         let quorated = match std::env::var_os("QUORATED") {
             Some(path) => PathBuf::from(path),
+            None if executable.starts_with(target.join("tuned")) => target.join("release/quorated"),
             None => executable.with_file_name("quorated"),
         };
         if !quorated.is_file() {
@@ -77,8 +93,7 @@ impl Programs {
             )
             .into());
         }
-        let peers = executable.ancestors().nth(2).unwrap_or(&executable).join("peers");
-        Ok(Programs { quorated, peers })
+        Ok(Programs { quorated, peers: target.join("peers") })
     }
 }
 
@@ -88,6 +103,7 @@ pub struct Cluster {
     members: Vec<Member>,
     guard: Guard,
     dir: TempDir,
+    _relays: Vec<relay::Relay>,
     _ports: ports::PortBlock,
 }
 
@@ -98,22 +114,29 @@ impl Cluster {
     /// Fails if an executable is missing or the cluster does not become ready. In the latter case the error
     /// includes the last lines of each member's log.
     pub async fn start(protocol: Protocol, programs: &Programs) -> Outcome<Cluster> {
+        Cluster::start_with(protocol, programs, Setup::default()).await
+    }
+
+    /// Like [`Cluster::start`], with the given setup.
+    pub async fn start_with(protocol: Protocol, programs: &Programs, setup: Setup) -> Outcome<Cluster> {
         let ports = ports::PortBlock::take()?;
         let dir = tempfile::Builder::new().prefix("quorate-bench-").tempdir()?;
-        let plans = match protocol {
-            Protocol::Quorate => quorate::plan(&programs.quorated, dir.path(), &ports),
+        let mut plans = match protocol {
+            Protocol::Quorate => quorate::plan(&programs.quorated, dir.path(), &ports, setup),
             Protocol::QuorateTls => {
-                let plans = quorate::plan(&programs.quorated, dir.path(), &ports);
+                let plans = quorate::plan(&programs.quorated, dir.path(), &ports, setup);
                 tls::with_certificates(plans, dir.path())?
             }
             Protocol::QuorateZookeeper => {
-                quorate::plan_with_zookeeper(&programs.quorated, dir.path(), &ports)
+                quorate::plan_with_zookeeper(&programs.quorated, dir.path(), &ports, setup)
             }
-            Protocol::Zookeeper => zookeeper::plan(&programs.peers, dir.path(), &ports)?,
-            Protocol::Etcd => etcd::plan(&programs.peers, dir.path(), &ports),
+            Protocol::Zookeeper => zookeeper::plan(&programs.peers, dir.path(), &ports, setup.profile)?,
+            Protocol::Etcd => etcd::plan(&programs.peers, dir.path(), &ports, setup.profile),
         };
+        let relays = setup.profile.apply(&mut plans, dir.path(), &ports)?;
         let guard = Guard::start(dir.path())?;
-        let mut cluster = Cluster { protocol, members: Vec::new(), guard, dir, _ports: ports };
+        let mut cluster =
+            Cluster { protocol, members: Vec::new(), guard, dir, _relays: relays, _ports: ports };
         for (index, plan) in plans.into_iter().enumerate() {
             let log = cluster.dir.path().join(format!("{}.log", index + 1));
             cluster.members.push(Member { plan, log, child: None });
@@ -247,24 +270,37 @@ impl Cluster {
                 if member.child.is_none() {
                     continue;
                 }
-                let is_leader = async {
-                    match self.protocol {
-                        Protocol::Quorate | Protocol::QuorateTls => {
-                            quorate::is_leader(self.endpoint(index)).await
-                        }
-                        Protocol::QuorateZookeeper | Protocol::Zookeeper => {
-                            zookeeper::is_leader(self.endpoint(index)).await
-                        }
-                        Protocol::Etcd => etcd::is_leader(self.endpoint(index)).await,
-                    }
-                };
-                if let Ok(true) = within(POLL_TIMEOUT, "the member's status", is_leader).await {
+                if let Ok(true) = is_leader(self.protocol, self.endpoint(index)).await {
                     return Ok(index);
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         Err(format!("{}: timed out waiting for a leader", self.protocol.name()).into())
+    }
+
+    /// Waits for a leader and returns its Raft term, or its epoch on ZooKeeper.
+    pub async fn term(&self) -> Outcome<u64> {
+        let leader = self.endpoint(self.leader().await?);
+        within(POLL_TIMEOUT, "the leader's status", async {
+            match self.protocol {
+                Protocol::Quorate | Protocol::QuorateTls => Ok(quorate::status(leader).await?.term),
+                Protocol::Zookeeper => zookeeper::epoch(leader).await,
+                other => Err(format!("cannot count the elections of {}", other.name()).into()),
+            }
+        })
+        .await
+    }
+
+    /// Returns how long a server's followers wait for the leader before they start an election.
+    pub fn election_timeouts(protocol: Protocol) -> &'static str {
+        match protocol {
+            Protocol::Quorate | Protocol::QuorateTls | Protocol::QuorateZookeeper => {
+                quorate::ELECTION_TIMEOUTS
+            }
+            Protocol::Zookeeper => zookeeper::ELECTION_TIMEOUTS,
+            Protocol::Etcd => etcd::ELECTION_TIMEOUTS,
+        }
     }
 
     /// Returns the size of the largest live Java heap among ZooKeeper's members, in MiB, or `None` for other
@@ -310,6 +346,18 @@ impl Drop for Cluster {
             }
         }
     }
+}
+
+/// Returns whether the member at `endpoint` is the leader.
+pub async fn is_leader(protocol: Protocol, endpoint: &str) -> Outcome<bool> {
+    within(POLL_TIMEOUT, "the member's status", async {
+        match protocol {
+            Protocol::Quorate | Protocol::QuorateTls => quorate::is_leader(endpoint).await,
+            Protocol::QuorateZookeeper | Protocol::Zookeeper => zookeeper::is_leader(endpoint).await,
+            Protocol::Etcd => etcd::is_leader(endpoint).await,
+        }
+    })
+    .await
 }
 
 /// Returns the version of ZooKeeper or etcd that bench/install-peers.sh recorded.

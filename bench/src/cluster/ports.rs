@@ -13,8 +13,12 @@ use super::MEMBERS;
 
 const FIRST: u16 = 12_000;
 const LAST: u16 = 30_000;
-/// Ports per member: the client port and up to three others.
-const PORTS: u16 = 4;
+/// Ports per member: the client port and up to four others.
+const PORTS: u16 = 5;
+/// The index of the port on which a member accepts replication traffic.
+pub(super) const PEER: u16 = 1;
+/// The index of the port of the relay that delays traffic to the [`PEER`] port.
+pub(super) const RELAY: u16 = 4;
 const BLOCK: u16 = PORTS * MEMBERS as u16;
 
 /// A block of ports that stays reserved until it is dropped.
@@ -51,7 +55,7 @@ impl PortBlock {
         format!("127.0.0.1:{}", self.port(member, kind))
     }
 
-    /// Returns one of a member's four ports. `kind` is the port's index: 0 for the client port, and 1 to 3
+    /// Returns one of a member's five ports. `kind` is the port's index: 0 for the client port, and 1 to 4
     /// for the others.
     pub(super) fn port(&self, member: usize, kind: u16) -> u16 {
         assert!(kind < PORTS && member < MEMBERS, "a block has {PORTS} ports for each of {MEMBERS} members");

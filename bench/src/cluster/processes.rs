@@ -1,11 +1,29 @@
 //! Reads the CPU time and resident memory of processes from the kernel.
 
+use std::collections::BTreeMap;
+
+use crate::failure::Outcome;
+
 /// Clock ticks per second (`USER_HZ`), which is 100 on all current Linux architectures.
 const TICKS: u64 = 100;
 
 /// Returns the total user and system CPU time of the processes, in microseconds. The resolution is 10 ms.
 pub fn cpu_micros(pids: &[u32]) -> u64 {
-    pids.iter().filter_map(|pid| ticks(*pid)).sum::<u64>() * (1_000_000 / TICKS)
+    pids.iter().filter_map(|pid| ticks(&format!("/proc/{pid}"))).sum::<u64>() * (1_000_000 / TICKS)
+}
+
+/// Returns the name and the CPU time in microseconds of each thread of a process, by thread id.
+pub fn thread_cpu_micros(pid: u32) -> Outcome<BTreeMap<String, (String, u64)>> {
+    let mut threads = BTreeMap::new();
+    for entry in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let id = entry?.file_name().to_string_lossy().into_owned();
+        let dir = format!("/proc/{pid}/task/{id}");
+        // Skip a thread that has exited since the directory was read.
+        if let (Ok(name), Some(ticks)) = (std::fs::read_to_string(format!("{dir}/comm")), ticks(&dir)) {
+            threads.insert(id, (name.trim().to_owned(), ticks * (1_000_000 / TICKS)));
+        }
+    }
+    Ok(threads)
 }
 
 /// Returns the largest resident set size among the processes, in MiB.
@@ -34,8 +52,9 @@ pub fn machine() -> String {
     format!("{cores} × {model}, Linux {}", kernel.trim())
 }
 
-fn ticks(pid: u32) -> Option<u64> {
-    let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+/// Reads the CPU time of the process or thread whose directory in `/proc` is `dir`.
+fn ticks(dir: &str) -> Option<u64> {
+    let stat = std::fs::read_to_string(format!("{dir}/stat")).ok()?;
     // The command name, which is in parentheses, may contain spaces. Split only the text after the closing
     // parenthesis, so that the field positions are fixed.
     let fields: Vec<&str> = stat.rsplit_once(") ")?.1.split(' ').collect();

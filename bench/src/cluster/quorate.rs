@@ -3,19 +3,25 @@
 use std::path::Path;
 use std::process::Command;
 
-use quorate::proto::StatusRequest;
 use quorate::proto::cluster_client::ClusterClient;
+use quorate::proto::{StatusRequest, StatusResponse};
 
-use super::{MEMBERS, Plan, ports::PortBlock, tls::client};
+use super::ports::{PEER, PortBlock};
+use super::{MEMBERS, Plan, Setup, tls::client};
 use crate::failure::Outcome;
 
 /// Extra settings for ZooKeeper clients, as shown in reports. The connection limit is raised because the
 /// fan-out workload opens more than 60 connections from one address.
 pub(super) const ZOOKEEPER_SETTINGS: &str = "zookeeper_listen, zookeeper_connections = 100000; ";
 
-pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
+/// The defaults of `election_min_ms` and `election_max_ms`.
+pub(super) const ELECTION_TIMEOUTS: &str = "150 to 250 ms, after a lease of 250 ms";
+
+pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup) -> Vec<Plan> {
     let initial_members: Vec<String> = (0..MEMBERS)
-        .map(|index| format!("{}={}/{}", index + 1, ports.address(index, 1), ports.address(index, 0)))
+        .map(|index| {
+            format!("{}={}/{}", index + 1, setup.profile.peer_address(ports, index), ports.address(index, 0))
+        })
         .collect();
     let member = |index: usize| {
         let arguments = [
@@ -29,23 +35,21 @@ pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> 
             "--client-listen",
             &ports.address(index, 0),
             "--peer-listen",
-            &ports.address(index, 1),
+            &ports.address(index, PEER),
             "--http-listen",
             &ports.address(index, 2),
         ];
-        Plan {
-            program: quorated.to_owned(),
-            arguments: arguments.map(str::to_owned).to_vec(),
-            endpoint: ports.address(index, 0),
-        }
+        let mut arguments = arguments.map(str::to_owned).to_vec();
+        arguments.extend(setup.worker_threads.map(|count| format!("--worker-threads={count}")));
+        Plan { program: quorated.to_owned(), arguments, endpoint: ports.address(index, 0) }
     };
     (0..MEMBERS).map(member).collect()
 }
 
 /// Returns the members' command lines from [`plan`] with the ZooKeeper frontend enabled. Clients connect to
 /// that frontend instead of the gRPC port.
-pub(super) fn plan_with_zookeeper(quorated: &Path, dir: &Path, ports: &PortBlock) -> Vec<Plan> {
-    let mut plans = plan(quorated, dir, ports);
+pub(super) fn plan_with_zookeeper(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup) -> Vec<Plan> {
+    let mut plans = plan(quorated, dir, ports, setup);
     for (index, plan) in plans.iter_mut().enumerate() {
         plan.endpoint = ports.address(index, 3);
         let flags = ["--zookeeper-connections", "100000", "--zookeeper-listen", &plan.endpoint];
@@ -56,17 +60,21 @@ pub(super) fn plan_with_zookeeper(quorated: &Path, dir: &Path, ports: &PortBlock
 
 /// Returns whether the member at `endpoint` is the leader.
 pub(super) async fn is_leader(endpoint: &str) -> Outcome<bool> {
-    let channel = client(&[endpoint.to_owned()]).channel().await?;
-    let status = ClusterClient::new(channel).status(StatusRequest {}).await?.into_inner();
+    let status = status(endpoint).await?;
     Ok(status.leader_id == Some(status.member_id))
 }
 
-/// Returns the version of `quorated` and a summary of its settings. `set` lists any non-default settings and
+pub(super) async fn status(endpoint: &str) -> Outcome<StatusResponse> {
+    let channel = client(&[endpoint.to_owned()]).channel().await?;
+    Ok(ClusterClient::new(channel).status(StatusRequest {}).await?.into_inner())
+}
+
+/// Returns the version and path of `quorated` and a summary of its settings. `set` lists any non-default settings and
 /// starts the summary.
 pub(super) fn description(quorated: &Path, set: &str) -> (String, String) {
     let result = Command::new(quorated).arg("--version").output();
     let version = match result {
-        Ok(output) => String::from_utf8_lossy(&output.stdout).trim().to_owned(),
+        Ok(output) => format!("{} at {}", String::from_utf8_lossy(&output.stdout).trim(), quorated.display()),
         Err(error) => format!("quorated, version unknown: {error}"),
     };
     (version, format!("{set}addresses only; defaults for the rest (fsync before every acknowledgement)"))

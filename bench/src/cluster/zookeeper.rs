@@ -7,23 +7,31 @@ use std::process::Command;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{MEMBERS, Plan, peer_version, ports::PortBlock};
+use super::ports::{PEER, PortBlock};
+use super::{MEMBERS, Plan, Profile, peer_version};
 use crate::failure::Outcome;
 
 /// The JVM heap limit, as set by Apache ZooKeeper's own start script. Debian's start script would allow a
 /// quarter of the RAM.
 const HEAP: &str = "-Xmx1000m";
 
-pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Outcome<Vec<Plan>> {
+/// `tickTime` × `syncLimit`. A killed leader's connections close, so the followers do not wait that long.
+pub(super) const ELECTION_TIMEOUTS: &str = "10,000 ms, or at once if the leader's connection closes";
+
+pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile) -> Outcome<Vec<Plan>> {
     let jars = peers.join("zookeeper");
     if !jars.is_dir() {
         return Err(format!("{} not found; run bench/install-peers.sh", jars.display()).into());
     }
-    let servers: String = (0..MEMBERS)
-        .map(|index| format!("server.{}={}:{}\n", index + 1, ports.address(index, 1), ports.port(index, 2)))
-        .collect();
     let mut plans = Vec::new();
     for index in 0..MEMBERS {
+        // A member listens on the address in its own line, and connects to those in the other lines.
+        let server = |other: usize| {
+            let address =
+                if other == index { ports.address(other, PEER) } else { profile.peer_address(ports, other) };
+            format!("server.{}={address}:{}\n", other + 1, ports.port(other, 2))
+        };
+        let servers: String = (0..MEMBERS).map(server).collect();
         let data = dir.join(format!("member-{}", index + 1));
         std::fs::create_dir_all(&data)?;
         std::fs::write(data.join("myid"), (index + 1).to_string())?;
@@ -54,13 +62,26 @@ pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock) -> Outcome<Vec<P
     Ok(plans)
 }
 
-/// Returns whether the member at `endpoint` is the leader, using the four-letter command `srvr`.
+/// Returns whether the member at `endpoint` is the leader, or the only server.
 pub(super) async fn is_leader(endpoint: &str) -> Outcome<bool> {
+    let status = status(endpoint).await?;
+    Ok(status.contains("Mode: leader") || status.contains("Mode: standalone"))
+}
+
+/// Returns the member's epoch, which is the upper half of its zxid.
+pub(super) async fn epoch(endpoint: &str) -> Outcome<u64> {
+    let status = status(endpoint).await?;
+    let zxid = status.lines().find_map(|line| line.strip_prefix("Zxid: 0x"));
+    Ok(u64::from_str_radix(zxid.ok_or("the member's status has no zxid")?, 16)? >> 32)
+}
+
+/// Returns the response to the four-letter command `srvr`.
+async fn status(endpoint: &str) -> Outcome<String> {
     let mut stream = TcpStream::connect(endpoint).await?;
     stream.write_all(b"srvr").await?;
     let mut response = String::new();
     stream.read_to_string(&mut response).await?;
-    Ok(response.contains("Mode: leader"))
+    Ok(response)
 }
 
 /// Returns the largest live heap among the JVMs in MiB, or `None` if `jcmd` is not installed. This triggers a

@@ -1,9 +1,8 @@
 //! Reports: the results of a comparison as a table, JSON and a plot.
 //!
 //! [`Report`] holds all measurements, computes medians and ratios, and serializes to JSON. The submodules
-//! render it as a table or a plot, and check it against the performance goals.
+//! render it as a table or a plot.
 
-mod goals;
 mod plot;
 mod table;
 
@@ -12,10 +11,11 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 use crate::targets::Protocol;
+use crate::warm_up::Warmed;
 use crate::workloads::Stats;
 
 pub use plot::svg;
-pub use table::{baseline_text, goals_text, text};
+pub use table::{baseline_text, text};
 
 /// The version and configuration of one target.
 #[derive(Clone, Debug, Serialize)]
@@ -26,6 +26,8 @@ pub struct TargetInfo {
     pub version: String,
     /// The settings that differ from the server's defaults.
     pub settings: String,
+    /// How long followers wait for the leader before they start an election.
+    pub election_timeouts: &'static str,
 }
 
 /// One run of one workload against one target.
@@ -64,6 +66,10 @@ pub struct Report {
     pub machine: String,
     /// The load average before the comparison. An idle machine shows less than 0.2.
     pub load_average_before: Option<f64>,
+    /// The added latency and the warm-up time.
+    pub conditions: String,
+    /// Every warm-up, in order.
+    pub warm_ups: Vec<Warmed>,
     /// The servers that were compared.
     pub targets: Vec<TargetInfo>,
     /// Size of each value, in bytes.

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 
 use crate::targets::Protocol;
-use crate::workloads::Stats;
+use crate::warm_up::Warmed;
+use crate::workloads::{Stats, failover};
 
-use super::goals::{self, Direction};
 use super::{Report, Selector};
 
 const TARGETS: [Protocol; 5] = [
@@ -39,6 +39,9 @@ pub fn text(report: &Report) -> String {
     let load = report.load_average_before.map_or("unknown".into(), |load| format!("{load:.2}"));
     line(&mut out, format_args!("{}", report.command));
     line(&mut out, format_args!("{}; load average before: {load}", report.machine));
+    if !report.conditions.is_empty() {
+        line(&mut out, format_args!("{}", report.conditions));
+    }
     for target in &report.targets {
         line(&mut out, format_args!("{}: {}; {}", target.target, target.version, target.settings));
     }
@@ -72,6 +75,20 @@ pub fn text(report: &Report) -> String {
             }
             out.push('\n');
         }
+        if label == failover::LABEL {
+            for target in &report.targets {
+                line(
+                    &mut out,
+                    format_args!(
+                        "{:<24} {:<17} {}",
+                        "election timeout", target.target, target.election_timeouts
+                    ),
+                );
+            }
+        }
+    }
+    for warning in report.warm_ups.iter().filter_map(Warmed::warning) {
+        line(&mut out, format_args!("{warning}"));
     }
     for failed in &report.failed {
         line(
@@ -92,35 +109,6 @@ pub fn baseline_text(floor: &[Stats]) -> String {
     for stats in floor {
         let _ = write!(out, "{:<24} {:<17}", stats.label, "baseline");
         cells(&mut out, COLUMNS.map(|(_, pick)| pick(stats)));
-    }
-    out
-}
-
-/// Formats each performance goal with its measured ratio and whether it was met.
-pub fn goals_text(report: &Report) -> String {
-    let mut out = String::new();
-    let memory =
-        report.labels().into_iter().find(|label| label.starts_with("memory, ") && label.ends_with("nodes"));
-    for goal in goals::all(memory.unwrap_or("memory")) {
-        let Some(ratio) = goal.ratio(report) else { continue };
-        let word = match goal.direction {
-            Direction::AtLeast => "≥",
-            Direction::AtMost => "≤",
-        };
-        let (required, stretch) = goal.thresholds;
-        let verdict = if goal.is_met(ratio, stretch) {
-            "stretch goal met"
-        } else if goal.is_met(ratio, required) {
-            "met"
-        } else {
-            "MISSED"
-        };
-        let against = if goal.theirs.1 == Protocol::Quorate { "itself" } else { goal.theirs.1.name() };
-        let thresholds = format!("{word} {required}× ({stretch}×)");
-        line(
-            &mut out,
-            format_args!("{:<44} {against:<10} {:>8}× {thresholds:>16}  {verdict}", goal.what, number(ratio)),
-        );
     }
     out
 }

@@ -67,6 +67,16 @@ pub trait Connection: Send + Sync {
     /// Adds a persistent watch on a node, and resolves once the watch is registered.
     fn watch(&self, path: &str) -> ResponseFuture<Changes>;
 
+    /// Like [`Connection::watch`], for a node and all its descendants.
+    fn watch_recursive(&self, _path: &str) -> ResponseFuture<Changes> {
+        unsupported("a recursive watch")
+    }
+
+    /// Lists a node's children from the member's local state, and returns their number.
+    fn count_children(&self, _path: &str) -> ResponseFuture<usize> {
+        unsupported("listing children")
+    }
+
     /// Acquires a lock, using the client library's recipe or the server's lock service.
     fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>>;
 
@@ -109,10 +119,23 @@ impl Protocol {
 
     /// Opens a session on one of `endpoints`. The remaining endpoints serve as fallbacks.
     pub async fn connect(self, endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
+        self.connect_with(endpoints, None).await
+    }
+
+    /// Like [`Protocol::connect`], with a session timeout instead of the client's default. etcd ignores it.
+    pub async fn connect_with(
+        self,
+        endpoints: &[String],
+        session_timeout: Option<Duration>,
+    ) -> Outcome<Box<dyn Connection>> {
         let connect = async {
             match self {
-                Protocol::Quorate | Protocol::QuorateTls => quorate::connect(endpoints).await,
-                Protocol::QuorateZookeeper | Protocol::Zookeeper => zookeeper::connect(endpoints).await,
+                Protocol::Quorate | Protocol::QuorateTls => {
+                    quorate::connect(endpoints, session_timeout).await
+                }
+                Protocol::QuorateZookeeper | Protocol::Zookeeper => {
+                    zookeeper::connect(endpoints, session_timeout).await
+                }
                 Protocol::Etcd => etcd::connect(endpoints).await,
             }
         };

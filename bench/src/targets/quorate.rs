@@ -1,5 +1,7 @@
 //! Drives Quorate's session stream with its SDK, as an application would.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::StreamExt;
 use quorate::recipes::{Lock, LockGuard};
@@ -13,14 +15,17 @@ struct Session {
     client: Client,
 }
 
-pub(super) async fn connect(endpoints: &[String]) -> Outcome<Box<dyn Connection>> {
+pub(super) async fn connect(
+    endpoints: &[String],
+    session_timeout: Option<Duration>,
+) -> Outcome<Box<dyn Connection>> {
     // The SDK tries the endpoints in random order. A caller that needs a specific member must pass only that
     // member's endpoint.
-    let client = match client(endpoints).connect().await {
-        Ok(client) => client,
-        Err(error) => return Err(error.into()),
-    };
-    Ok(Box::new(Session { client }))
+    let mut builder = client(endpoints);
+    if let Some(timeout) = session_timeout {
+        builder = builder.session_timeout(timeout);
+    }
+    Ok(Box::new(Session { client: builder.connect().await? }))
 }
 
 impl Connection for Session {
@@ -67,6 +72,18 @@ impl Connection for Session {
             let changes = pending.await?.map(|event| event.map(drop).map_err(Failure::from));
             Ok(changes.boxed())
         })
+    }
+
+    fn watch_recursive(&self, path: &str) -> ResponseFuture<Changes> {
+        let pending = self.client.watch(path).recursive().send();
+        Box::pin(
+            async move { Ok(pending.await?.map(|event| event.map(drop).map_err(Failure::from)).boxed()) },
+        )
+    }
+
+    fn count_children(&self, path: &str) -> ResponseFuture<usize> {
+        let pending = self.client.list(path).consistency(Consistency::Session).send();
+        Box::pin(async move { Ok(pending.await?.children.len()) })
     }
 
     fn lock(&self, path: &str) -> ResponseFuture<Box<dyn HeldLock>> {

@@ -17,6 +17,8 @@ use crate::cluster::Cluster;
 use crate::failure::Outcome;
 use crate::targets::{Connection, within};
 
+/// The label of the report row.
+pub const LABEL: &str = "failover";
 /// Interval between probe writes. A probe is sent even if earlier probes have not been answered.
 const PROBE: Duration = Duration::from_millis(5);
 /// Timeout of a single write.
@@ -67,7 +69,7 @@ pub(super) async fn run(cluster: &mut Cluster, params: &Params) -> Outcome<Vec<S
             one_kill(cluster, params).await.map_err(|error| format!("kill {}: {error}", kill + 1))?;
         times.record(micros(outage))?;
     }
-    Ok(vec![Stats::named("failover").with_times(&times)])
+    Ok(vec![Stats::named(LABEL).with_times(&times)])
 }
 
 async fn one_kill(cluster: &mut Cluster, params: &Params) -> Outcome<Duration> {

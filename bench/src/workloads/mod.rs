@@ -10,9 +10,9 @@
 mod churn;
 mod closed_loop;
 mod create;
-mod failover;
+pub mod failover;
 mod fan_out;
-mod get;
+pub mod get;
 mod growth;
 mod idle;
 pub mod large_writes;
@@ -48,7 +48,7 @@ const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub enum Workload {
     /// Set 100 nodes per session: 8 sessions, 32 requests in flight each.
     Set,
-    /// Set nodes with one session and one request in flight.
+    /// Set nodes with one session and one request in flight, at the leader and at a follower.
     SetOne,
     /// Create persistent nodes: 8 sessions, 32 requests in flight each.
     Create,
@@ -83,6 +83,11 @@ impl Workload {
     /// Returns whether the workload needs a dedicated cluster.
     pub fn is_disruptive(self) -> bool {
         matches!(self, Workload::Rest | Workload::Failover | Workload::Growth | Workload::Restart)
+    }
+
+    /// Returns whether the workload kills members.
+    pub fn kills_members(self) -> bool {
+        matches!(self, Workload::Failover | Workload::Restart)
     }
 
     /// Returns whether the workload can run against `protocol`.
@@ -128,6 +133,12 @@ pub struct Params {
 }
 
 impl Params {
+    /// Returns the default parameters of a steady-state workload.
+    pub fn of(workload: Workload, duration: Duration) -> Params {
+        let (connections, in_flight) = workload.default_concurrency();
+        Params { connections, in_flight, value_bytes: 100, duration, nodes: 0, kills: 0 }
+    }
+
     /// Returns a value of the configured size.
     pub fn value(&self) -> Bytes {
         Bytes::from(vec![b'x'; self.value_bytes])
@@ -187,7 +198,7 @@ pub async fn run_steady(
     cluster_info.settle().await;
     match workload {
         Workload::Set => set::run("set", cluster_info, params).await,
-        Workload::SetOne => set::run("set, 1 in flight", cluster_info, params).await,
+        Workload::SetOne => set::run_by_role(cluster_info, params).await,
         Workload::Create => create::run(cluster_info, params).await,
         Workload::Get => get::run(cluster_info, params, Freshness::Local).await,
         Workload::GetLinearizable => get::run(cluster_info, params, Freshness::Linearizable).await,
@@ -224,7 +235,7 @@ pub async fn run_disruptive(
 }
 
 /// Creates a node's missing ancestors and the node itself.
-async fn ensure(connection: &dyn Connection, path: &str) {
+pub async fn ensure(connection: &dyn Connection, path: &str) {
     let ends = path.match_indices('/').map(|(end, _)| end).skip(1).chain([path.len()]);
     for end in ends {
         // Ignore errors: the node may exist from an earlier round. If the node could not be created, the
@@ -247,6 +258,6 @@ fn node_paths(root: &str, sessions: usize) -> Vec<Vec<String>> {
 }
 
 /// Returns a random name that does not collide with earlier runs on the same cluster.
-fn unique() -> String {
+pub fn unique() -> String {
     format!("{:016x}", fastrand::u64(..))
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::{Params, Stats, TargetCluster, closed_loop, ensure_nodes, node_paths};
+use crate::cluster::is_leader;
 use crate::failure::Outcome;
 
 pub(super) async fn run(label: &str, cluster_info: &TargetCluster, params: &Params) -> Outcome<Vec<Stats>> {
@@ -16,4 +17,20 @@ pub(super) async fn run(label: &str, cluster_info: &TargetCluster, params: &Para
         connection.set(&paths[session][count as usize % 100], &value)
     });
     Ok(vec![closed_loop::run(label, connections, &cluster_info.pids, params, send).await?])
+}
+
+/// Runs the workload at the leader and then at a follower, which has to forward each write. Omits a row if no
+/// endpoint has that role.
+pub(super) async fn run_by_role(cluster_info: &TargetCluster, params: &Params) -> Outcome<Vec<Stats>> {
+    let mut rows = Vec::new();
+    for (label, at_leader) in [("single set, at leader", true), ("single set, at follower", false)] {
+        for endpoint in &cluster_info.endpoints {
+            if is_leader(cluster_info.protocol, endpoint).await? == at_leader {
+                let member = TargetCluster { endpoints: vec![endpoint.clone()], ..cluster_info.clone() };
+                rows.extend(run(label, &member, params).await?);
+                break;
+            }
+        }
+    }
+    Ok(rows)
 }

@@ -1,0 +1,67 @@
+//! The network and disk latency that a cluster runs with.
+
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use super::ports::{PEER, PortBlock, RELAY};
+use super::relay::Relay;
+use super::{MEMBERS, Plan};
+use crate::failure::Outcome;
+
+const ROUND_TRIP: Duration = Duration::from_millis(1);
+const FSYNC_DELAY: Duration = Duration::from_millis(1);
+
+/// The latency that is added to the machine's own. Client connections are never delayed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+pub enum Profile {
+    /// Add no latency.
+    #[default]
+    Loopback,
+    /// Add 1 ms to each round trip between members, and 1 ms to each fsync. Requires a C compiler.
+    DataCentre,
+}
+
+impl Profile {
+    /// Returns a one-line summary for reports.
+    pub fn description(self) -> String {
+        match self {
+            Profile::Loopback => "no added latency".to_owned(),
+            Profile::DataCentre => {
+                format!("{ROUND_TRIP:?} added per round trip between members, {FSYNC_DELAY:?} per fsync")
+            }
+        }
+    }
+
+    /// Returns the address at which the other members connect to the peer port of `member`.
+    pub(super) fn peer_address(self, ports: &PortBlock, member: usize) -> String {
+        ports.address(member, if self == Profile::Loopback { PEER } else { RELAY })
+    }
+
+    /// Makes the members' command lines delay fsync, and starts a relay in front of each peer port.
+    pub(super) fn apply(self, plans: &mut [Plan], dir: &Path, ports: &PortBlock) -> Outcome<Vec<Relay>> {
+        if self == Profile::Loopback {
+            return Ok(Vec::new());
+        }
+        let (source, launcher) = (dir.join("slow_fsync.c"), dir.join("slow-fsync"));
+        std::fs::write(&source, include_str!("slow_fsync.c"))?;
+        let compiled = Command::new("cc").args(["-pthread", "-o"]).args([&launcher, &source]).output();
+        let compiled = compiled.map_err(|error| format!("the data-centre profile requires cc: {error}"))?;
+        if !compiled.status.success() {
+            let errors = String::from_utf8_lossy(&compiled.stderr);
+            return Err(format!("failed to compile the program that delays fsync:\n{errors}").into());
+        }
+        for plan in plans {
+            let program = std::mem::replace(&mut plan.program, launcher.clone());
+            plan.arguments.insert(0, FSYNC_DELAY.as_micros().to_string());
+            plan.arguments.insert(1, program.display().to_string());
+        }
+        (0..MEMBERS)
+            .map(|member| {
+                Relay::start(&ports.address(member, RELAY), ports.address(member, PEER), ROUND_TRIP / 2)
+            })
+            .collect()
+    }
+}
