@@ -27,12 +27,20 @@ pub fn all() -> Vec<&'static str> {
 /// Searches `seeds` for one that detects each of `bugs`, and prints a table of the seeds and violations
 /// found.
 pub fn show(bugs: &[&'static str], seeds: &[u64], jobs: usize, time: Duration) -> ExitCode {
+    let Some(program) = runner::own_program() else { return ExitCode::from(2) };
     println!("| injected bug | caught by | seed | seeds tried | time to catch |");
     println!("|---|---|---|---|---|");
     let mut all_caught = true;
     for bug in bugs {
-        let batch =
-            Batch { seeds: seeds.to_vec(), jobs, time, twice: false, fail_fast: true, bug: Some(*bug) };
+        let batch = Batch {
+            program: program.clone(),
+            seeds: seeds.to_vec(),
+            jobs,
+            time,
+            twice: false,
+            fail_fast: true,
+            bug: Some(*bug),
+        };
         let summary = runner::run(&batch);
         let tried = summary.outcomes.len() + summary.failures.len();
         let seconds = summary.wall.as_secs_f64();

@@ -54,7 +54,8 @@ pub fn one(seed: u64, time: Duration, trace: Option<&Path>, json: bool, log: boo
 
 /// Simulates many seeds, each in a child process, and prints a summary.
 pub fn many(seeds: &[u64], jobs: usize, time: Duration, twice: bool, fail_fast: bool) -> ExitCode {
-    let batch = Batch { seeds: seeds.to_vec(), jobs, time, twice, fail_fast, bug: None };
+    let Some(program) = runner::own_program() else { return ExitCode::from(2) };
+    let batch = Batch { program, seeds: seeds.to_vec(), jobs, time, twice, fail_fast, bug: None };
     let summary = runner::run(&batch);
     runner::show(&batch, &summary);
     if summary.failures.is_empty() { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -5,6 +5,7 @@
 
 use std::io::Read;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -19,9 +20,18 @@ const SEED_TIMEOUT: Duration = Duration::from_secs(180);
 /// The interval for polling a child process.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// Returns the running executable, for [`Batch::program`]. Prints an error if it cannot be found.
+pub fn own_program() -> Option<PathBuf> {
+    let report =
+        |error: &std::io::Error| eprintln!("jepsen-tests: cannot find the current executable: {error}");
+    std::env::current_exe().inspect_err(report).ok()
+}
+
 /// A set of seeds and the options for running them.
 #[derive(Clone, Debug)]
 pub struct Batch {
+    /// The executable that simulates one seed, usually the current one.
+    pub program: PathBuf,
     /// The seeds to simulate.
     pub seeds: Vec<u64>,
     /// The number of concurrent processes.
@@ -148,16 +158,14 @@ fn run_seed(batch: &Batch, seed: u64) -> Result<Outcome, Failure> {
 
 /// Simulates one seed in a process of its own.
 fn child(batch: &Batch, seed: u64) -> Result<Outcome, String> {
-    let program =
-        std::env::current_exe().map_err(|error| format!("cannot find the current executable: {error}"))?;
-    let mut command = Command::new(&program);
+    let mut command = Command::new(&batch.program);
     command.args(["simulate", "--json", "--seed", &seed.to_string()]);
     command.args(["--time", &format!("{}ms", batch.time.as_millis())]);
     if let Some(bug) = batch.bug {
         command.args(["--inject", bug]);
     }
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut running = command.spawn().map_err(|error| format!("{}: {error}", program.display()))?;
+    let mut running = command.spawn().map_err(|error| format!("{}: {error}", batch.program.display()))?;
     let output = drain(running.stdout.take());
     let stderr = drain(running.stderr.take());
     let started = Instant::now();
