@@ -47,6 +47,32 @@ def test_an_id_moves_to_another_service(cluster):
     assert (api.ids("before"), api.ids("after")) == ([], ["moving"])
 
 
+def assert_stays_out_of_service(api, name):
+    """Registers the instance `name` again in every way, and checks that only ending its maintenance brings it back."""
+    for query in ("", "?replace-existing-checks=true"):
+        for tags in ([], ["changed"], []):
+            response = api.call("PUT", f"agent/service/register{query}", {"Name": name, "Tags": tags, "Check": PASSING})
+            assert response.status == 200, response
+            assert api.ids(f"{name}?passing") == [], (query, tags)
+    api.put(f"agent/service/maintenance/{name}?enable=false")
+    assert api.ids(f"{name}?passing") == [name]
+
+
+def test_a_registration_does_not_end_maintenance(cluster):
+    api = cluster.apis[0]
+    api.register("repaired", Check=PASSING)
+    api.put("agent/service/maintenance/repaired?enable=true&reason=disk")
+    assert_stays_out_of_service(api, "repaired")
+
+
+def test_a_registration_does_not_end_a_drain(cluster):
+    api = cluster.apis[0]
+    api.register("drained", Check=PASSING)
+    label = re.search(r"drained-[0-9a-f]{12}", cluster.cli("service", "show", "drained"))[0]
+    cluster.cli("service", "drain", "drained", label)
+    assert_stays_out_of_service(api, "drained")
+
+
 def test_there_is_one_registry(cluster):
     api = cluster.apis[0]
     cluster.cli("service", "register", "native", "a", "--address", "127.0.0.4", "--port", "80", "--persistent", "--tag", "blue")

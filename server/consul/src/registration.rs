@@ -20,15 +20,16 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
     let (discovery, node) = (call.discovery(), call.node()?);
     let (instance, alias) = service_definition::parse(fields, &node)?;
     let (service, id) = (call.service_name(&alias.service)?, instance.id.clone());
+    // Clients repeat their registration, which must not undo an operator's maintenance or drain.
     let inheritance = match call.flag("replace-existing-checks")? {
-        Some(true) => Inheritance::Nothing,
-        _ => Inheritance::MaintenanceAndChecks,
+        Some(true) => Inheritance::Mode,
+        _ => Inheritance::ModeAndChecks,
     };
     check_ids_are_free(call, &node, &id, &instance.checks()).await?;
     // Many clients repeat their registration periodically. That should neither write to the log nor be throttled.
-    if is_registered(call, &service, &instance, inheritance) {
+    if is_registered(call, &service, &instance) {
         discovery.wait_directory(Consistency::Linearizable).await?;
-        if is_registered(call, &service, &instance, inheritance) {
+        if is_registered(call, &service, &instance) {
             return Ok(());
         }
     }
@@ -51,18 +52,11 @@ pub async fn register(call: &Call<'_>, fields: Fields) -> Result<(), Failure> {
 }
 
 /// Returns whether the caller may register `instance`, and doing so would change nothing.
-fn is_registered(
-    call: &Call<'_>,
-    service: &ServiceName,
-    instance: &Instance,
-    inheritance: Inheritance,
-) -> bool {
+fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) -> bool {
     let Some(entry) = call.discovery().service(service).entry(&instance.id).cloned() else { return false };
     let (mut instance, existing) = (instance.clone(), &entry.instance);
     instance.init_health(Some(existing));
-    if inheritance != Inheritance::Nothing && existing.mode == Mode::Maintenance {
-        instance.set_mode(Mode::Maintenance, existing.maintenance_reason());
-    }
+    instance.set_mode(existing.mode, existing.maintenance_reason());
     let may_write = || {
         let (path, identities) = (entry.path(service), &call.identities);
         call.coordinator()

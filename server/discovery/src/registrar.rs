@@ -59,10 +59,10 @@ pub enum Inheritance {
     /// The instance stays in maintenance.
     #[default]
     Maintenance,
-    /// The instance stays in maintenance, and keeps the checks that the new registration omits.
-    MaintenanceAndChecks,
-    /// The new registration is stored as given.
-    Nothing,
+    /// The instance stays in maintenance, or keeps draining.
+    Mode,
+    /// Like [`Inheritance::Mode`], and the instance keeps the checks that the new registration omits.
+    ModeAndChecks,
 }
 
 /// The result of a registration.
@@ -272,7 +272,7 @@ impl Discovery {
         existing: Option<&Instance>,
         inheritance: Inheritance,
     ) -> Result<Instance, Error> {
-        if let (Some(existing), Inheritance::MaintenanceAndChecks) = (existing, inheritance) {
+        if let (Some(existing), Inheritance::ModeAndChecks) = (existing, inheritance) {
             let (mut checks, mut omitted) = (instance.checks(), existing.checks());
             omitted.retain(|earlier| !checks.iter().any(|check| check.id.eq_ignore_ascii_case(&earlier.id)));
             checks.append(&mut omitted);
@@ -283,10 +283,11 @@ impl Discovery {
         if self.is_extended() {
             instance.withhold_until_passing();
         }
-        if inheritance != Inheritance::Nothing {
-            let marker = self.maintenance_marker(service, &instance.id);
-            registration::inherit_maintenance(&mut instance, existing, marker.as_deref());
+        if let Some(existing) = existing.filter(|_| inheritance != Inheritance::Maintenance) {
+            instance.set_mode(existing.mode, existing.maintenance_reason());
         }
+        let marker = self.maintenance_marker(service, &instance.id);
+        registration::inherit_maintenance(&mut instance, existing, marker.as_deref());
         Ok(instance)
     }
 
