@@ -107,7 +107,8 @@ async fn sessions_kinds_and_counters_carry_on() {
 #[tokio::test]
 async fn damaged_files_are_rejected_before_the_first_write() {
     type Damage = fn(&Fixture);
-    let cases: [(Damage, &str); 9] = [
+    let cases: [(Damage, &str); 10] = [
+        (|files| files.write("log.ffff", ""), "log.ffff: the file is empty"),
         (|files| files.edit("log.34", |log| log.truncate(200)), "log.34: truncated at byte 200"),
         (|files| files.edit("log.34", |log| log[40] ^= 1), "the checksum of a record does not match"),
         (|files| files.edit("log.34", |log| log[16..28].fill(0)), "more data follows"),
