@@ -32,6 +32,9 @@ pub struct ShowArguments {
     /// Show only instances with this tag. Can be repeated.
     #[arg(long)]
     tag: Vec<String>,
+    /// Add a column with each instance's share of the traffic.
+    #[arg(long)]
+    traffic: bool,
     /// Show the traffic of a caller in this zone.
     #[arg(long, value_name = "ZONE")]
     from_zone: Option<String>,
@@ -159,7 +162,8 @@ pub async fn discover(
 }
 
 pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
-    let ShowArguments { service, usable, zone, meta, tag, from_zone } = arguments;
+    let ShowArguments { service, usable, zone, meta, tag, traffic, from_zone } = arguments;
+    let shows_traffic = traffic || from_zone.is_some();
     let metadata = meta.into_iter().collect();
     let filter =
         v1::InstanceFilter { usable_only: usable, zone, version: String::new(), metadata, tags: tag };
@@ -178,7 +182,7 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
         if document.instances.is_empty() {
             return style.dim(&format!("{} has no instances", document.service));
         }
-        let mut text = table_of(&document.instances).render(style);
+        let mut text = table_of(&document.instances, shows_traffic).render(style);
         if document.panicking {
             text += &style
                 .bad("panic mode: too few instances are usable, so unhealthy ones receive traffic too\n");
@@ -195,25 +199,33 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     })
 }
 
-fn table_of(instances: &[InstanceJson]) -> Table {
-    let mut table =
-        Table::new(&["ID", "ENDPOINT", "STATUS", "WEIGHT", "TRAFFIC", "ZONE", "RELEASE", "SESSION", "NOTE"]);
+/// Lists the instances. The traffic column is optional, because existing scripts count the columns.
+fn table_of(instances: &[InstanceJson], shows_traffic: bool) -> Table {
+    const TRAFFIC_COLUMN: usize = 4;
+    let mut header = vec!["ID", "ENDPOINT", "STATUS", "WEIGHT", "ZONE", "RELEASE", "SESSION", "NOTE"];
+    if shows_traffic {
+        header.insert(TRAFFIC_COLUMN, "TRAFFIC");
+    }
+    let mut table = Table::new(&header);
     for instance in instances {
         let traffic = instance.traffic.map(|share| match share * 100.0 {
             percent if percent > 0.0 && percent < 1.0 => "<1%".into(),
             percent => format!("{percent:.0}%"),
         });
-        table.row(vec![
+        let mut row = vec![
             Cell::text(&instance.id),
             Cell::text(&instance.endpoint),
             Cell::text(instance.status).painted(paint_status(instance.status)),
             Cell::number(instance.weight),
-            Cell::number(traffic.unwrap_or_default()),
             Cell::text(&instance.zone),
             Cell::text(&instance.version),
             Cell::text(&instance.session),
             Cell::text(note(instance)),
-        ]);
+        ];
+        if shows_traffic {
+            row.insert(TRAFFIC_COLUMN, Cell::number(traffic.unwrap_or_default()));
+        }
+        table.row(row);
     }
     table
 }
