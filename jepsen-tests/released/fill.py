@@ -333,7 +333,7 @@ MEMBERS = [
 # Human-readable texts and runtime statistics. Only their type is recorded.
 VOLATILE = {"message", "hint", "next", "settings", "cluster_id", "rules_version", "term", "connections", "watches"}
 VOLATILE |= {"checkpoint_index", "data_bytes", "change_log_bytes", "bytes", "records"}
-VOLATILE |= {"disk_free_bytes", "disk_reserve_bytes", "open_files", "open_files_max"}
+VOLATILE |= {"disk_free_bytes", "disk_reserve_bytes", "open_files", "open_files_max", "clock_ahead_ms"}
 
 
 def documents(text: str) -> Any:

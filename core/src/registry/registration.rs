@@ -221,10 +221,9 @@ mod tests {
     fn passes_a_full_quota(cluster_version: u32, change: fn(&mut Instance)) -> bool {
         let mut state = State::new();
         let mut apply = |operation| {
-            let (before, origin) =
-                (state.zxid(), Origin::Call { member: MemberId(1), ticket: 1, request: None });
-            state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
-            state.zxid() > before
+            let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+            let command = Command { origin, identities: Vec::new(), operation };
+            !state.apply(&EntryHeader::default(), &command).changes.is_empty()
         };
         let create = |path: &str, data: &str| {
             let (data, acl) = (Some(data.to_owned().into()), AclEntry::open());
@@ -252,7 +251,8 @@ mod tests {
     #[test]
     fn a_full_quota_rejects_growth_but_not_a_change_of_status() {
         let drain: fn(&mut Instance) = |instance| instance.mode = Mode::Draining { window_ms: 30_000 };
-        assert!(passes_a_full_quota(3, drain) && !passes_a_full_quota(2, drain));
+        assert!(passes_a_full_quota(3, drain));
+        assert!(!passes_a_full_quota(2, drain));
         assert!(passes_a_full_quota(3, |instance| {
             let mut checks = instance.checks();
             checks[0].state = CheckState::new(Health::Critical, &"x".repeat(200));

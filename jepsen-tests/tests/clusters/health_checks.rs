@@ -281,6 +281,8 @@ fn release_0_2_0_finds_the_same_owners_after_the_upgrade() -> Result<(), Failure
         let (mut cluster, reference) = (old().await?, old().await?);
         let failing = format!("--port {port} --lasting --check http:/private");
         cli(&cluster, &format!("service register web early --address 127.0.0.1 {failing}")).await;
+        // Reach version 2 before the restart. Otherwise the first upgrade would go straight to version 3.
+        cli(&cluster, "cluster upgrade").await;
         cluster.kill(1)?;
         cluster.install(1, Build::Current);
         cluster.restart(1).await?;

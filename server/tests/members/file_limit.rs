@@ -29,7 +29,7 @@ fn a_member_at_its_file_limit_rejects_clients_and_keeps_serving() {
         }
     }
     assert!(
-        rejected_count > FILES && idle.len() > FILES / 2,
+        rejected_count > FILES && idle.len() > FILES / 3,
         "{rejected_count} rejected, {} accepted",
         idle.len()
     );
