@@ -74,7 +74,7 @@ fn team_name(text: &str) -> Result<String, String> {
 fn subtree(text: &str) -> Result<String, String> {
     quorate_core::path::validate(text).map_err(|error| error.detail)?;
     match matches!(text.split('/').nth(1), Some("" | "quorate" | "zookeeper")) || text.contains('*') {
-        true => Err("must not be /, lie in /quorate or /zookeeper, or contain *".into()),
+        true => Err("must be a path without wildcards, below the root and outside /quorate and /zookeeper".into()),
         false => Ok(text.into()),
     }
 }

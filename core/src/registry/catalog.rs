@@ -44,7 +44,7 @@ struct Tracked {
     /// The nodes whose data cannot be decoded, each with the zxid of its last change. The key is the instance
     /// id, or `.<link>` for an import.
     unreadable: BTreeMap<String, Zxid>,
-    /// The state of each import, by link name.
+    /// The instances imported from each linked cluster, by link name.
     imports: BTreeMap<String, ImportState>,
     /// The decoded nodes of each import, by link name.
     import_parts: BTreeMap<String, Parts>,

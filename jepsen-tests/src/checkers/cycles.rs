@@ -67,7 +67,8 @@ impl Graph {
             .collect()
     }
 
-    /// Adds the chain of completions that encodes real-time order. Returns the number of nodes added.
+    /// Adds real-time order to the graph, with one extra node per completion time instead of an edge per pair
+    /// of transactions. Returns the number of nodes added.
     fn add_time(&mut self, times: &[(usize, Option<usize>)]) -> usize {
         let mut ends: Vec<(usize, usize)> =
             times.iter().enumerate().filter_map(|(index, (_, end))| Some(((*end)?, index))).collect();

@@ -689,7 +689,8 @@ pub(super) async fn record_boot(inner: Arc<Inner>) {
         if let Some(known) = known
             && known.number >= number
         {
-            // The applied state may contain a boot that no peer has reported, so check for a rollback again.
+            // The replicated boot counter may be higher than any that a peer has reported. Check again whether
+            // this member was started from an outdated copy of its data directory.
             if let Err(error) = inner.check_rollback(known) {
                 inner.fatal.send_replace(Some(error.to_string()));
             }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{Inner, Replica, STATUS_TIMEOUT};
 
-/// The details of one session that only individual members know.
+/// The details of a session that are not replicated, and must be collected from the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionDetails {
     /// The client's authenticated identities, as reported by the member that it is connected to.

@@ -200,7 +200,7 @@ impl Cached {
     }
 }
 
-/// Returns those of a service's `entries` that the caller may read. A service that roles hide costs only one check.
+/// Returns those of a service's `entries` that the caller may read. Skips them all at once if the caller's roles deny the service.
 fn readable<'a>(
     discovery: &Discovery,
     service: &Service,

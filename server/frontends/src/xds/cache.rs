@@ -131,8 +131,8 @@ pub struct Snapshot {
     pub is_listed: bool,
 }
 
-/// The services that one client uses. A service keeps its version here until it is invalidated, so that its
-/// clusters, endpoints and routes agree with each other.
+/// Snapshots of the services that one client uses. A service's clusters, endpoints and routes are all built
+/// from the same snapshot, so that they agree with each other.
 #[derive(Debug)]
 pub struct ClientCache {
     shared: Cache,
