@@ -104,6 +104,8 @@ impl Access {
                 {
                     role.patterns.push(AclEntry { permissions: Permissions::READ, scheme, id });
                 }
+                // Ignored before cluster version 3, as in release 0.2.0.
+                Line::Holder(holder) if holder.scheme == "sasl" && !self.has_prefixes => {}
                 Line::Holder(holder) => {
                     if holder.scheme == "digest" {
                         self.digests.insert(holder.id.clone());

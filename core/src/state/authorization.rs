@@ -31,9 +31,16 @@ impl State {
 
     /// Returns whether one of these identities has `role` or a more privileged built-in role.
     pub fn has_role(&self, identities: &[Identity], role: Role) -> bool {
+        // Release 0.2.0 ignores `sasl` holders, and its members may still be applying the same log.
+        let version = self.cluster_version();
+        let ignores_sasl = version.supports_roles() && !version.supports_sasl();
+        let counted = || identities.iter().filter(|identity| !(ignores_sasl && identity.scheme == "sasl"));
         let has = |role: &Role| {
-            let node = self.tree.lookup(&role.path());
-            node.and_then(|slot| self.tree.data_ref(slot)).is_some_and(|data| roles::names(data, identities))
+            let data = self.tree.lookup(&role.path()).and_then(|slot| self.tree.data_ref(slot));
+            data.is_some_and(|data| match counted().count() == identities.len() {
+                true => roles::names(data, identities),
+                false => roles::names(data, &counted().cloned().collect::<Vec<_>>()),
+            })
         };
         identities.iter().any(|identity| identity.scheme == Identity::SUPER)
             || Role::ALL.iter().filter(|higher| **higher >= role).any(has)
@@ -152,7 +159,7 @@ impl State {
             Decision::Restricted(_) if is_permitted => "the role admin may always read here".into(),
             Decision::Restricted(rule) => {
                 format!(
-                    "not granted, and restricted by role {}: {} {}",
+                    "no rule allows it, and a rule of role {} restricts the path: {} {}",
                     rule.role, rule.permissions, rule.path
                 )
             }

@@ -257,7 +257,7 @@ impl State {
         } else if let Some(settings) = frozen.settings.take() {
             frozen.emit(RecordId::Settings, 0, Some(settings));
         } else if let Some(cluster) = frozen.cluster.take() {
-            frozen.emit(RecordId::Cluster, 0, Some(cluster));
+            frozen.emit(RecordId::Cluster, self.journal.cluster_parts, Some(cluster));
         } else if let Some((id, parts, saved)) = frozen.acls.next() {
             let live = || self.acls.contains(id).then(|| self.acls.list(id).clone());
             let list = saved.unwrap_or_else(live);

@@ -40,6 +40,8 @@ pub(super) struct Journal {
     meta_hash: u128,
     settings_hash: u128,
     cluster_hash: u128,
+    /// The most parts that the cluster record has had since it was loaded. Storage may still hold them all.
+    pub cluster_parts: u16,
     pub scratch: Vec<u8>,
     /// A buffer for the ACL ids of a transaction's changes. It is reused to avoid an allocation per
     /// transaction.
@@ -73,6 +75,7 @@ impl Default for Journal {
             meta_hash: 0,
             settings_hash: 0,
             cluster_hash: 0,
+            cluster_parts: 0,
             scratch: Vec::with_capacity(4096),
             change_acls: Vec::new(),
         }
@@ -196,6 +199,10 @@ impl State {
 
     /// Adds a newly opened session.
     pub(super) fn add_session(&mut self, id: SessionId, mut session: Session) {
+        // The frozen view may have yet to emit the deletion of an imported session with this id.
+        if let Some(frozen) = &mut self.journal.frozen {
+            frozen.sessions.save(id, || None);
+        }
         session.rehash(id, &mut self.journal.scratch);
         session.mark = self.journal.mark;
         self.journal.dirty.sessions.push((id, 0));
@@ -344,7 +351,10 @@ impl State {
 
     /// Updates the cluster record's hash in the digest. Must be called after the cluster record changes.
     pub(super) fn rehash_cluster(&mut self) {
-        let hash = self.cluster.encode().map_or(0, |value| cluster_element(&value));
+        let value = self.cluster.encode();
+        let parts = part_count(value.as_ref().map_or(0, Vec::len));
+        self.journal.cluster_parts = self.journal.cluster_parts.max(parts);
+        let hash = value.map_or(0, |value| cluster_element(&value));
         let old = std::mem::replace(&mut self.journal.cluster_hash, hash);
         self.journal.subtract(old);
         self.journal.add(hash);

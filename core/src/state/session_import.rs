@@ -22,10 +22,6 @@ impl State {
             });
             return true;
         }
-        // The frozen view may have yet to emit the deletion of an earlier session with this id.
-        if let Some(frozen) = &mut self.journal.frozen {
-            frozen.sessions.save(id, || None);
-        }
         self.add_session(id, Session::new(password, NO_MEMBER, timeout_ms));
         true
     }

@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::{Applied, CommandOutcome, State, StateLoader};
 use crate::acl::{AclEntry, Permissions};
+use crate::bulk::{BulkOperation, BulkWrite};
 use crate::cluster::Boot;
 use crate::command::{
     CloseReason, Command, Create, EntryHeader, Guard, MultiOperation, Operation, Origin, RequestId,
@@ -382,6 +383,35 @@ fn a_view_after_a_reload_holds_what_changed_since() {
         };
     }
     assert!(disk == all(&world.state));
+}
+
+#[test]
+fn a_checkpoint_deletes_the_parts_that_the_cluster_record_no_longer_has() {
+    let apply = |state: &mut State, operation| {
+        let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };
+        state.apply(&EntryHeader::default(), &command);
+    };
+    let mark_all = |state: &mut State, mark: fn(String) -> BulkOperation| {
+        let operations = (0..20).map(|number| mark(format!("/{number:04000}"))).collect();
+        apply(state, Operation::Bulk(BulkWrite { operations, ..BulkWrite::default() }));
+    };
+    let mut state = State::new();
+    apply(&mut state, Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 });
+    mark_all(&mut state, |path| BulkOperation::BeginImport { path });
+    let mut disk = all(&state);
+    let records_during_import = disk.len();
+
+    let mut state = load(&disk);
+    mark_all(&mut state, |path| BulkOperation::EndImport { path });
+    state.freeze();
+    for write in state.frozen_chunk(usize::MAX) {
+        match write.value {
+            Some(value) => disk.insert(write.key, value),
+            None => disk.remove(&write.key),
+        };
+    }
+    assert!(all(&state).len() < records_during_import, "the cluster record had several parts");
+    assert!(disk == all(&state));
 }
 
 #[test]
