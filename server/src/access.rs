@@ -35,7 +35,9 @@ pub async fn start(
 ) -> Result<AccessAdmin, ServerError> {
     let coordinator = member.backend.coordinator.clone();
     if let Some(audit) = audit {
-        coordinator.with_state(|state| audit.set_access(state.access()));
+        // This function runs on the consensus thread, which must not lock the state.
+        let (reader, log) = (coordinator.clone(), audit.clone());
+        workers.run(async move { reader.with_state(|state| log.set_access(state.access())) }).await;
         coordinator.audit_to(Arc::new(audit.clone()));
     }
     if config.replica.join {
@@ -45,8 +47,9 @@ pub async fn start(
     let settings = config.security_settings.as_slice().into();
     let access = AccessAdmin::new(coordinator, environment.clone(), settings, config.denies_by_default);
     if config.denies_by_default {
+        let (backend, admin) = (member.backend.clone(), access.clone());
         tokio::select! {
-            denied = deny_by_default(&member.backend, &access) => denied?,
+            denied = workers.run(async move { deny_by_default(&backend, &admin).await }) => denied?,
             reason = member.replica.failed() => return Err(ServerError::Stopped(reason)),
         }
     }

@@ -74,7 +74,9 @@ fn team_name(text: &str) -> Result<String, String> {
 fn subtree(text: &str) -> Result<String, String> {
     quorate_core::path::validate(text).map_err(|error| error.detail)?;
     match matches!(text.split('/').nth(1), Some("" | "quorate" | "zookeeper")) || text.contains('*') {
-        true => Err("must be a path without wildcards, below the root and outside /quorate and /zookeeper".into()),
+        true => {
+            Err("must be a path without wildcards, below the root and outside /quorate and /zookeeper".into())
+        }
         false => Ok(text.into()),
     }
 }

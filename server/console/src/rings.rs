@@ -118,11 +118,16 @@ async fn readable_service(
     let name = ServiceName::new(namespace, service)?;
     let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
-    let service = discovery.service(&name);
-    let entries = service.entries();
-    if discovery.visible(&name, entries, &principal.identities).len() < entries.len() {
-        let detail = format!("viewing the ring of {name} requires read permission on all its instances");
-        return Err(Error::new(ErrorKind::NoAuth, detail));
+    loop {
+        let service = discovery.service(&name);
+        let entries = service.entries();
+        if discovery.visible(&name, entries, &principal.identities).len() == entries.len() {
+            return Ok(service);
+        }
+        // If the version has changed, the missing instance may simply have been removed.
+        if discovery.service(&name).version() == service.version() {
+            let detail = format!("viewing the ring of {name} requires read permission on all its instances");
+            return Err(Error::new(ErrorKind::NoAuth, detail));
+        }
     }
-    Ok(service)
 }

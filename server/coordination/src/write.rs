@@ -145,7 +145,8 @@ impl Coordinator {
             }
             // Sessions wait for room in the queue, so they can keep it full. An admin's write waits with them.
             let queued = Box::pin(timeout(CALL_TIMEOUT, self.shared.replica.propose(vec![command])));
-            queued.await.unwrap_or(Err(full))?;
+            let queued = queued.await.unwrap_or(Err(full));
+            queued.map_err(|rejection| self.shared.local.withdraw_call(ticket, rejection))?;
         }
         let committed =
             timeout(CALL_TIMEOUT, response).instrument(trace_span!(target: TARGET, "commit and apply"));

@@ -151,6 +151,8 @@ impl v1::registry_server::Registry for RegistryService {
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
         let zxid = discovery.wait_directory(consistency).await.map_err(to_status)?;
         let services = discovery.readable_services(&identities);
+        // The state thread may have applied more entries since the wait.
+        let zxid = services.iter().map(|service| service.version()).fold(zxid, Ord::max);
         let selected = services.iter().filter(|service| {
             let namespace = service.name().namespace();
             message.namespace.is_empty() || message.namespace == namespace
@@ -188,7 +190,7 @@ impl v1::registry_server::Registry for RegistryService {
         Ok(Response::new(v1::DiscoverResponse {
             instances,
             version: service.version().0,
-            zxid: zxid.0,
+            zxid: zxid.max(service.version()).0,
             policy: policy(discovery, &service, &identities),
             panicking: service.is_panicking(),
             traffic: traffic.into_iter().collect(),
