@@ -72,6 +72,10 @@ impl From<Error> for Failure {
             ErrorKind::AuthFailed => {
                 return Failure::new(StatusCode::FORBIDDEN, format!("ACL not found: {}", error.detail));
             }
+            // The path was resolved from an id, and may name a service that the caller cannot read.
+            ErrorKind::NoAuth if error.detail.starts_with('/') => {
+                return Failure::new(StatusCode::FORBIDDEN, "Permission denied");
+            }
             ErrorKind::NoAuth => {
                 return Failure::new(StatusCode::FORBIDDEN, format!("Permission denied: {}", error.detail));
             }

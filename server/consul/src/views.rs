@@ -181,7 +181,7 @@ impl Cached {
         services.retain(|service| service.name().namespace() == query.namespace);
         let newest = services.iter().map(|service| service.version().0).max().unwrap_or(0);
         let with_restricted = |service: Arc<Service>| {
-            let mut public = readable(discovery, &service, service.entries(), &[]).into_iter().peekable();
+            let mut public = discovery.public_entries(&service).into_iter().peekable();
             let is_restricted =
                 |entry: &&Arc<Entry>| public.next_if(|next| Arc::ptr_eq(next, entry)).is_none();
             let restricted = service.entries().iter().filter(is_restricted).cloned().collect();
@@ -200,7 +200,8 @@ impl Cached {
     }
 }
 
-/// Returns those of a service's `entries` that the caller may read. Skips them all at once if the caller's roles deny the service.
+/// Returns those of a service's `entries` that the caller may read. Skips them all at once if the caller's
+/// roles deny the service.
 fn readable<'a>(
     discovery: &Discovery,
     service: &Service,

@@ -70,7 +70,7 @@ impl Authenticator {
         let has_digest =
             identity.scheme == "digest" && self.super_digest.as_ref().is_some_and(|own| own.0 == identity.id);
         // Only the identities of a connection are compared with `supers`.
-        let is_of_connection = matches!(identity.scheme.as_str(), "ip" | "x509" | "spiffe");
+        let is_of_connection = matches!(identity.scheme.as_str(), "ip" | "x509" | "spiffe" | "sasl");
         let mut identities = vec![identity];
         if has_digest || is_of_connection && self.supers.iter().any(|named| roles::is(named, &identities)) {
             identities.push(Identity::superuser());

@@ -198,7 +198,8 @@ impl Discovery {
         // would fail.
         let existing = self.service(service).entry(&instance.id).cloned();
         if let (Some(existing), Lifetime::Leased { .. }, None) = (&existing, lifetime, &request) {
-            registration::register(service, &instance, Some(SessionId(0)), Some(existing))?;
+            registration::register(service, &instance, Some(SessionId(0)), Some(existing))
+                .map_err(|conflict| self.disclose(conflict, service, &identities))?;
         }
         let mut guard = None;
         let mut lease = match lifetime {
@@ -243,7 +244,8 @@ impl Discovery {
             let existing = self.service(service).entry(&instance.id).cloned();
             let earlier = existing.as_ref().map(|existing| &existing.instance);
             let instance = self.inherit(service, instance.clone(), earlier, inheritance)?;
-            let operation = registration::register(service, &instance, session, existing.as_deref())?;
+            let operation = registration::register(service, &instance, session, existing.as_deref())
+                .map_err(|conflict| self.disclose(conflict, service, identities))?;
             let reply = match &mut lease {
                 None => self.coordinator.write(identities.to_vec(), operation, None).await?,
                 Some(lease) => self.write_in_lease(lease, operation).await?,
@@ -289,6 +291,16 @@ impl Discovery {
         let marker = self.maintenance_marker(service, &instance.id);
         registration::inherit_maintenance(&mut instance, existing, marker.as_deref());
         Ok(instance)
+    }
+
+    /// Returns an error that describes one of the service's instances, or `NoAuth` in its place if the caller's
+    /// roles give it no access to them.
+    fn disclose(&self, error: Error, service: &ServiceName, identities: &[Identity]) -> Error {
+        let path = service.path();
+        let permitted = self
+            .coordinator
+            .with_state(|state| state.check_role_permissions(&path, Permissions::ALL, identities));
+        permitted.err().unwrap_or(error)
     }
 
     /// Attaches to a lease's session, or opens a new session if `resume` is `None`.
@@ -424,7 +436,7 @@ impl Discovery {
                     "instance {id} of {service} belongs to the linked cluster {} and is read-only here; change it there",
                     entry.instance.cluster
                 );
-                return Err(Error::new(ErrorKind::BadArguments, detail));
+                return Err(self.disclose(Error::new(ErrorKind::BadArguments, detail), service, identities));
             }
             let Some(operation) = change(&entry)? else { return Ok(Zxid(0)) };
             let reply = self.coordinator.write(identities.to_vec(), operation, None).await?;

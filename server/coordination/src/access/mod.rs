@@ -84,6 +84,11 @@ impl Coordinator {
         Ok(())
     }
 
+    /// Returns whether [`Coordinator::wait_policy_known`] has nothing left to wait for.
+    pub fn is_policy_known(&self) -> bool {
+        !self.shared.access.awaits_policy.load(Ordering::Relaxed)
+    }
+
     /// Returns the current roles and policy.
     pub fn access(&self) -> Arc<Access> {
         self.with_state(|state| state.access().clone())

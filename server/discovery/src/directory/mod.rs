@@ -232,6 +232,23 @@ impl Discovery {
         identities: &[Identity],
     ) -> Vec<&'a Arc<Entry>> {
         self.coordinator.audit_registry_read(|| name.path(), identities);
+        self.readable_entries(name, entries, identities)
+    }
+
+    /// Returns the instances that every client may read. No client has asked for them, so this is not audited.
+    pub fn public_entries<'a>(&self, service: &'a Service) -> Vec<&'a Arc<Entry>> {
+        match self.check_roles(service.name(), &[]) {
+            Ok(()) => self.readable_entries(service.name(), service.entries(), &[]),
+            Err(_) => Vec::new(),
+        }
+    }
+
+    fn readable_entries<'a>(
+        &self,
+        name: &ServiceName,
+        entries: impl IntoIterator<Item = &'a Arc<Entry>>,
+        identities: &[Identity],
+    ) -> Vec<&'a Arc<Entry>> {
         let caller = Caller { identities, session: None };
         self.coordinator.with_state(|state| {
             let may_read = |entry: &&Arc<Entry>| {

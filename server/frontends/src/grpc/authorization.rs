@@ -96,6 +96,7 @@ where
         let dependency = (!self.shared.unary.contains(path)).then(|| dependency_of(path));
         let is_plain = dependency.is_none()
             && !has_credentials(request.headers())
+            && self.shared.coordinator.is_policy_known()
             && self.shared.coordinator.check_connection(&caller).is_ok();
         if is_plain || path.starts_with("/grpc.health.") {
             return Either::Left(self.inner.call(request));

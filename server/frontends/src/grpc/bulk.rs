@@ -8,7 +8,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, Zxid};
 use quorate_core::path::{self, is_within};
 use quorate_core::request::Consistency;
-use quorate_core::roles::Role;
+use quorate_core::roles::{self, Role};
 use quorate_core::state::State;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
@@ -110,7 +110,8 @@ impl v1::bulk_server::Bulk for BulkService {
         &self,
         request: Request<v1::BulkReadRequest>,
     ) -> Result<Response<v1::BulkReadResponse>, Status> {
-        let (v1::BulkReadRequest { path, after, limit }, _) = self.authorise("bulk_read", request).await?;
+        let (v1::BulkReadRequest { path, after, limit }, identities) =
+            self.authorise("bulk_read", request).await?;
         self.check_path(&path)?;
         if let Some(after) = &after {
             self.check_path(after)?;
@@ -120,7 +121,12 @@ impl v1::bulk_server::Bulk for BulkService {
         }
         let limit = if limit == 0 { PAGE_NODES_MAX } else { PAGE_NODES_MAX.min(limit as usize) };
         let read = |state: &State| state.scan_page(&path, after.as_deref(), limit, PAGE_BYTES);
-        let (nodes, more) = self.context.coordinator.with_state(read);
+        let (mut nodes, more) = self.context.coordinator.with_state(read);
+        // Roles and accounts hold password hashes, which need a role even where administration is open.
+        if !self.context.coordinator.with_state(|state| state.has_role(&identities, Role::Operator)) {
+            let hidden = nodes.iter_mut().filter(|node| roles::is_in_roles_subtree(&node.path));
+            hidden.for_each(|node| node.data = None);
+        }
         Ok(Response::new(v1::BulkReadResponse { nodes: nodes.into_iter().map(Into::into).collect(), more }))
     }
 
