@@ -127,6 +127,8 @@ fn every_route_rejects_an_invalid_token() {
         "status/leader",
         "status/peers",
     ];
+    let routes = include_str!("../../consul/src/routes.rs").matches("\", Endpoint::").count();
+    assert_eq!(routes, reads.len() + WRITES.len(), "give each route a row here and in compat-tests/consul");
     assert_eq!(send(&member, REGISTER, WEB).0, 200);
     let reads = reads.map(|path| (format!("GET /v1/{path}"), ""));
     for (request, body) in reads.into_iter().chain(WRITES.map(|(request, body)| (request.to_owned(), body))) {
