@@ -9,7 +9,7 @@
 //! observer -+
 //! ```
 //! - [`import_files`] imports the files of a stopped server.
-//! - [`follow`] copies a running ensemble as its observer, and [`cut_over`] completes that copy from the files.
+//! - [`follow()`] copies a running ensemble as its observer, and [`cut_over`] completes that copy from the files.
 //! - [`abort`] removes an unfinished copy, and [`status`] reports on it.
 //!
 //! Invariants:

@@ -90,7 +90,8 @@ fn a_named_cluster_wins_over_the_environment() -> Result<(), Failure> {
 #[test]
 fn restoring_the_root_leaves_revoked_access_revoked() -> Result<(), Failure> {
     run_local(async {
-        let (cluster, directory) = (Cluster::start(Options::members(1)).await?, tempfile::tempdir()?);
+        let options = Options::members(1).flag("--super-identities", "ip:127.0.0.1");
+        let (cluster, directory) = (Cluster::start(options).await?, tempfile::tempdir()?);
         let location = directory.path().display().to_string();
         expect(&cluster, 0, "role grant operator x509:CN=revoked").await;
         expect(&cluster, 0, "create /app before").await;
