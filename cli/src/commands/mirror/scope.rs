@@ -27,7 +27,8 @@ impl Scope {
     /// Covers what a restore of `top` writes. Roles and links are covered only if `top` is among them, because
     /// restoring them revives revoked access.
     pub fn restored(top: &str) -> Scope {
-        Scope { excluded: admin_only_below(top).collect(), ..Scope::subtree(top) }
+        let below_top = admin_only_below("/quorate").filter(|root| *root != top && is_within(root, top));
+        Scope { excluded: below_top.collect(), ..Scope::subtree(top) }
     }
 
     /// Covers the subtree at `top`, and the quotas of all nodes in it.
