@@ -12,7 +12,8 @@ from members import Members, wait_until_ready
 
 from quorate.v1 import registry_pb2_grpc
 
-CALLS = int(os.environ.get("CALLS", "4000"))
+# The member is down while these calls run. After minutes, a gRPC client's reconnect backoff exceeds the test's timeout.
+CALLS = min(int(os.environ.get("CALLS", "4000")), 4000)
 
 
 def main():
