@@ -1,0 +1,111 @@
+//! Chooses the addresses at which members are contacted, and keeps those in the membership up to date.
+//!
+//! An address that a member announces is used only after a peer has reached the member at that address. The
+//! leader then writes the address into the membership.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+use std::sync::PoisonError;
+
+use quorate_storage::types::MemberAddress;
+
+use crate::Inner;
+use crate::reconfiguration::Change;
+
+impl Inner {
+    /// Returns the addresses that this member announces, or `None` if neither the configuration nor the
+    /// membership has any.
+    pub(super) fn advertised_address(&self) -> Option<MemberAddress> {
+        let announced = &self.peer_table.own.address;
+        let stored = self.membership().membership().get_node(&self.member.0).cloned();
+        match stored {
+            // Prefer a host name in the membership to an IP address inferred from the listener.
+            Some(stored) if announced.is_inferred && !is_ip_address(&stored.peer) => Some(stored),
+            _ if announced.peer.is_empty() => stored,
+            stored => Some(MemberAddress {
+                peer: announced.peer.clone(),
+                client: announced.client.clone(),
+                ..stored.unwrap_or_default()
+            }),
+        }
+    }
+
+    /// Returns each known peer's candidate addresses: announced, from the membership, and from the
+    /// configuration.
+    pub(super) fn others(&self) -> BTreeMap<u64, Vec<String>> {
+        let mut others: BTreeMap<u64, Vec<String>> = BTreeMap::new();
+        let mut add = |member: u64, address: &str| {
+            if address.is_empty() {
+                return;
+            }
+            let addresses = others.entry(member).or_default();
+            if !addresses.iter().any(|known| known == address) {
+                addresses.push(address.to_owned());
+            }
+        };
+        for (member, other) in self.peer_table.others.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+            add(*member, other.announced.as_ref().map_or("", |announced| &announced.peer));
+        }
+        let stored = self.membership();
+        let members: BTreeSet<u64> = stored.membership().nodes().map(|(member, _)| *member).collect();
+        for (member, address) in stored.membership().nodes() {
+            add(*member, &address.peer);
+        }
+        for (member, address) in &self.peer_table.own.initial_members {
+            // The configuration may still list removed members.
+            if members.is_empty() || members.contains(member) {
+                add(*member, &address.peer);
+            }
+        }
+        others.remove(&self.member.0);
+        others
+    }
+
+    /// On the leader, writes changed and verified member addresses into the membership.
+    pub(super) async fn update_addresses(&self) {
+        let leadership = *self.leadership.borrow();
+        if leadership.leader != Some(self.member) {
+            return;
+        }
+        let stored = self.membership();
+        let others = self.peer_table.others.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let own = self.advertised_address().filter(|own| {
+            let is_alone = stored.membership().nodes().count() == 1;
+            is_alone || others.values().any(|other| other.reaches_us_at == own.peer)
+        });
+        let reached = others.into_iter().filter_map(|(member, other)| {
+            other
+                .announced
+                .filter(|announced| other.reached_at.as_ref() == Some(&announced.peer))
+                .map(|announced| (member, announced))
+        });
+        let moved: BTreeMap<u64, MemberAddress> = reached
+            .chain(own.map(|own| (self.member.0, own)))
+            .filter_map(|(member, announced)| {
+                let known = stored.membership().get_node(&member)?;
+                let has_moved = (&known.peer, &known.client) != (&announced.peer, &announced.client);
+                has_moved.then(|| {
+                    (
+                        member,
+                        MemberAddress { peer: announced.peer, client: announced.client, ..known.clone() },
+                    )
+                })
+            })
+            .collect();
+        if moved.is_empty() {
+            return;
+        }
+        for (member, address) in &moved {
+            tracing::info!(member, %address, "a member's address has changed");
+        }
+        if let Err(error) = self.steps.take(Change::Addresses { term: leadership.term, moved }).await {
+            tracing::debug!(%error, "failed to update member addresses; will retry");
+        }
+    }
+}
+
+/// Returns whether the host in `host:port` is an IP address.
+fn is_ip_address(address: &str) -> bool {
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    host.trim_start_matches('[').trim_end_matches(']').parse::<IpAddr>().is_ok()
+}

@@ -1,0 +1,171 @@
+//! Counts this member's boots, to detect a data directory that was rolled back to an older copy.
+//!
+//! Once a majority has responded, the member increments its boot counter: first on disk, then through the
+//! log. A rollback goes undetected if the copy was made since the latest boot, or if the peers have not
+//! learned of that boot; see docs/operations.md.
+//!
+//! A directory with no recorded boot comes from an interrupted bootstrap, or is a copy made during bootstrap.
+//! Unless this process created the directory, the member exchanges no Raft messages until enough peers have
+//! responded that every possible quorum contains one of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_core::cluster::Boot;
+use quorate_core::command::{Command, Operation, Origin};
+use quorate_storage::boot_counter_file::BootCounter;
+use tokio::time::{sleep, timeout};
+
+use super::LocalMember;
+use crate::Inner;
+use crate::bootstrap::BootstrapError;
+
+/// How often the record of this member's boot is proposed again until it has been applied locally.
+const BOOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// The minimum pause before rechecking whether the cluster version supports boot records.
+const VERSION_POLL_DELAY: Duration = Duration::from_millis(20);
+
+impl LocalMember {
+    /// Returns whether the cluster has recorded a boot that is missing from this disk, which indicates a
+    /// rollback.
+    fn is_rolled_back(&self, known: Boot) -> bool {
+        let found = self.latest_boot();
+        known.mark != self.mark && known != found && known.number >= found.number
+    }
+
+    /// Returns the latest boot recorded on this member's disk. A boot is written to disk before it is
+    /// proposed to the cluster.
+    fn latest_boot(&self) -> Boot {
+        match self.boot_counter {
+            BootCounter::Latest(found) => found,
+            BootCounter::Bootstrapped | BootCounter::RolledBack { .. } => Boot::default(),
+        }
+    }
+
+    /// Returns how many peers must accept this member's handshake before it exchanges Raft messages with any
+    /// peer.
+    pub(super) fn peers_required(&self) -> usize {
+        if self.is_verified || self.boot_counter != BootCounter::Bootstrapped {
+            return 0;
+        }
+        // If this member's first boot was committed, at least `members / 2` peers know of it. Require enough
+        // responses that one of those peers must be among them.
+        let members = self.initial_members.len();
+        (members - members / 2).min(members.saturating_sub(1))
+    }
+}
+
+impl Inner {
+    /// Returns the latest known boot of `member`.
+    pub(super) fn latest_boot(&self, member: u64) -> Boot {
+        let applied = self.local.cluster().boots.get(&member).copied();
+        applied.max(self.boots_in_log.get(&member).copied()).unwrap_or_default()
+    }
+
+    /// Checks that this member's disk contains the boot `known`, which the cluster has recorded. If not,
+    /// permanently marks the disk as rolled back and fails.
+    pub(super) fn check_rollback(&self, known: Boot) -> Result<(), BootstrapError> {
+        if !self.peer_table.own.is_rolled_back(known) {
+            return Ok(());
+        }
+        self.boot_counter_file.write(BootCounter::RolledBack { known: known.number })?;
+        Err(BootstrapError::rolled_back(self.member.0, self.boot_counter_file.directory(), known.number))
+    }
+}
+
+/// Increments the boot counter once a majority has accepted this member: first on disk, then through the log.
+pub(crate) async fn record_boot(inner: Arc<Inner>) {
+    let mut changes = inner.peer_table.changes.subscribe();
+    while !inner.is_accepted_by_majority() {
+        if let Ok(Err(_)) = timeout(BOOT_RETRY_INTERVAL, changes.changed()).await {
+            return;
+        }
+    }
+    let own = &inner.peer_table.own;
+    if own.is_verified || own.boot_counter == BootCounter::Bootstrapped {
+        // Catch up with the log before recording the first boot. If this disk is a copy from before an
+        // earlier boot, that boot is then in the applied state, and the rollback is detected.
+        while inner.read_barrier().await.is_err() {
+            sleep(BOOT_RETRY_INTERVAL).await;
+        }
+        if let Err(error) = inner.check_rollback(inner.latest_boot(inner.member.0)) {
+            inner.fatal.send_replace(Some(error.to_string()));
+            return;
+        }
+    }
+    let number = own.latest_boot().number + 1;
+    let start = Boot { number, mark: own.mark };
+    if let Err(error) = inner.boot_counter_file.write(BootCounter::Latest(start)) {
+        inner.fatal.send_replace(Some(error.to_string()));
+        return;
+    }
+    let operation = Operation::Started { member: inner.member, start };
+    let encoded = Command { origin: Origin::Internal, identities: Vec::new(), operation }.encoded();
+    let mut progress = inner.local.progress();
+    loop {
+        progress.mark_unchanged();
+        let cluster = inner.local.cluster();
+        let keeps = cluster.cluster_version.has_cluster_record();
+        let known = cluster.boots.get(&inner.member.0).copied();
+        if let Some(known) = known
+            && known.number >= number
+        {
+            // The replicated boot counter may be higher than any that a peer has reported. Check again whether
+            // this member was started from an outdated copy of its data directory.
+            if let Err(error) = inner.check_rollback(known) {
+                inner.fatal.send_replace(Some(error.to_string()));
+            }
+            return;
+        }
+        if keeps && let Err(error) = inner.queue.try_push(vec![encoded.clone()]) {
+            tracing::debug!(%error, "failed to propose the boot record; will retry");
+        }
+        if keeps {
+            sleep(BOOT_RETRY_INTERVAL).await;
+        } else {
+            // The cluster version does not support boot records yet. Any entry may raise it, for example
+            // during log replay after a restart, so check again after the next one.
+            sleep(VERSION_POLL_DELAY).await;
+            if progress.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::peer_table::AdvertisedAddress;
+
+    #[test]
+    fn boot_recorded_by_another_copy_reveals_a_rollback() {
+        let start = |number, mark| Boot { number, mark };
+        let own = |boot_counter| LocalMember {
+            member: 3,
+            cluster: 1,
+            boot_counter,
+            is_verified: false,
+            mark: 30,
+            address: AdvertisedAddress::default(),
+            initial_members: BTreeMap::new(),
+        };
+        let latest = own(BootCounter::Latest(start(2, 20)));
+        assert!(!latest.is_rolled_back(Boot::default()), "the cluster has recorded no boot");
+        assert!(!latest.is_rolled_back(start(1, 10)) && !latest.is_rolled_back(start(2, 20)));
+        assert!(!latest.is_rolled_back(start(3, 30)), "the current boot");
+        assert!(latest.is_rolled_back(start(3, 31)), "a later boot");
+        assert!(latest.is_rolled_back(start(2, 21)), "another copy's second boot");
+        assert!(
+            own(BootCounter::Bootstrapped).is_rolled_back(start(1, 10)),
+            "a copy from before the first boot"
+        );
+        assert!(!own(BootCounter::Bootstrapped).is_rolled_back(Boot::default()), "an interrupted bootstrap");
+        assert!(
+            !own(BootCounter::Latest(Boot::default())).is_rolled_back(Boot::default()),
+            "no boot was ever recorded"
+        );
+    }
+}
