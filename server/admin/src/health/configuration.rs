@@ -21,7 +21,7 @@ impl Monitor {
         if !self.is_serving() {
             return None;
         }
-        let replica = self.coordinator.replica();
+        let replica = self.coordinator().replica();
         let foreign = self.observed().foreign_members.clone();
         let unknown = replica.unknown_configured_members().into_iter();
         let foreign: Vec<String> = unknown
@@ -42,9 +42,9 @@ impl Monitor {
     /// Checks the configuration periodically, and logs a conflict as an error.
     pub(super) async fn watch_configuration(&self) {
         let mut logged: Option<Instant> = None;
-        self.coordinator.until_current().await;
+        self.coordinator().until_current().await;
         loop {
-            let foreign = self.coordinator.replica().foreign_configured_members().await;
+            let foreign = self.coordinator().replica().foreign_configured_members().await;
             self.observed().foreign_members = foreign;
             if let Some(conflict) = self.configuration_conflict()
                 && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
@@ -52,7 +52,7 @@ impl Monitor {
                 tracing::error!("{conflict}");
                 logged = Some(Instant::now());
             }
-            self.coordinator.replica().ticker().next(CHECK_INTERVAL).await;
+            self.coordinator().replica().ticker().next(CHECK_INTERVAL).await;
         }
     }
 }

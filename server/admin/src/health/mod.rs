@@ -51,7 +51,6 @@ const FILES_INTERVAL: Duration = Duration::from_secs(10);
 /// Measures this member and evaluates the cluster's health. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct Monitor {
-    coordinator: Coordinator,
     admin: ClusterAdmin,
     links: Links,
     backups: Backups,
@@ -95,15 +94,14 @@ struct Peer {
 impl Monitor {
     /// Creates the monitor. The caller spawns [`Monitor::run`].
     pub fn new(admin: ClusterAdmin, links: Links, backups: Backups) -> Monitor {
-        let coordinator = admin.coordinator.clone();
         let shared = Shared {
             started: Instant::now(),
             certificates: OnceLock::new(),
             observed: Mutex::default(),
             probe_rounds: watch::Sender::default(),
-            metrics: HealthMetrics::new(coordinator.metrics()),
+            metrics: HealthMetrics::new(admin.coordinator.metrics()),
         };
-        Monitor { coordinator, admin, links, backups, shared: Arc::new(shared) }
+        Monitor { admin, links, backups, shared: Arc::new(shared) }
     }
 
     /// Returns the monitor's task, which runs for as long as the member does.
@@ -112,12 +110,12 @@ impl Monitor {
             self.shared.certificates.get_or_init(|| certificates);
         }
         let reporter: Arc<dyn HealthReporter> = Arc::new(self.clone());
-        self.coordinator.replica().set_health_reporter(Arc::downgrade(&reporter));
+        self.coordinator().replica().set_health_reporter(Arc::downgrade(&reporter));
         async move {
             let _reporter = reporter;
-            let metrics = PeerMetrics::new(self.coordinator.metrics());
+            let metrics = PeerMetrics::new(self.coordinator().metrics());
             tokio::join!(
-                metrics.count_leader_changes(self.coordinator.replica().leadership()),
+                metrics.count_leader_changes(self.coordinator().replica().leadership()),
                 self.poll_members(&metrics),
                 self.count_open_files(),
                 self.track_progress(),
@@ -181,7 +179,7 @@ impl Monitor {
             status: Some(status),
             links: links.collect(),
             digests,
-            time_ms: self.coordinator.cluster_time().0,
+            time_ms: self.coordinator().cluster_time().0,
             ..Default::default()
         };
         let evaluation = evaluate(&mut response);
@@ -192,13 +190,13 @@ impl Monitor {
         let mut checkpoint = None;
         // Wait for a leader first. Otherwise the first poll would find none, and the cluster would be
         // reported as leaderless until the next poll.
-        let _ = self.coordinator.wait_ready().await;
+        let _ = self.coordinator().wait_ready().await;
         loop {
             let members = self.other_members();
             let reports = join_all(members.iter().map(|member| self.collect_report(*member)));
             let link_lags = async {
                 match self.links.local_links() {
-                    Ok(links) if !links.is_empty() => self.coordinator.replica().fetch_link_lags().await,
+                    Ok(links) if !links.is_empty() => self.coordinator().replica().fetch_link_lags().await,
                     _ => BTreeMap::new(),
                 }
             };
@@ -207,13 +205,13 @@ impl Monitor {
                 .iter()
                 .zip(round_trips)
                 .for_each(|(member, round_trip)| metrics.record(*member, round_trip));
-            metrics.set_members(&self.coordinator.replica().members());
+            metrics.set_members(&self.coordinator().replica().members());
             self.finish_poll(link_lags, metrics);
-            let index = Some(self.coordinator.replica().own_status().checkpoint_index);
+            let index = Some(self.coordinator().replica().own_status().checkpoint_index);
             if std::mem::replace(&mut checkpoint, index) != index {
-                metrics.set_checkpoint_time(self.coordinator.cluster_time());
+                metrics.set_checkpoint_time(self.coordinator().cluster_time());
             }
-            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
+            self.coordinator().replica().ticker().next(POLL_INTERVAL).await;
         }
     }
 
@@ -231,7 +229,7 @@ impl Monitor {
     async fn count_open_files(&self) {
         loop {
             self.refresh_file_gauges();
-            self.coordinator.replica().ticker().next(FILES_INTERVAL).await;
+            self.coordinator().replica().ticker().next(FILES_INTERVAL).await;
         }
     }
 
@@ -241,7 +239,7 @@ impl Monitor {
             self.collect_report(member).await?;
             // Ignore this response: the caller requests a new report after all probes have finished.
             let _ = self
-                .coordinator
+                .coordinator()
                 .replica()
                 .request_report(member, self.report_request(true), PROBE_TIMEOUT)
                 .await;
@@ -250,11 +248,15 @@ impl Monitor {
         timeout(PROBE_TIMEOUT, probed).await.unwrap_or(Some(member))
     }
 
+    fn coordinator(&self) -> &Coordinator {
+        &self.admin.coordinator
+    }
+
     /// Requests a member's report and stores the outcome. Returns the round-trip time if it responded.
     async fn collect_report(&self, member: MemberId) -> Option<Duration> {
         let sent = Instant::now();
         let response = self
-            .coordinator
+            .coordinator()
             .replica()
             .request_report(member, self.report_request(false), REPORT_TIMEOUT)
             .await;
@@ -282,12 +284,12 @@ impl Monitor {
     }
 
     fn report_request(&self, probe: bool) -> ReportRequest {
-        ReportRequest { probe, membership_index: self.coordinator.replica().committed_members().1 }
+        ReportRequest { probe, membership_index: self.coordinator().replica().committed_members().1 }
     }
 
     fn other_members(&self) -> Vec<MemberId> {
-        let members = self.coordinator.replica().members().into_iter().map(|member| member.id);
-        members.filter(|member| *member != self.coordinator.member()).collect()
+        let members = self.coordinator().replica().members().into_iter().map(|member| member.id);
+        members.filter(|member| *member != self.coordinator().member()).collect()
     }
 
     fn observed(&self) -> MutexGuard<'_, Observed> {

@@ -84,7 +84,7 @@ impl Monitor {
         loop {
             let background = async {
                 loop {
-                    self.coordinator.replica().ticker().next(BACKGROUND_INTERVAL).await;
+                    self.coordinator().replica().ticker().next(BACKGROUND_INTERVAL).await;
                     self.probe_paths(false).await;
                 }
             };
@@ -102,7 +102,7 @@ impl Monitor {
 
     /// Proposes a test write, which changes no data but takes the same path as a client's write.
     pub(super) fn send_test_write(&self) {
-        if let Err(error) = self.coordinator.propose_without_waiting(Operation::DigestMark) {
+        if let Err(error) = self.coordinator().propose_without_waiting(Operation::DigestMark) {
             tracing::debug!(%error, "failed to queue a test write");
         }
     }
@@ -126,7 +126,7 @@ impl Monitor {
             }
             if target_index.is_some() || stalls.writes.is_zero() {
                 let target =
-                    *target_index.get_or_insert_with(|| self.coordinator.local().progress_now().index);
+                    *target_index.get_or_insert_with(|| self.coordinator().local().progress_now().index);
                 if stalls
                     .replication
                     .values()
@@ -139,18 +139,19 @@ impl Monitor {
     }
 
     async fn probe_paths(&self, is_check: bool) {
-        let members = self.coordinator.replica().members();
-        let is_voter = members.iter().any(|member| member.id == self.coordinator.member() && member.is_voter);
+        let members = self.coordinator().replica().members();
+        let is_voter =
+            members.iter().any(|member| member.id == self.coordinator().member() && member.is_voter);
         // Learners do not replicate to each other, so a learner probes only the voters.
         let peers = members
             .iter()
-            .filter(|member| member.id != self.coordinator.member() && (is_voter || member.is_voter));
+            .filter(|member| member.id != self.coordinator().member() && (is_voter || member.is_voter));
         join_all(peers.map(|member| self.probe_path(member.id, is_check))).await;
     }
 
     async fn probe_path(&self, member: MemberId, is_check: bool) {
         let sent = Instant::now();
-        let is_reachable = self.coordinator.replica().echo(member, 0, REPORT_TIMEOUT).await.is_ok();
+        let is_reachable = self.coordinator().replica().echo(member, 0, REPORT_TIMEOUT).await.is_ok();
         let limit = TRANSFER_TIMEOUT + (sent.elapsed() * SLOW_START_ROUND_TRIPS).min(SLOW_START_MAX);
         let had_fault = {
             let mut observed = self.observed();
@@ -165,7 +166,7 @@ impl Monitor {
         let mut found = None;
         for (size, fault) in steps.into_iter().take(if is_check || had_fault { 2 } else { 1 }) {
             let sent = Instant::now();
-            if self.coordinator.replica().echo(member, size, limit).await.is_err() {
+            if self.coordinator().replica().echo(member, size, limit).await.is_err() {
                 if sent.elapsed() < TRANSFER_TIMEOUT / 2 {
                     // A failure long before the timeout means that the connection broke. That is unrelated to
                     // the message size, so record no fault.

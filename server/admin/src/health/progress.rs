@@ -87,7 +87,7 @@ impl Monitor {
             if self.sample_progress().writes >= RETEST_AFTER {
                 self.send_test_write();
             }
-            self.coordinator.replica().ticker().next(SAMPLE_INTERVAL).await;
+            self.coordinator().replica().ticker().next(SAMPLE_INTERVAL).await;
         }
     }
 
@@ -104,17 +104,17 @@ impl Monitor {
 
     /// Returns whether this member's writes are expected to complete.
     pub(super) fn is_writable(&self) -> bool {
-        self.is_serving() && self.coordinator.replica().write_rejection().is_none()
+        self.is_serving() && self.coordinator().replica().write_rejection().is_none()
     }
 
     fn sample_with(&self, has_test_write: bool) -> Stalls {
-        let sizes = self.coordinator.local().sizes();
+        let sizes = self.coordinator().local().sizes();
         let sample = Sample {
-            leader: self.coordinator.replica().leader_progress(),
+            leader: self.coordinator().replica().leader_progress(),
             is_writable: self.is_writable(),
             has_pending_writes: has_test_write || sizes.in_flight + sizes.calls > 0,
             completed_writes: sizes.completed_writes,
-            has_queued_proposals: self.coordinator.replica().proposal_queue_depth() > 0,
+            has_queued_proposals: self.coordinator().replica().proposal_queue_depth() > 0,
         };
         self.observed().progress.update(Instant::now(), &sample)
     }

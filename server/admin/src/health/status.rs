@@ -37,7 +37,7 @@ impl Monitor {
 
     /// Returns the members, in id order.
     pub fn member_list(&self) -> Vec<v1::Member> {
-        let replica = self.coordinator.replica();
+        let replica = self.coordinator().replica();
         let (matched, ahead) = (replica.matched_indexes(), replica.clocks_ahead());
         let members = replica.members().into_iter().map(|member| v1::Member {
             id: member.id.0,
@@ -55,13 +55,13 @@ impl Monitor {
 
     /// Returns whether this member serves current data.
     pub(super) fn is_serving(&self) -> bool {
-        self.coordinator.serving() == Serving::Current
+        self.coordinator().serving() == Serving::Current
     }
 
     fn status_without_backups(&self) -> v1::StatusResponse {
         let (replica, monitor, gauges) =
-            (self.coordinator.replica(), &self.shared, &self.coordinator.metrics().gauges);
-        let sizes = self.coordinator.local().sizes();
+            (self.coordinator().replica(), &self.shared, &self.coordinator().metrics().gauges);
+        let sizes = self.coordinator().local().sizes();
         let certificates = monitor.certificates.get();
         let cluster = self.backups.cluster_ids();
         let mut problems = replica.problems();
@@ -79,8 +79,8 @@ impl Monitor {
             committed_index: replica.committed_index(),
             problems,
             certificate_end_ms: certificates.map(|own| own.active().ends * 1000),
-            administration_is_open: !self.coordinator.requires_roles(),
-            rules_version: self.coordinator.with_state(|state| state.cluster_version().0),
+            administration_is_open: !self.coordinator().requires_roles(),
+            rules_version: self.coordinator().with_state(|state| state.cluster_version().0),
             rules_version_known: cluster_version::NEWEST_VERSION.0,
             counts: Some(v1::StateCounts {
                 znodes: sizes.state.znodes,
@@ -107,7 +107,7 @@ impl Monitor {
 
     fn diagnostics(&self) -> v1::Diagnostics {
         let stalls = self.sample_progress();
-        let (members, membership_index) = self.coordinator.replica().committed_members();
+        let (members, membership_index) = self.coordinator().replica().committed_members();
         let others = self.other_members();
         let observed = self.observed();
         let peers = others.into_iter().map(|MemberId(id)| {
@@ -120,12 +120,12 @@ impl Monitor {
             }
         });
         v1::Diagnostics {
-            stale_reason: match self.coordinator.serving() {
+            stale_reason: match self.coordinator().serving() {
                 Serving::Stale(reason) => reason.to_string(),
                 Serving::Current => String::new(),
             },
-            is_removed: self.coordinator.serving() == Serving::Stale(StaleReason::Removed),
-            disk_stalled_ms: self.coordinator.replica().disk_stalled_for().map_or(0, millis),
+            is_removed: self.coordinator().serving() == Serving::Stale(StaleReason::Removed),
+            disk_stalled_ms: self.coordinator().replica().disk_stalled_for().map_or(0, millis),
             commit_stalled_ms: millis(stalls.commit),
             writes_stalled_ms: millis(stalls.writes),
             has_backlog: stalls.has_backlog,
@@ -140,7 +140,7 @@ impl Monitor {
     fn record_if_removed(&self, sender: u64, sender_membership_index: u64) {
         // A sender whose membership is newer than this member's may have just been added, so it does not
         // count as removed.
-        let is_removed = (1..=self.coordinator.replica().committed_members().1)
+        let is_removed = (1..=self.coordinator().replica().committed_members().1)
             .contains(&sender_membership_index)
             && !self.other_members().contains(&MemberId(sender));
         let removed_running = &mut self.observed().removed_running;

@@ -57,7 +57,7 @@ impl Links {
         }
         self.discovery.create_parents(service.export_parents(), identities).await?;
         let create = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
-        match self.coordinator.write(identities.to_vec(), Operation::Create(create), None).await?.result {
+        match self.coordinator().write(identities.to_vec(), Operation::Create(create), None).await?.result {
             Err(error) if error.kind != ErrorKind::NodeExists => Err(error),
             _ => Ok(()),
         }
@@ -236,7 +236,7 @@ impl ExportStream {
 
     /// Returns what the importer may see of a service, or `None` if it may read nothing of it.
     fn view(&self, service: &Service) -> Option<View> {
-        let (coordinator, name) = (&self.links.coordinator, service.name());
+        let (coordinator, name) = (self.links.coordinator(), service.name());
         let roles_permit =
             |identities| coordinator.roles_permit(&name.instances_path(), Permissions::READ, identities);
         let mut view = View { instances: Vec::new(), is_restricted: !roles_permit(&[]), is_complete: true };
@@ -279,6 +279,6 @@ impl ExportStream {
 
     /// Returns whether these identities may read a node, or `None` if it does not exist.
     fn may_read(&self, path: &str, identities: &[Identity]) -> Option<bool> {
-        self.links.coordinator.with_state(|state| state.permits_path(path, Permissions::READ, identities))
+        self.links.coordinator().with_state(|state| state.permits_path(path, Permissions::READ, identities))
     }
 }

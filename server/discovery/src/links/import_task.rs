@@ -56,11 +56,15 @@ impl ImportTask {
             // been down under the previous leader.
             let down_ms = match status.state {
                 State::Connected | State::New => 0,
-                State::Silent | State::Refused => links.coordinator.cluster_time().0 - status.since_ms,
+                State::Silent | State::Refused => links.coordinator().cluster_time().0 - status.since_ms,
             };
             let reached = Duration::from_millis(down_ms.max(0).unsigned_abs());
             let reached = Instant::now().checked_sub(reached);
-            links.coordinator.replica().link_lags().reached(&link.name, reached.unwrap_or_else(Instant::now));
+            links
+                .coordinator()
+                .replica()
+                .link_lags()
+                .reached(&link.name, reached.unwrap_or_else(Instant::now));
         }
         ImportTask { links, connector, link, status, acceptance: Acceptance::default(), last_contact }
     }
@@ -108,7 +112,7 @@ impl ImportTask {
             .unwrap_or_default();
         let request = v1::FollowRequest {
             name: self.link.own_name.clone(),
-            cluster_id: format!("{:032x}", self.links.coordinator.link_id()),
+            cluster_id: format!("{:032x}", self.links.coordinator().link_id()),
             known: known
                 .iter()
                 .filter(|(_, state)| format!("{:032x}", state.cluster) == known_cluster)
@@ -135,7 +139,7 @@ impl ImportTask {
             let last_contact = Instant::now();
             self.last_contact.send_replace(last_contact);
             let cluster = message.cluster_id.clone();
-            let ahead = message.time_ms.abs_diff(self.links.coordinator.cluster_time().0);
+            let ahead = message.time_ms.abs_diff(self.links.coordinator().cluster_time().0);
             let state = if message.denied { State::Refused } else { State::Connected };
             let withheld = (message.withheld > 0).then(|| {
                 format!(
@@ -149,7 +153,7 @@ impl ImportTask {
             self.apply_message(message, &mut synced, &mut incomplete).await?;
             // Update the lag only after the initial sync, because imported data may be stale until then.
             if synced.is_none() {
-                self.links.coordinator.replica().link_lags().reached(&self.link.name, last_contact);
+                self.links.coordinator().replica().link_lags().reached(&self.link.name, last_contact);
                 let is_missing_offers =
                     self.acceptance.review(&self.links, &self.link).await.map_err(write_error)?;
                 if is_missing_offers || !incomplete.is_empty() && self.links.authorizes_links() != had_parts {
@@ -170,7 +174,7 @@ impl ImportTask {
     fn verify_cluster(&self, message: &v1::FollowResponse) -> Result<(), StreamError> {
         let name = &self.link.name;
         let remote_id = &message.cluster_id;
-        let coordinator = &self.links.coordinator;
+        let coordinator = self.links.coordinator();
         let is_remote = |id: u128| *remote_id == format!("{id:032x}");
         if is_remote(coordinator.cluster_id()) && !coordinator.replica().has_own_id() {
             return Err(StreamError::Rejected(
@@ -280,7 +284,7 @@ impl ImportTask {
         }
         let since_ms = match status.state == self.status.state {
             true => self.status.since_ms,
-            false => self.links.coordinator.cluster_time().0,
+            false => self.links.coordinator().cluster_time().0,
         };
         let status = StoredStatus { since_ms, ..status };
         let link = &self.link.name;
@@ -304,7 +308,7 @@ impl ImportTask {
         let unchanged = Guard::Modified { path: self.link.path(), zxid: self.link.changed };
         for write in [set, MultiOperation::Create(create)] {
             let operation = Operation::Multi(vec![MultiOperation::Guard(unchanged.clone()), write]);
-            let written = self.links.coordinator.write(vec![Identity::superuser()], operation, None).await;
+            let written = self.links.coordinator().write(vec![Identity::superuser()], operation, None).await;
             if written.is_ok_and(|reply| reply.result.is_ok()) {
                 self.status = status;
                 return;

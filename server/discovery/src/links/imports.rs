@@ -144,7 +144,7 @@ impl Links {
         import: Import,
         stored: &BTreeMap<u32, String>,
     ) -> (BTreeMap<u32, Import>, Option<String>) {
-        let limits = self.coordinator.limits();
+        let limits = self.coordinator().limits();
         let bytes_max = limits.znode_bytes.min(limits.request_bytes.saturating_sub(REQUEST_OVERHEAD_BYTES));
         // Several nodes are not written atomically, so they record version 0. That version never matches the
         // exporter's, which therefore sends the service again after an interruption.
@@ -188,7 +188,7 @@ impl Links {
                 return Ok(());
             }
             let write =
-                self.coordinator.write(vec![Identity::superuser()], Operation::Multi(operations), None);
+                self.coordinator().write(vec![Identity::superuser()], Operation::Multi(operations), None);
             match write.await.and_then(|reply| reply.result) {
                 Ok(_) => return Ok(()),
                 // A concurrent registration or removal changed the tree, so rebuild the transaction.
@@ -257,7 +257,7 @@ impl Links {
 
     /// Returns a node's data, or `None` if the node does not exist.
     fn data_of(&self, path: &str) -> Option<Option<Bytes>> {
-        match self.coordinator.read_as_superuser(&ReadRequest::Get { path: path.into(), watch: None }) {
+        match self.coordinator().read_as_superuser(&ReadRequest::Get { path: path.into(), watch: None }) {
             Ok(ReadResult::Data { data, .. }) => Some(data),
             _ => None,
         }
@@ -266,7 +266,7 @@ impl Links {
     /// Removes services imported through links that no longer exist, and services that have been stale for a
     /// day.
     pub(super) async fn remove_expired_imports(&self, links: &[&str]) {
-        let now = self.coordinator.cluster_time().0;
+        let now = self.coordinator().cluster_time().0;
         let is_expired = |link: &str, state: &ImportState| {
             // If the time of the stale marker is 0, its age is unknown, so the import does not count as
             // expired.

@@ -56,19 +56,18 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// clone.
 #[derive(Clone, Debug)]
 pub struct Links {
-    coordinator: Coordinator,
     discovery: Discovery,
 }
 
 impl Links {
     /// Creates the handle. The caller spawns [`Links::run`].
     pub fn new(discovery: Discovery) -> Links {
-        Links { coordinator: discovery.coordinator().clone(), discovery }
+        Links { discovery }
     }
 
     /// Returns the leader's lag behind each linked cluster in milliseconds, or nothing if the leader does not respond.
     pub async fn fetch_lags(&self) -> BTreeMap<String, u64> {
-        self.coordinator.replica().fetch_link_lags().await
+        self.coordinator().replica().fetch_link_lags().await
     }
 
     /// Creates a link to another cluster. With `replace`, overwrites an existing link of the same name.
@@ -77,7 +76,8 @@ impl Links {
     /// `NodeExists` if the link exists and `replace` is false; the errors of [`Link::complete`].
     pub async fn create_link(&self, link: Link, replace: bool) -> Result<(), Error> {
         let mut link = link.complete()?;
-        let supports_links = || self.coordinator.with_state(|state| state.cluster_version().supports_links());
+        let supports_links =
+            || self.coordinator().with_state(|state| state.cluster_version().supports_links());
         // A new cluster upgrades its cluster version automatically shortly after it starts, so wait briefly
         // for that.
         let started = Instant::now();
@@ -97,7 +97,7 @@ impl Links {
             return Err(Error::new(ErrorKind::Unimplemented, detail));
         }
         let parents = ["/quorate", LINKS].map(|path| (path.to_owned(), CreateMode::Persistent));
-        self.coordinator.create_missing_nodes(parents, &[Identity::superuser()]).await?;
+        self.coordinator().create_missing_nodes(parents, &[Identity::superuser()]).await?;
         let data = serde_json::to_vec(&link);
         let data = Some(data.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?.into());
         let known = self.links().await?;
@@ -117,15 +117,19 @@ impl Links {
                 vec![MultiOperation::Create(Create { path: link.path(), data, acl, mode })]
             }
         };
-        self.coordinator
+        self.coordinator()
             .write(vec![Identity::superuser()], Operation::Multi(operations), None)
             .await?
             .result?;
         Ok(())
     }
 
+    fn coordinator(&self) -> &Coordinator {
+        self.discovery.coordinator()
+    }
+
     fn authorizes_links(&self) -> bool {
-        self.coordinator.with_state(|state| state.cluster_version().authorizes_links())
+        self.coordinator().with_state(|state| state.cluster_version().authorizes_links())
     }
 
     /// Removes a link. The leader then removes the instances imported through it. Mirrored configuration is
@@ -137,7 +141,7 @@ impl Links {
         let link = Link { name: name.to_owned(), ..Link::default() };
         self.release_mirrored_values(&link).await?;
         let all = Operation::DeleteRecursive { path: link.path(), version: -1, limit: 100_000 };
-        match self.coordinator.write(vec![Identity::superuser()], all, None).await?.result {
+        match self.coordinator().write(vec![Identity::superuser()], all, None).await?.result {
             Err(error) if error.kind == ErrorKind::NoNode => Err(Error::new(
                 ErrorKind::NoNode,
                 format!("link {name:?} not found: see `quorate link list`"),
@@ -148,7 +152,7 @@ impl Links {
 
     /// Returns all links with their status, sorted by name. The read is linearizable.
     pub async fn links(&self) -> Result<Vec<(Link, Option<StoredStatus>)>, Error> {
-        self.coordinator.wait_fresh(Consistency::Linearizable).await?;
+        self.coordinator().wait_fresh(Consistency::Linearizable).await?;
         self.local_links()
     }
 
@@ -162,7 +166,7 @@ impl Links {
             with_data: true,
             watch: None,
         };
-        let children = match self.coordinator.read_as_superuser(&list) {
+        let children = match self.coordinator().read_as_superuser(&list) {
             Ok(ReadResult::Children { children, .. }) => children,
             Ok(other) => return Err(Error::new(ErrorKind::Internal, format!("unexpected result {other:?}"))),
             Err(error) if error.kind == ErrorKind::NoNode => return Ok(Vec::new()),
@@ -175,7 +179,7 @@ impl Links {
             let link = child.data.and_then(|data| serde_json::from_slice::<Link>(&data).ok());
             let Some(link) = link.map(|link| Link { name: child.name, changed, ..link }) else { continue };
             let status = match self
-                .coordinator
+                .coordinator()
                 .read_as_superuser(&ReadRequest::Get { path: link.status_path(), watch: None })
             {
                 Ok(ReadResult::Data { data: Some(data), .. }) => serde_json::from_slice(&data).ok(),
@@ -189,7 +193,7 @@ impl Links {
     /// Revokes an export by deleting its node. Succeeds if the node does not exist.
     async fn revoke_export(&self, path: String, identities: &[Identity]) -> Result<(), Error> {
         let delete = Operation::Delete { path, version: -1 };
-        match self.coordinator.write(identities.to_vec(), delete, None).await?.result {
+        match self.coordinator().write(identities.to_vec(), delete, None).await?.result {
             Err(error) if error.kind != ErrorKind::NoNode => Err(error),
             _ => Ok(()),
         }
@@ -199,7 +203,7 @@ impl Links {
     pub async fn run(self, connector: impl LinkConnector) {
         let connector: Arc<dyn LinkConnector> = Arc::new(connector);
         let fenced = |leader| Links::new(self.discovery.fenced(leader));
-        self.coordinator.while_leader(|leader| fenced(leader).follow_links(connector.clone())).await;
+        self.coordinator().while_leader(|leader| fenced(leader).follow_links(connector.clone())).await;
     }
 
     /// Keeps one import task running for each link, for as long as this member's current term as leader
@@ -218,10 +222,10 @@ impl Links {
                     }
                 }
                 let names: Vec<&str> = links.iter().map(|(link, _)| link.name.as_str()).collect();
-                self.coordinator.replica().link_lags().keep(&names);
+                self.coordinator().replica().link_lags().keep(&names);
                 self.remove_expired_imports(&names).await;
             }
-            self.coordinator.replica().ticker().next(POLL_INTERVAL).await;
+            self.coordinator().replica().ticker().next(POLL_INTERVAL).await;
         }
     }
 }

@@ -59,7 +59,7 @@ impl Links {
             return self.check_stopped(prefix, to, identities);
         }
         let above = ["/quorate".to_owned(), EXPORTS.to_owned(), format!("{EXPORTS}/{to}"), path];
-        self.coordinator
+        self.coordinator()
             .create_missing_nodes(above.map(|path| (path, CreateMode::Persistent)), identities)
             .await
     }
@@ -70,7 +70,7 @@ impl Links {
         let may_know = |state: &State| {
             state.roles_permit_read(&path, identities) || state.has_role(identities, Role::Reader)
         };
-        if !self.coordinator.with_state(may_know) {
+        if !self.coordinator().with_state(may_know) {
             return Ok(());
         }
         let exports = self.exported_values();
@@ -114,7 +114,7 @@ impl Links {
         let (get, list) = (ReadRequest::Get { path: path.clone(), watch: None }, list(&path, true));
         // Read the node and its children under one lock, so that they are consistent.
         let read =
-            self.coordinator.with_state(|state| (state.read(&get, &caller), state.read(&list, &caller)));
+            self.coordinator().with_state(|state| (state.read(&get, &caller), state.read(&list, &caller)));
         let (Ok(ReadResult::Data { stat, .. }), Ok(ReadResult::Children { children, .. })) = read else {
             return None;
         };
@@ -165,7 +165,7 @@ impl Links {
             }
             if stored.is_none() && self.version(ROOT).is_none() {
                 let parents = configuration::PARENTS.map(|path| (path.to_owned(), CreateMode::Persistent));
-                self.coordinator.create_missing_nodes(parents, &[Identity::superuser()]).await?;
+                self.coordinator().create_missing_nodes(parents, &[Identity::superuser()]).await?;
             }
             let children = self.children(&path, false);
             let children = children.iter().map(|child| child.name.as_str());
@@ -178,7 +178,7 @@ impl Links {
                 }
             }
             operations.extend(self.mark(link, cluster, name, value.version));
-            self.coordinator
+            self.coordinator()
                 .write(vec![Identity::superuser()], Operation::Multi(operations), None)
                 .await?
                 .result?;
@@ -195,7 +195,7 @@ impl Links {
         let children = children.iter().map(|child| child.name.as_str());
         let mut operations = configuration::remove(name, self.version(&path), children)?;
         operations.push(delete(format!("{}/{name}", marks(link))));
-        self.coordinator
+        self.coordinator()
             .write(vec![Identity::superuser()], Operation::Multi(operations), None)
             .await?
             .result?;
@@ -231,7 +231,7 @@ impl Links {
     }
 
     pub(super) fn children(&self, path: &str, with_data: bool) -> Vec<Child> {
-        match self.coordinator.read_as_superuser(&list(path, with_data)) {
+        match self.coordinator().read_as_superuser(&list(path, with_data)) {
             Ok(ReadResult::Children { children, .. }) => children,
             _ => Vec::new(),
         }
@@ -239,7 +239,7 @@ impl Links {
 
     /// Returns a node's version, or `None` if the node does not exist.
     fn version(&self, path: &str) -> Option<i32> {
-        match self.coordinator.read_as_superuser(&ReadRequest::Exists { path: path.into(), watch: None }) {
+        match self.coordinator().read_as_superuser(&ReadRequest::Exists { path: path.into(), watch: None }) {
             Ok(ReadResult::Exists(stat)) => Some(stat.version),
             _ => None,
         }
