@@ -5,6 +5,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use clap::builder::BoolishValueParser;
 use quorate_core::text::decode;
 use quorate_transport::security::cipher_suites::TlsVersion;
 use quorate_transport::security::key_store::StorePasswords;
@@ -28,7 +29,8 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_INITIAL_CLUSTER")]
     pub initial_cluster: Option<String>,
     /// Join a running cluster with an empty data directory, after `cluster add` or `cluster replace`.
-    #[arg(long, env = "QUORATE_JOIN", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_JOIN", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub join: Option<bool>,
     /// Name of the cluster. Members reject peers that have a different cluster name.
     #[arg(long, env = "QUORATE_CLUSTER_NAME")]
@@ -37,7 +39,8 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_CLIENT_LISTEN")]
     pub client_listen: Option<String>,
     /// Accept gRPC clients on client_listen. If false, only the admin socket accepts them. Default: true.
-    #[arg(long, env = "QUORATE_GRPC_CLIENTS", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_GRPC_CLIENTS", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub grpc_clients: Option<bool>,
     /// Address to listen on for other members.
     #[arg(long, env = "QUORATE_PEER_LISTEN")]
@@ -57,7 +60,8 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_CONSOLE_HOSTS")]
     pub console_hosts: Option<String>,
     /// Allow changes through the console, subject to ACLs and roles. Default: read-only.
-    #[arg(long, env = "QUORATE_CONSOLE_WRITES", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_CONSOLE_WRITES", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub console_writes: Option<bool>,
     /// Address to listen on for DNS queries, over UDP and TCP. Default: disabled.
     #[arg(long, env = "QUORATE_DNS_LISTEN")]
@@ -87,7 +91,8 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_CONSUL_PROXIES")]
     pub consul_proxies: Option<String>,
     /// Make the service ids of Consul clients unique in the cluster, instead of on each client's host.
-    #[arg(long, env = "QUORATE_CONSUL_SHARED_IDS", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_CONSUL_SHARED_IDS", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub consul_shared_ids: Option<bool>,
     /// Maximum number of blocking queries that wait on this member. Default: 16384.
     #[arg(long, env = "QUORATE_CONSUL_BLOCKING_QUERIES")]
@@ -102,7 +107,8 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_ZOOKEEPER_CONNECTIONS")]
     pub zookeeper_connections: Option<usize>,
     /// Allow ZooKeeper clients to change the membership with reconfig.
-    #[arg(long, env = "QUORATE_ZOOKEEPER_RECONFIG", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_ZOOKEEPER_RECONFIG", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub zookeeper_reconfig: Option<bool>,
     /// Maximum size of a ZooKeeper request, in bytes (jute.maxbuffer). Default: 1048575, or enough for znode_bytes.
     #[arg(long, env = "QUORATE_ZOOKEEPER_FRAME_BYTES")]
@@ -117,10 +123,12 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_ZOOKEEPER_REQUIRED_AUTH")]
     pub zookeeper_required_auth: Option<String>,
     /// Omit the host of a Kerberos principal from its sasl identity.
-    #[arg(long, env = "QUORATE_KERBEROS_REMOVE_HOST", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_KERBEROS_REMOVE_HOST", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub kerberos_remove_host: Option<bool>,
     /// Omit the realm of a Kerberos principal from its sasl identity.
-    #[arg(long, env = "QUORATE_KERBEROS_REMOVE_REALM", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_KERBEROS_REMOVE_REALM", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub kerberos_remove_realm: Option<bool>,
     /// TLS mode for gRPC clients.
     #[arg(long, env = "QUORATE_CLIENT_TLS", value_enum)]
@@ -252,13 +260,15 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_AUDIT_LOG_MB")]
     pub audit_log_mb: Option<u64>,
     /// Also record reads in the audit log.
-    #[arg(long, env = "QUORATE_AUDIT_READS", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_AUDIT_READS", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub audit_reads: Option<bool>,
     /// Export request traces to this OpenTelemetry collector (OTLP over gRPC), such as http://127.0.0.1:4317.
     #[arg(long, env = "QUORATE_OTLP_ENDPOINT")]
     pub otlp_endpoint: Option<String>,
     /// Write logs as JSON lines.
-    #[arg(long, env = "QUORATE_LOG_JSON", num_args = 0..=1, default_missing_value = "true")]
+    #[arg(long, env = "QUORATE_LOG_JSON", value_parser = BoolishValueParser::new())]
+    #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub log_json: Option<bool>,
 }
 

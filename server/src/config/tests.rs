@@ -1,5 +1,6 @@
 //! Tests the validation of settings and the default file.
 
+use clap::{Args, Command};
 use quorate_consensus::config::Timing;
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_coordination::limits::Limits;
@@ -18,6 +19,29 @@ fn a_password_as_super_digest_is_rejected_and_not_echoed() {
         let rejected = config(wrong).expect_err("not a digest").to_string();
         assert!(rejected.contains("super_digest") && rejected.contains("openssl"), "{rejected}");
         assert!(!rejected.contains("secret"), "{rejected}");
+    }
+}
+
+#[test]
+fn every_boolean_setting_accepts_1_and_0() {
+    let command = Settings::augment_args(Command::new("serve"));
+    let booleans = command
+        .get_arguments()
+        .filter(|key| key.get_possible_values().iter().any(|value| value.get_name() == "true"));
+    let flags: Vec<&str> = booleans.filter_map(|key| key.get_long()).collect();
+    assert!(flags.contains(&"log-json"), "{flags:?}");
+    for flag in flags {
+        // Environment variables go through the same parser as flags.
+        let parse = |value: &str| {
+            let matches =
+                command.clone().try_get_matches_from(["serve".to_owned(), format!("--{flag}={value}")]);
+            matches.ok()?.get_one::<bool>(&flag.replace('-', "_")).copied()
+        };
+        assert_eq!(
+            ["1", "true", "0", "false", "2"].map(parse),
+            [Some(true), Some(true), Some(false), Some(false), None],
+            "{flag}"
+        );
     }
 }
 
