@@ -77,7 +77,7 @@ function findings(title, found) {
 
 function members(now) {
   const state = (member) => chip(...(STATES[member.state] ?? ["not checked yet"]));
-  const role = (member) => (member.id === now.leader ? make("strong", null, "leader") : member.is_voter ? "voter" : "learner");
+  const role = (member) => (member.id === now.leader ? make("strong", null, "leader") : member.is_voter ? "voter" : "observer");
   const of = (show) => (member) => (member.own === null ? null : show(member.own));
   const took = ({ id, answered_us: took }) => (id === now.told_by ? "local" : took === null ? null : `${(took / 1000).toFixed(1)} ms`);
   const columns = [
