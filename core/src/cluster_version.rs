@@ -108,6 +108,12 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
+    /// Returns whether a role's holder with this scheme has the role. Release 0.2.0 ignores `sasl` holders, and
+    /// its members may be applying the same log.
+    pub fn counts_holder(self, scheme: &str) -> bool {
+        scheme != "sasl" || self.supports_sasl()
+    }
+
     /// Returns whether both sides of a link authorize what it carries. Since version 3.
     pub fn authorizes_links(self) -> bool {
         self.0 >= 3
@@ -121,6 +127,12 @@ impl ClusterVersion {
     /// Returns the release that introduced this version, if this build knows it.
     pub fn release(self) -> Option<&'static str> {
         RELEASES.get(self.0.checked_sub(1)? as usize).copied()
+    }
+}
+
+impl Default for ClusterVersion {
+    fn default() -> ClusterVersion {
+        ClusterVersion::FIRST
     }
 }
 

@@ -95,6 +95,11 @@ pub fn split_last(path: &str) -> Result<(&str, &str), Error> {
     }
 }
 
+/// Returns the path of a node's parent. The root is its own parent.
+pub fn parent(path: &str) -> &str {
+    last_slash(path).map_or("/", |slash| &path[..slash.max(1)])
+}
+
 /// Returns the part after the last slash.
 pub fn last_name(path: &str) -> &str {
     &path[last_slash(path).map_or(0, |slash| slash + 1)..]

@@ -17,7 +17,7 @@ use crate::acl::{self, AclEntry, Identity, Permissions};
 use crate::cluster_version::{ClusterVersion, NEWEST_VERSION};
 use crate::command::Operation;
 use crate::error::{Error, ErrorKind};
-use crate::path;
+use crate::path::{self, is_within};
 use crate::registry::layout::LINKS;
 
 /// The parent of all roles.
@@ -153,7 +153,8 @@ pub fn admin_only_below(path: &str) -> impl Iterator<Item = &'static str> {
 /// Returns whether a write may change an admin-only node (see [`is_admin_only`]).
 pub fn touches_admin_only(operation: &Operation) -> bool {
     match operation {
-        Operation::DeleteRecursive { path, .. } => {
+        // A reserved node, such as the root, cannot be deleted by any caller.
+        Operation::DeleteRecursive { path, .. } if !path::is_reserved(path) => {
             is_admin_only(path) || admin_only_below(path).next().is_some()
         }
         other => other.paths().any(is_admin_only),
@@ -163,10 +164,6 @@ pub fn touches_admin_only(operation: &Operation) -> bool {
 /// Returns whether a write may change a quota.
 pub fn touches_quotas(operation: &Operation) -> bool {
     operation.paths().any(|path| is_within(path, crate::tenants::QUOTA_ROOT))
-}
-
-pub(crate) fn is_within(path: &str, root: &str) -> bool {
-    path.strip_prefix(root).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Parses `SCHEME:ID`.
@@ -190,8 +187,9 @@ fn parse_at(line: &str, cluster_version: ClusterVersion) -> Result<Identity, Err
 }
 
 /// Returns whether a role's data lists one of these identities as a holder. Invalid lines are ignored.
-pub fn names(data: &[u8], identities: &[Identity]) -> bool {
-    lines(data).any(|line| matches!(line, Ok(Line::Holder(named)) if is(&named, identities)))
+pub fn names(data: &[u8], identities: &[Identity], cluster_version: ClusterVersion) -> bool {
+    let is_held = |holder: &Identity| cluster_version.counts_holder(&holder.scheme) && is(holder, identities);
+    lines(data).any(|line| matches!(line, Ok(Line::Holder(holder)) if is_held(&holder)))
 }
 
 /// Returns whether `named` matches one of these identities, using the matching rules of ACLs.
@@ -216,9 +214,20 @@ mod tests {
             ("auth:", false),
             ("", false),
         ] {
-            assert_eq!(names(data.as_bytes(), &ann), expected, "{data:?}");
+            assert_eq!(names(data.as_bytes(), &ann, NEWEST_VERSION), expected, "{data:?}");
         }
-        assert!(!names(&[0xff], &ann));
+        assert!(!names(&[0xff], &ann, NEWEST_VERSION));
+    }
+
+    #[test]
+    fn sasl_holders_count_from_cluster_version_3() {
+        let app = [Identity { scheme: "sasl".into(), id: "app".into() }];
+        for (version, expected) in [(1, false), (2, false), (3, true)] {
+            let mut access = crate::access::Access::new(Default::default(), ClusterVersion(version));
+            access.add("admin", b"sasl:app");
+            assert_eq!(access.built_in_role(&app).is_some(), expected, "version {version}");
+            assert_eq!(names(b"sasl:app", &app, ClusterVersion(version)), expected, "version {version}");
+        }
     }
 
     #[test]
@@ -252,5 +261,13 @@ mod tests {
         ] {
             assert_eq!(is_admin_only(path), expected, "{path}");
         }
+    }
+
+    #[test]
+    fn deleting_an_ancestor_of_the_roles_needs_an_admin_unless_it_is_reserved() {
+        let delete = |path: &str| Operation::DeleteRecursive { path: path.into(), version: -1, limit: 10 };
+        assert!(admin_only_below("/").eq(ADMIN_ONLY));
+        assert!(touches_admin_only(&delete("/quorate")));
+        assert!(!touches_admin_only(&delete("/")), "every caller gets the error for a reserved node");
     }
 }

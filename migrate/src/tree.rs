@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate_core::acl::AclEntry;
 use quorate_core::bulk::{NodeImage, NodeKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
+use quorate_core::path;
 
 use crate::transaction::Change;
 
@@ -154,7 +155,7 @@ impl Tree {
     pub fn apply(&mut self, change: Change, zxid: u64, time: i64) {
         match change {
             Change::Create { path, data, acl, owner, parent_sequence } => {
-                let has_parent = self.update(parent_of(&path), |parent| {
+                let has_parent = self.update(path::parent(&path), |parent| {
                     let sequence = parent_sequence.unwrap_or(parent.sequence.wrapping_add(1));
                     if sequence > parent.sequence {
                         (parent.sequence, parent.pzxid) = (sequence, zxid);
@@ -224,7 +225,7 @@ impl Tree {
     }
 
     fn delete(&mut self, path: &str, zxid: u64) {
-        self.update(parent_of(path), |parent| parent.pzxid = parent.pzxid.max(zxid));
+        self.update(path::parent(path), |parent| parent.pzxid = parent.pzxid.max(zxid));
         if let Some(node) = self.nodes.remove(path) {
             self.forget(path, &node);
         }
@@ -263,13 +264,6 @@ impl Tree {
         if let Some(dirty) = &mut self.dirty {
             dirty.sessions.insert(session);
         }
-    }
-}
-
-fn parent_of(path: &str) -> &str {
-    match path.rsplit_once('/') {
-        Some(("", _)) | None => "/",
-        Some((parent, _)) => parent,
     }
 }
 

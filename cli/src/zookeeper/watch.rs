@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_core::change::EventKind;
+use quorate_core::path::is_within;
 use tokio::sync::mpsc;
 
 use super::error::Error;
@@ -89,11 +90,6 @@ impl Changes {
             None => Event::Ended(self.ended.get().cloned().unwrap_or(Error::Closed)),
         }
     }
-}
-
-fn is_within(path: &str, top: &str) -> bool {
-    let rest = path.strip_prefix(top.trim_end_matches('/'));
-    rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
 /// Strips the chroot `root` from `path`.

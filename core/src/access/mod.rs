@@ -29,8 +29,7 @@ pub const ROOT: &str = "/quorate/roles/.access";
 #[derive(Debug, Default)]
 pub struct Access {
     policy: Policy,
-    /// Whether `*` at the end of a name matches any suffix. Otherwise only a whole segment can be a wildcard.
-    has_prefixes: bool,
+    cluster_version: ClusterVersion,
     roles: Vec<IndexedRole>,
     /// The index in `roles` of each role's name.
     by_name: BTreeMap<String, usize>,
@@ -90,7 +89,7 @@ struct TrieNode {
 impl Access {
     /// Creates an index without roles.
     pub(crate) fn new(policy: Policy, cluster_version: ClusterVersion) -> Access {
-        Access { policy, has_prefixes: cluster_version.supports_access_policy(), ..Access::default() }
+        Access { policy, cluster_version, ..Access::default() }
     }
 
     /// Adds a role to the index. `data` is the role's definition, as stored in the role's znode.
@@ -104,8 +103,7 @@ impl Access {
                 {
                     role.patterns.push(AclEntry { permissions: Permissions::READ, scheme, id });
                 }
-                // Ignored before cluster version 3, as in release 0.2.0.
-                Line::Holder(holder) if holder.scheme == "sasl" && !self.has_prefixes => {}
+                Line::Holder(holder) if !self.cluster_version.counts_holder(&holder.scheme) => {}
                 Line::Holder(holder) => {
                     if holder.scheme == "digest" {
                         self.digests.insert(holder.id.clone());
@@ -123,10 +121,12 @@ impl Access {
     }
 
     fn add_rule(&mut self, rule: Rule) {
+        // Without prefixes, only a whole segment can be a wildcard.
+        let has_prefixes = self.cluster_version.supports_access_policy();
         let mut node = &mut self.root;
         for name in names(&rule.path) {
             node.roles_below.insert(rule.role_index);
-            node = match name.strip_suffix('*').filter(|prefix| prefix.is_empty() || self.has_prefixes) {
+            node = match name.strip_suffix('*').filter(|prefix| prefix.is_empty() || has_prefixes) {
                 Some(prefix) => {
                     node.prefix_lengths.insert(prefix.len());
                     node.prefixed.entry(prefix.into()).or_default()
@@ -140,8 +140,8 @@ impl Access {
 
     /// Returns whether both indexes were built from the same definitions.
     pub(crate) fn is_same(&self, other: &Access) -> bool {
-        (self.policy, self.has_prefixes, &self.by_name, &self.roles)
-            == (other.policy, other.has_prefixes, &other.by_name, &other.roles)
+        (self.policy, self.cluster_version, &self.by_name, &self.roles)
+            == (other.policy, other.cluster_version, &other.by_name, &other.roles)
     }
 
     /// Returns the access policy.

@@ -11,7 +11,7 @@ use crate::acl::{self, Identity};
 use crate::cluster_version::ClusterVersion;
 use crate::command::{Create, MultiOperation, Operation};
 use crate::error::{Error, ErrorKind};
-use crate::path::excerpt;
+use crate::path::{excerpt, is_within};
 use crate::registry::names::check_label;
 use crate::registry::{configuration, layout};
 use crate::roles::{self, Line};
@@ -100,7 +100,7 @@ pub fn check_rule_path(path: &str) -> Result<(), Error> {
 }
 
 fn check_node(state: &State, path: &str, data: &[u8]) -> Result<(), Error> {
-    if roles::is_within(path, super::ROOT) {
+    if is_within(path, super::ROOT) {
         require_support(state.cluster_version(), "users, tokens and the access policy")?;
     }
     match path.rsplit_once('/').unwrap_or_default() {

@@ -11,6 +11,7 @@ use crate::access::{Access, Decision};
 use crate::acl::{self, Identity, Permissions};
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
+use crate::path;
 use crate::roles::{self, Role};
 use crate::tree::node::Slot;
 
@@ -30,17 +31,13 @@ impl State {
     }
 
     /// Returns whether one of these identities has `role` or a more privileged built-in role.
+    ///
+    /// Reads the roles' nodes, because a transaction's later operations must see its changes to them.
+    /// [`Access::built_in_role`] is faster, but the index is rebuilt only after the transaction.
     pub fn has_role(&self, identities: &[Identity], role: Role) -> bool {
-        // Release 0.2.0 ignores `sasl` holders, and its members may still be applying the same log.
-        let version = self.cluster_version();
-        let ignores_sasl = version.supports_roles() && !version.supports_sasl();
-        let counted = || identities.iter().filter(|identity| !(ignores_sasl && identity.scheme == "sasl"));
         let has = |role: &Role| {
             let data = self.tree.lookup(&role.path()).and_then(|slot| self.tree.data_ref(slot));
-            data.is_some_and(|data| match counted().count() == identities.len() {
-                true => roles::names(data, identities),
-                false => roles::names(data, &counted().cloned().collect::<Vec<_>>()),
-            })
+            data.is_some_and(|data| roles::names(data, identities, self.cluster_version()))
         };
         identities.iter().any(|identity| identity.scheme == Identity::SUPER)
             || Role::ALL.iter().filter(|higher| **higher >= role).any(has)
@@ -168,10 +165,7 @@ impl State {
             _ => "no rule, and the default is deny".into(),
         };
         let is_on_parent = matches!(requested, Permissions::CREATE | Permissions::DELETE);
-        let checked = match path.rfind('/') {
-            Some(end) if is_on_parent => &path[..end.max(1)],
-            _ => path,
-        };
+        let checked = if is_on_parent { path::parent(path) } else { path };
         match self.tree.lookup(checked).filter(|_| is_permitted) {
             Some(slot) if !self.acl_grants(slot, requested, identities) => {
                 (false, format!("not granted by the ACL of {checked}"))

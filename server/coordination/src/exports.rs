@@ -6,6 +6,7 @@
 use quorate_core::acl::{self, Identity, Permissions};
 use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::path::is_within;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::configuration::ROOT as CONFIGURATION;
 use quorate_core::registry::layout::{self, RegistryPath};
@@ -122,8 +123,4 @@ impl Coordinator {
             _ => Vec::new(),
         }
     }
-}
-
-fn is_within(path: &str, root: &str) -> bool {
-    path.strip_prefix(root.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }

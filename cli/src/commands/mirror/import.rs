@@ -9,14 +9,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use quorate_core::bulk::{BulkOperation, IMPORTS_MAX};
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
-use quorate_core::path::is_within;
+use quorate_core::path::{is_within, parent};
 
 use super::copy::is_user_path;
 use super::exact::{self, Target};
 use super::follow::{self, PendingChanges};
 use super::plan::{Origin, Plan, Planner};
 use super::report;
-use super::scope::{Scope, parent};
+use super::scope::Scope;
 use super::tree_handle::{AUTH_HINT, zookeeper_failure};
 use super::zookeeper_source::{KEEPER_ROOT, Source};
 use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate::{AclEntry, Permissions};
+use quorate_core::path::parent;
 
 use super::tree_handle::Node;
 
@@ -46,9 +47,8 @@ impl MemoryTree {
     }
 
     pub fn create(&self, path: &str, node: &Node) -> bool {
-        let parent = path.rsplit_once('/').map(|(parent, _)| if parent.is_empty() { "/" } else { parent });
         let mut nodes = self.nodes();
-        if parent.and_then(|parent| nodes.get(parent)).is_none_or(|parent| parent.is_ephemeral) {
+        if nodes.get(parent(path)).is_none_or(|parent| parent.is_ephemeral) {
             return false;
         }
         nodes.entry(path.to_owned()).or_insert_with(|| node.clone());

@@ -2,11 +2,11 @@
 //! [exact](super::exact) copy is not possible.
 
 use quorate_core::cluster_version::{ClusterVersion, NEWEST_VERSION};
+use quorate_core::path::parent;
 
 use super::exact::{self, Unsupported};
 use super::preflight::Preflight;
 use super::report::{self, Report};
-use super::scope::parent;
 use super::tree_handle::TreeHandle;
 use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, compare, copy, follow};
 use crate::failure::Outcome;

@@ -6,12 +6,12 @@ use std::collections::{BTreeMap, HashSet};
 
 use quorate_core::bulk::{BulkOperation, NodeImage, NodeKind};
 use quorate_core::id::{Timestamp, Zxid};
-use quorate_core::path::{self, is_within};
+use quorate_core::path::{self, is_within, parent};
 use tokio::task::coop::consume_budget;
 
 use super::copy::is_user_path;
 use super::report::{Action, Change};
-use super::scope::{Scope, parent};
+use super::scope::Scope;
 
 /// Nodes by path. A parent sorts before its children.
 pub(super) type Nodes = BTreeMap<String, NodeImage>;

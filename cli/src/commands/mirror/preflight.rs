@@ -7,12 +7,13 @@ use quorate::{Client, Identity, Permissions};
 use quorate_core::acl;
 use quorate_core::cluster_version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::path::parent;
 use quorate_core::roles;
 
 use super::CopyOptions;
 use super::compare::read_tree;
 use super::report::{Action, Change};
-use super::scope::{ancestors, parent};
+use super::scope::ancestors;
 use super::tree_handle::{Node, TreeHandle};
 use crate::failure::{Failure, Outcome};
 

@@ -27,8 +27,7 @@ impl Scope {
     /// Covers what a restore of `top` writes. Roles and links are covered only if `top` is among them, because
     /// restoring them revives revoked access.
     pub fn restored(top: &str) -> Scope {
-        let below_top = admin_only_below("/quorate").filter(|root| *root != top && is_within(root, top));
-        Scope { excluded: below_top.collect(), ..Scope::subtree(top) }
+        Scope { excluded: admin_only_below(top).collect(), ..Scope::subtree(top) }
     }
 
     /// Covers the subtree at `top`, and the quotas of all nodes in it.
@@ -55,9 +54,4 @@ impl Scope {
 /// Returns the ancestors of `path` that a cluster may lack, outermost first.
 pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').skip(1).map(|(index, _)| &path[..index]).filter(|path| !path::is_reserved(path))
-}
-
-/// Returns the path of a node's parent. The root is its own parent.
-pub(super) fn parent(path: &str) -> &str {
-    path.rfind('/').map_or("/", |slash| &path[..slash.max(1)])
 }
