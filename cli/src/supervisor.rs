@@ -58,7 +58,7 @@ mod platform {
             Ok(Supervisor { pipe })
         }
 
-        /// Tells the supervisor which process group to terminate.
+        /// Sends the supervisor the process group to terminate.
         pub fn attach(&mut self, group: u32) {
             self.send(&format!("group {group}"));
         }
@@ -73,7 +73,7 @@ mod platform {
             self.send(&format!("deadline {} {}", convert(terminate_at), convert(kill_at)));
         }
 
-        /// Tells the supervisor that `quorate` has already sent SIGTERM to the command.
+        /// Notifies the supervisor that `quorate` has already sent SIGTERM to the command.
         pub fn terminated(&mut self) {
             self.send("terminated");
         }

@@ -189,7 +189,7 @@ pub struct OneShot {
 
 impl Future for OneShot {
     /// The event that fired the watch. The future fails if the session ends. It fails with `WatchGap` if the
-    /// change log was truncated, so that the member cannot tell whether the watch should have fired.
+    /// change log was truncated, so that the member cannot determine whether the watch should have fired.
     type Output = Result<NodeEvent>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<NodeEvent>> {

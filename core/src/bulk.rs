@@ -14,7 +14,7 @@ use crate::path;
 use crate::reply::WriteResult;
 use crate::znode::Stat;
 
-/// The highest zxid that a bulk write may contain. The limit leaves room for all later transactions.
+/// The highest zxid that a bulk write may contain. The limit leaves enough zxids for all later transactions.
 pub const ZXID_MAX: Zxid = Zxid(1 << 62);
 
 /// The maximum number of subtrees that can be marked as being imported.

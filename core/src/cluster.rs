@@ -28,7 +28,7 @@ pub struct ClusterRecord {
     pub cluster_version: ClusterVersion,
     /// The cluster id. It is 0 while the cluster version is 1, because that version does not store the id.
     pub id: u128,
-    /// A random id, since cluster version 3. It tells apart clusters that share [`id`](Self::id): those that
+    /// A random id, since cluster version 3. It distinguishes clusters that share [`id`](Self::id): those that
     /// release 0.1.0 bootstrapped under the same name.
     pub unique_id: Option<u128>,
     /// The ids and unique ids of the clusters whose snapshots this cluster was restored from, oldest first.

@@ -6,7 +6,7 @@
 //! never moves backwards, so an evicted id is never mistaken for a new one, even if the window is extended.
 //!
 //! Since cluster version 3, each entry has an [`Owner`], and no owner can fill the table:
-//! - An owner may hold a fixed multiple of the space that is still free. One busy owner therefore leaves room
+//! - An owner may hold a fixed multiple of the space that is still free. One busy owner therefore leaves space
 //!   for all others, and several busy owners get equal shares.
 //! - Large replies may take half of the table. Beyond that, the owner with the most of them loses its oldest.
 //!   The id stays, so a retry still cannot take effect twice.

@@ -1,6 +1,6 @@
 //! Completes the copy of a stopped ensemble from its files, and lets clients in.
 //!
-//! The observer is told of a commit without acknowledging it, so the last writes that clients saw succeed may
+//! The observer learns of a commit without acknowledging it, so the last writes that clients saw succeed may
 //! be missing from the copy. A server's files contain all of them in two cases:
 //! - the server is the most recent of a set that includes one from every quorum, as in an election;
 //! - the server was the last leader, and was stopped after its followers. The observer witnesses that no

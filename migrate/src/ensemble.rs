@@ -71,7 +71,7 @@ impl Ensemble {
     /// Checks that no voter accepts connections.
     ///
     /// A voter that cannot be reached counts as stopped, because its host or container may be gone. That
-    /// cannot be told from a firewall, so the result lists those voters.
+    /// cannot be distinguished from a firewall, so the result lists those voters.
     ///
     /// # Errors
     /// Names a voter that is running.

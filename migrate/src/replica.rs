@@ -20,7 +20,7 @@ pub fn is_transaction(zxid: u64) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub zxid: u64,
-    /// The digest of the tree at that zxid, which tells ensembles apart.
+    /// The digest of the tree at that zxid, which distinguishes ensembles.
     pub digest: u64,
 }
 

@@ -35,7 +35,7 @@ pub fn run(
     let old = Settings { member_id: Some(1), data_dir: Some(from.into()), ..Settings::default() };
     let old: Config = old.into_config()?;
     let new = if is_dry_run { None } else { Some(settings.into_config()?) };
-    // The new data directory must have room for the data anyway, while the temporary directory may be small.
+    // The new data directory must have space for the data anyway, while the temporary directory may be small.
     let scratch = match &new {
         Some(new) => {
             restore::check_target(&new.replica)?;

@@ -31,7 +31,7 @@ use crate::member::{self, Member, Platform};
 use crate::systemd;
 
 /// During shutdown, the pause between disconnecting the clients and stopping the tasks. It lets the clients
-/// receive the error that tells them to try another member.
+/// receive the error that makes them try another member.
 const DRAIN: Duration = Duration::from_millis(300);
 /// How often freed memory is returned to the operating system.
 const MEMORY_RELEASE_INTERVAL: Duration = Duration::from_secs(5);

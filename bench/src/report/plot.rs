@@ -10,7 +10,7 @@ use super::{Report, Selector};
 const WIDTH: f64 = 960.0;
 /// Width of the left margin, which holds the row labels.
 const LEFT: f64 = 190.0;
-/// Width of the chart's right margin, which leaves room for the number printed after the longest bar.
+/// Width of the chart's right margin, which leaves space for the number printed after the longest bar.
 const RIGHT: f64 = 190.0;
 const TOP: f64 = 64.0;
 const BAR: f64 = 14.0;

@@ -5,7 +5,7 @@
 //!   the node's czxid and version;
 //! - it recreates the node only after searching the change log for a deregistration.
 //!
-//! A deletion event does not say whether the instance expired or was deregistered. To tell the two apart,
+//! A deletion event does not say whether the instance expired or was deregistered. To distinguish the two,
 //! each registration also creates an ephemeral *marker* node. When the session ends, the instance's node and
 //! the marker are deleted in one transaction. A deregistration leaves the marker in place.
 

@@ -30,7 +30,7 @@ pub fn check_label(field: &str, text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the DNS label that stands for any `name`, ignoring ASCII case. That is the lowercase name if it is a
+/// Returns the DNS label that represents any `name`, ignoring ASCII case. That is the lowercase name if it is a
 /// label. Otherwise it is a readable prefix, a hyphen and a hash: `Order_Service` becomes `order-service-…`.
 pub fn to_label(name: &str) -> String {
     let name = name.to_ascii_lowercase();

@@ -89,7 +89,7 @@ impl Instance {
         }
         let mut stored = Instance { mode: Mode::Maintenance, ..self.clone() };
         stored.metadata.insert(WITHHELD.into(), String::new());
-        // Validation reserves room for the marker only in instances with extensions.
+        // Validation reserves space for the marker only in instances with extensions.
         if stored.validate_metadata().is_err() && self.reason == STARTING {
             stored.metadata.remove(WITHHELD);
             stored.reason = STARTING_UNMARKED.into();

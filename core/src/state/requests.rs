@@ -79,7 +79,7 @@ impl State {
         CachedRequest { reply: encoded.into(), owner, mark: self.journal.mark }
     }
 
-    /// Replaces a large cached reply with a short error that tells a retrying client what happened.
+    /// Replaces a large cached reply with a short error that reports the outcome to a retrying client.
     fn drop_reply(&mut self, id: &RequestId) {
         let Some(old) = self.requests.get(id) else { return };
         let WriteReply { zxid, result } = decode_reply(&old.reply);

@@ -287,7 +287,7 @@ impl Chaos {
     /// Destroys the disk of one member.
     ///
     /// Only one disk is lost at a time, because some committed entries may have a single copy until the
-    /// member is replaced. One initial member always keeps its disk, because only an initial member can tell
+    /// member is replaced. One initial member always keeps its disk, because only an initial member knows
     /// whether a peer with an empty disk lost its data or has never started.
     fn lose_disk(&mut self) {
         let lost = self.random_host();

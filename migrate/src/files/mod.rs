@@ -252,7 +252,7 @@ fn read_log(
     mut accept: impl FnMut(Transaction) -> Result<(), Error>,
 ) -> Result<LogEntry, Error> {
     let file = File::open(path).map_err(|error| Error::in_file(path, error))?;
-    // Only the operator can tell a crash from a failed copy, which would lose transactions.
+    // Only the operator can distinguish a crash from a failed copy, which would lose transactions.
     if file.metadata().is_ok_and(|metadata| metadata.len() == 0) {
         let hint = "ZooKeeper leaves an empty last log if it stops while creating it: delete the file if it is empty on \
                     the server too, and otherwise copy it again";

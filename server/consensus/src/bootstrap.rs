@@ -22,7 +22,7 @@
 //! cluster name ([`cluster_id`]). A rejection is persisted in the directory, so that several members that
 //! lost their disks cannot bootstrap a new cluster together.
 //!
-//! A copy of a directory has the same incarnation id as the original, so bootstrap cannot tell them apart.
+//! A copy of a directory has the same incarnation id as the original, so bootstrap cannot distinguish them.
 //! [`crate::peer_table`] detects and rejects an outdated copy.
 
 use std::collections::BTreeMap;

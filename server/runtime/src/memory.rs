@@ -17,7 +17,7 @@ pub struct Memory {
 
 impl Memory {
     /// Returns whether the process is close to running out of memory: free memory is below both 384 MiB and
-    /// a third of the total. The margin leaves room for a checkpoint and for the writes in flight.
+    /// a third of the total. The margin is needed for a checkpoint and for the writes in flight.
     pub fn is_low(self) -> bool {
         self.free < (self.total / 3).min(384 << 20)
     }

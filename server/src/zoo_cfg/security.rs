@@ -265,7 +265,7 @@ fn convert_tls(file: &mut File, context: &Context<'_>, settings: &mut Settings) 
 }
 
 fn convert_authentication(file: &mut File, given: &Settings, settings: &mut Settings) -> Result<(), String> {
-    // A second `=` before the path tells Java to read no other JAAS file.
+    // A second `=` before the path makes Java read no other JAAS file.
     settings.zookeeper_jaas_file = file.take(JAAS_FILE).map(|path| path.trim_start_matches('=').into());
     settings.kerberos_remove_host = Some(file.flag("kerberos.removeHostFromPrincipal")?);
     settings.kerberos_remove_realm = Some(file.flag("kerberos.removeRealmFromPrincipal")?);

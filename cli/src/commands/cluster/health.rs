@@ -261,7 +261,7 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
     }
 }
 
-/// Returns the ids that tell two members' clusters apart, or `None` if both members are in the same cluster.
+/// Returns the ids that distinguish two members' clusters, or `None` if both members are in the same cluster.
 fn differing_ids<'a>(
     one: &'a v1::StatusResponse,
     other: &'a v1::StatusResponse,

@@ -145,7 +145,7 @@ impl Import<'_> {
         progress.copied.ephemerals = source.ephemerals.len() as u64;
         let trees = Trees { source, target };
         let plan = self.planner(&trees).plan().await;
-        refuse(progress, &trees.source, exact::rejections(&self.loader, &plan))?;
+        check_copyable(progress, &trees.source, exact::rejections(&self.loader, &plan))?;
         Ok((trees, plan))
     }
 
@@ -205,7 +205,7 @@ impl Import<'_> {
         let mut source = Source::default();
         source.read_nodes(self.zookeeper, paths.iter().map(|path| (*path).to_owned()).collect()).await?;
         let rejections = source.nodes.values().filter_map(|node| self.loader.check(node).err());
-        refuse(progress, &source, rejections.collect())?;
+        check_copyable(progress, &source, rejections.collect())?;
         for path in paths {
             let (node, updates_parent) = (source.nodes.remove(path), path == self.scope.top);
             if self
@@ -248,18 +248,18 @@ impl Import<'_> {
 }
 
 /// Lists the nodes that could not be read or that the cluster would reject, and fails if there are any.
-fn refuse(progress: &Progress<'_>, source: &Source, rejections: Vec<Error>) -> Outcome {
+fn check_copyable(progress: &Progress<'_>, source: &Source, rejections: Vec<Error>) -> Outcome {
     let problems = [source.problems.clone(), rejections].concat();
     let hint = "change or delete these nodes in ZooKeeper, or raise the cluster's limits";
-    let refused = progress.bar.suspend(|| exact::refuse(&progress.output, &problems, hint));
+    let checked = progress.bar.suspend(|| exact::refuse(&progress.output, &problems, hint));
     // The exit code for a missing permission is reserved for the cluster's own errors.
-    refused.map_err(|failure| match source.problems.is_empty() {
+    checked.map_err(|failure| match source.problems.is_empty() {
         true => failure,
         false => Failure::other(failure.to_string()).with_hint(AUTH_HINT),
     })
 }
 
-/// Tells the user what the import will not carry over.
+/// Warns about what the import will not carry over.
 fn announce(output: &Output, source: &Source, plan: &Plan) {
     output.warn(
         "ZooKeeper's client protocol does not show which nodes are containers or have a TTL, so those become \

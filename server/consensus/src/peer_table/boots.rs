@@ -1,6 +1,6 @@
 //! Counts this member's boots, to detect a data directory that was rolled back to an older copy.
 //!
-//! Once a majority has responded, the member increments its boot counter: first on disk, then through the
+//! Once a majority has accepted it, the member increments its boot counter: first on disk, then through the
 //! log. A rollback goes undetected if the copy was made since the latest boot, or if the peers have not
 //! learned of that boot; see docs/operations.md.
 //!

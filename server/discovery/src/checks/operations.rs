@@ -25,7 +25,7 @@ pub struct CheckResult {
 /// The last probe result, heartbeat or expiry of a check. Only the leader keeps it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LastResult {
-    /// The health that this result alone stands for.
+    /// The health that this result alone implies.
     pub health: Health,
     /// The instance's response or output, or the reason for the failure.
     pub output: String,

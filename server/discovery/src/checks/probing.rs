@@ -78,7 +78,7 @@ pub(super) struct Target {
 }
 
 impl ProbeResult {
-    /// Returns the health that this result stands for, and its reason.
+    /// Returns the health that this result implies, and its reason.
     pub(super) fn state(&self) -> Option<CheckState> {
         match self {
             ProbeResult::Healthy(response) => Some(CheckState::new(Health::Passing, response)),
@@ -121,7 +121,7 @@ impl Discovery {
         (probe, overruling.unwrap_or(result))
     }
 
-    /// Has other members repeat the leader's failed probes. Responds with `None` if a failure stands, or else with
+    /// Has other members repeat the leader's failed probes. Responds with `None` if a failure is upheld, or else with
     /// the result that replaces it.
     pub(super) async fn request_confirmations(&self, probes_max: usize) {
         // Each batch occupies one of the calls to a peer. Their limit also follows from the limit on open files,

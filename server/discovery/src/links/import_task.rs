@@ -179,7 +179,7 @@ impl ImportTask {
         if is_remote(coordinator.cluster_id()) && !coordinator.replica().has_own_id() {
             return Err(StreamError::Rejected(
                 "the link points to this cluster itself, or to another that release 0.1.0 bootstrapped under the same \
-                 name; to tell such clusters apart, run `quorate cluster upgrade` on both"
+                 name; to distinguish such clusters, run `quorate cluster upgrade` on both"
                     .into(),
             ));
         }

@@ -77,7 +77,7 @@ impl Request {
         let question = (counts.queries == 1).then(|| Query::read(&mut decoder).ok()).flatten();
         let (edns, is_malformed) = match Message::from_vec(bytes) {
             Ok(message) => (message.edns, false),
-            // The fault is probably in the OPT record. FORMERR without an OPT record would tell the client
+            // The fault is probably in the OPT record. FORMERR without an OPT record would signal to the client
             // that this server does not support EDNS (RFC 6891, section 7).
             Err(_) => ((question.is_some() && counts.additionals > 0).then(Edns::new), true),
         };
@@ -126,7 +126,7 @@ impl Request {
         if header.truncation && !response.additionals.is_empty() {
             (bytes, header) = self.emit(response, &response.answers, &[])?;
         }
-        // The TC flag tells a UDP client to retry over TCP. A TCP client has no such fallback, so it gets the
+        // The TC flag makes a UDP client retry over TCP. A TCP client has no such fallback, so it gets the
         // answers that fit, without the flag.
         if header.truncation && self.transport == Transport::Tcp {
             (bytes, _) = self.emit(response, &response.answers[..header.counts.answers.into()], &[])?;

@@ -125,7 +125,7 @@ impl Lookup<'_> {
             .collect()
     }
 
-    /// Builds the response for a name that stands for the instances in `pools`.
+    /// Builds the response for a name that resolves to the instances in `pools`.
     fn instances(&self, query: &ServiceQuery, pools: &[Pool<'_>]) -> Option<Response> {
         let kind = self.question.query_type;
         if let Some(port) = &query.port {

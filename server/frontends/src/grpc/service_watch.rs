@@ -54,7 +54,7 @@ impl ServiceWatch {
 
     /// Returns the service as it was at `version`, from which a resuming client can be sent only the changes.
     /// Returns `None`, so that the client gets a full snapshot, if any instance of that version is now hidden
-    /// from the client or removed. A removed instance's ACL is gone, so there is no way to tell whether the
+    /// from the client or removed. A removed instance's ACL is gone, so it is unknown whether the
     /// client knew the instance.
     fn known_since(&self, version: Zxid) -> Option<Arc<Service>> {
         let known = self.discovery.service_at(&self.name, version).ok()?;

@@ -6,7 +6,7 @@
 //! ```
 //! Envoy applies routes immediately, and fails requests for a cluster that is missing or still waits for its
 //! endpoints. Only clients with a wildcard subscription to clusters need this order. gRPC requests each cluster
-//! by name once a route refers to it, queues calls meanwhile, and is never told to remove one.
+//! by name once a route refers to it, queues calls meanwhile, and is never sent a removal.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -94,7 +94,7 @@ impl UpdateOrder {
         is_held
     }
 
-    /// Returns whether the client must keep a cluster that is no longer needed. `may_be_routed` tells whether
+    /// Returns whether the client must keep a cluster that is no longer needed. `may_be_routed` is whether
     /// the client can have routes for the cluster's service.
     pub fn keeps(&mut self, cluster: &str, may_be_routed: bool, now: Instant) -> bool {
         if may_be_routed && !self.removable.contains(cluster) {
@@ -109,7 +109,7 @@ impl UpdateOrder {
     }
 
     /// Decides which retired clusters can be removed now, and returns their services. `are_routes_accepted`
-    /// tells whether the client has accepted all routes that it was sent.
+    /// is whether the client has accepted all routes that it was sent.
     pub fn expire(&mut self, now: Instant, are_routes_accepted: bool) -> BTreeSet<ServiceName> {
         let mut services = BTreeSet::new();
         self.removable.clear();

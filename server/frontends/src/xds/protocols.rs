@@ -1,4 +1,4 @@
-//! Tells Envoy how to connect to instances, according to the protocol that they registered.
+//! Configures how Envoy connects to instances, according to the protocol that they registered.
 //!
 //! TLS is chosen for each endpoint, by its metadata. The HTTP version can only be chosen for a whole cluster.
 
