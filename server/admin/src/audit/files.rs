@@ -4,7 +4,7 @@
 //! which bounds the total size.
 
 use std::fs::{File, OpenOptions};
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -25,11 +25,24 @@ const TAIL_BYTES: u64 = 8 << 20;
 const HEADER_BYTES_MAX: u64 = 4096;
 
 /// The state of the queue between a [`Writer`] and its thread.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct QueueState {
     bytes: AtomicUsize,
-    /// Entries dropped because the queue was full, and not yet reported in the file.
-    lost: AtomicU64,
+    /// Counts the entries that were dropped because the queue was full or a write failed.
+    lost: IntCounter,
+    /// The lost entries that the file does not report yet.
+    unreported: AtomicU64,
+}
+
+impl QueueState {
+    fn new(lost: IntCounter) -> QueueState {
+        QueueState { bytes: AtomicUsize::new(0), lost, unreported: AtomicU64::new(0) }
+    }
+
+    fn count_lost(&self, entries: u64) {
+        self.unreported.fetch_add(entries, Ordering::Relaxed);
+        self.lost.inc_by(entries);
+    }
 }
 
 /// Queues lines for the writer thread. Dropping it blocks until the queue has been written.
@@ -37,7 +50,6 @@ struct QueueState {
 pub(super) struct Writer {
     lines: Mutex<Option<Sender<Vec<u8>>>>,
     waiting: Arc<QueueState>,
-    lost: IntCounter,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -85,12 +97,12 @@ impl Writer {
         let mut files = Files { path: path.to_owned(), cluster, bytes, bytes_max: bytes_max / FILES, file };
         let written = files.resume()?;
         let (sender, lines) = mpsc::channel();
-        let waiting = Arc::new(QueueState::default());
+        let waiting = Arc::new(QueueState::new(lost));
         let thread_queue = waiting.clone();
         let thread = thread::Builder::new()
             .name("audit".into())
             .spawn(move || files.write_all(&lines, &thread_queue))?;
-        Ok((Writer { lines: Mutex::new(Some(sender)), waiting, lost, thread: Some(thread) }, written))
+        Ok((Writer { lines: Mutex::new(Some(sender)), waiting, thread: Some(thread) }, written))
     }
 
     /// Queues an entry without blocking. Drops and counts the entry if the queue is full.
@@ -99,8 +111,7 @@ impl Writer {
         let mut line = quorate_core::text::escape_json(line).into_bytes();
         line.push(b'\n');
         if self.waiting.bytes.load(Ordering::Relaxed) + line.len() > QUEUE_BYTES_MAX {
-            self.waiting.lost.fetch_add(1, Ordering::Relaxed);
-            self.lost.inc();
+            self.waiting.count_lost(1);
             return;
         }
         self.waiting.bytes.fetch_add(line.len(), Ordering::Relaxed);
@@ -132,11 +143,10 @@ struct Files {
 
 impl Files {
     fn resume(&mut self) -> io::Result<LogPosition> {
-        if self.bytes == 0 {
-            self.write_header()?;
-        } else if cluster_of(&self.path)?.as_ref() != Some(&self.cluster) {
+        if self.bytes > 0 && cluster_of(&self.path)?.as_ref() != Some(&self.cluster) {
             self.rotate()?;
         }
+        self.write_header()?;
         let mut tail = tail(&self.path)?;
         let before = numbered(&self.path, 1);
         if (tail.len() as u64) < TAIL_BYTES
@@ -150,11 +160,14 @@ impl Files {
         Ok(last_entry(&tail))
     }
 
+    /// Starts an empty file with its header.
     fn write_header(&mut self) -> io::Result<()> {
+        if self.bytes > 0 {
+            return Ok(());
+        }
         let mut head = serde_json::to_vec(&Header { what: "cluster", cluster: self.cluster.clone() })?;
         head.push(b'\n');
-        self.bytes = head.len() as u64;
-        self.file.write_all(&head)
+        self.append(&head)
     }
 
     fn write_all(mut self, lines: &Receiver<Vec<u8>>, waiting: &QueueState) {
@@ -162,47 +175,60 @@ impl Files {
         while let Ok(first) = lines.recv() {
             let mut batch = vec![first];
             batch.extend(lines.try_iter().take(1024));
-            let lost = waiting.lost.swap(0, Ordering::Relaxed);
-            if lost > 0 {
-                let note = Lost { what: "lost", entries: lost };
-                batch.push(
-                    serde_json::to_vec(&note).map(|note| [&note[..], b"\n"].concat()).unwrap_or_default(),
-                );
-            }
-            let taken = batch.iter().map(Vec::len).sum::<usize>();
-            let written = self.write(&batch);
+            let written = self.write_batch(&batch, waiting);
             if let Err(error) = &written
                 && !has_failed
             {
                 tracing::error!(%error, path = %self.path.display(), "failed to write the audit log");
             }
             has_failed = written.is_err();
-            waiting.bytes.fetch_sub(taken.min(waiting.bytes.load(Ordering::Relaxed)), Ordering::Relaxed);
+            waiting.bytes.fetch_sub(batch.iter().map(Vec::len).sum(), Ordering::Relaxed);
         }
     }
 
-    fn write(&mut self, batch: &[Vec<u8>]) -> io::Result<()> {
+    /// Writes the entries, and reports the ones that were lost earlier. On failure, these count as lost too.
+    fn write_batch(&mut self, batch: &[Vec<u8>], waiting: &QueueState) -> io::Result<()> {
+        let (mut lines, lost) = (batch.concat(), waiting.unreported.load(Ordering::Relaxed));
+        if lost > 0 {
+            serde_json::to_writer(&mut lines, &Lost { what: "lost", entries: lost })?;
+            lines.push(b'\n');
+        }
+        self.write(&lines).inspect_err(|_| waiting.count_lost(batch.len() as u64))?;
+        waiting.unreported.fetch_sub(lost, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn write(&mut self, lines: &[u8]) -> io::Result<()> {
         if self.bytes >= self.bytes_max {
             self.rotate()?;
         }
-        let mut out = BufWriter::new(&self.file);
-        for line in batch {
-            out.write_all(line)?;
-            self.bytes += line.len() as u64;
-        }
-        out.flush()
+        self.write_header()?;
+        self.append(lines)
     }
 
-    fn rotate(&mut self) -> io::Result<()> {
-        for number in (1..FILES - 1).rev() {
-            match std::fs::rename(numbered(&self.path, number), numbered(&self.path, number + 1)) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
+    /// Appends all of `lines` or nothing, so that a full disk leaves no partial line.
+    fn append(&mut self, lines: &[u8]) -> io::Result<()> {
+        let length = self.file.metadata()?.len();
+        if let Err(error) = self.file.write_all(lines) {
+            // The write's error is the one to report.
+            let _ = self.file.set_len(length);
+            return Err(error);
         }
-        std::fs::rename(&self.path, numbered(&self.path, 1))?;
-        self.file = open(&self.path)?;
-        self.write_header()
+        self.bytes += lines.len() as u64;
+        Ok(())
+    }
+
+    /// Switches to an empty file. If an earlier attempt has failed, continues it without deleting another file.
+    fn rotate(&mut self) -> io::Result<()> {
+        if self.path.try_exists()? {
+            let free = (1..FILES).find(|number| !numbered(&self.path, *number).exists());
+            for number in (1..free.unwrap_or(FILES - 1)).rev() {
+                std::fs::rename(numbered(&self.path, number), numbered(&self.path, number + 1))?;
+            }
+            std::fs::rename(&self.path, numbered(&self.path, 1))?;
+        }
+        (self.file, self.bytes) = (open(&self.path)?, 0);
+        Ok(())
     }
 }
 
@@ -255,6 +281,43 @@ fn last_entry(tail: &[u8]) -> LogPosition {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const HEADER: &str = "{\"what\":\"cluster\",\"cluster\":\"1\"}\n";
+
+    fn files(path: &Path) -> Files {
+        let file = open(path).expect("opened");
+        Files { path: path.into(), cluster: "1".into(), file, bytes: 0, bytes_max: 1000 }
+    }
+
+    #[test]
+    fn entries_that_cannot_be_written_are_counted_and_reported_once() {
+        let directory = tempfile::tempdir().expect("create a temporary directory");
+        let path = directory.path().join("audit.log");
+        let waiting = QueueState::new(IntCounter::new("lost", "Lost.").expect("valid metric"));
+        let (mut files, batch) = (files(&path), [b"a\n".to_vec(), b"b\n".to_vec()]);
+        let writable = std::mem::replace(&mut files.file, File::open(&path).expect("opened"));
+        for _ in 0..2 {
+            files.write_batch(&batch, &waiting).expect_err("the file is read-only");
+        }
+        files.file = writable;
+        for _ in 0..2 {
+            files.write_batch(&batch[..1], &waiting).expect("written");
+        }
+        let expected = [HEADER, "a\n", r#"{"what":"lost","entries":4}"#, "\na\n"].concat();
+        assert_eq!((std::fs::read_to_string(&path).expect("a file"), waiting.lost.get()), (expected, 4));
+    }
+
+    #[test]
+    fn a_rotation_that_could_not_create_its_file_is_completed_later() {
+        let directory = tempfile::tempdir().expect("create a temporary directory");
+        let path = directory.path().join("audit.log");
+        let mut files = files(&path);
+        files.write(&[b'\n'; 1000]).expect("written");
+        std::fs::rename(&path, numbered(&path, 1)).expect("renamed");
+        files.write(b"a\n").expect("written");
+        assert_eq!(std::fs::read_to_string(&path).expect("a file"), [HEADER, "a\n"].concat());
+        assert!(numbered(&path, 1).exists() && !numbered(&path, 2).exists());
+    }
 
     #[test]
     fn rotation_deletes_the_oldest_file() {

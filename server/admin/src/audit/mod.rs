@@ -111,7 +111,7 @@ impl Audit {
     ) -> std::io::Result<Audit> {
         let lost = metrics.add(IntCounter::new(
             "quorate_audit_lost_total",
-            "Audit log entries dropped because the disk was too slow.",
+            "Audit log entries dropped because the disk was too slow or a write failed.",
         ));
         let (writer, written) = Writer::open(path, bytes_max, cluster, lost)?;
         Ok(Audit {
