@@ -118,6 +118,12 @@ fn a_link_adds_no_instances_to_a_closed_service() -> Result<(), Failure> {
         .await?;
         run(&east, ROOT, &["role grant shop link:west"]).await?;
         wait(&east, "link show west", |link| link["instances"] == 1 && link["problem"].is_null()).await?;
+        // Only a caller with access to the service learns where an instance comes from.
+        for (user, exit_code) in [("digest:ann:pw", 2), ("digest:eve:pw", 6)] {
+            let output =
+                east.quorate(&["--auth", user, "service", "deregister", "orders", "one.west"]).await?;
+            assert_eq!(output.status.code(), Some(exit_code), "{output:?}");
+        }
         Ok(())
     })
 }

@@ -6,6 +6,8 @@ use jepsen_tests::cluster::admin::{channel, http_get};
 use jepsen_tests::cluster::{Cluster, Options, PortBlock};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
+use quorate_proto::v1::cluster_client::ClusterClient;
+use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{self, consistency::Level};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -210,6 +212,12 @@ fn a_new_member_does_not_serve_its_empty_tree() -> Result<(), Failure> {
         })
         .await;
         assert_eq!(get_root(&mut znodes(&cluster, 2).await, Level::Session).await, Err(Code::Unavailable));
+        let joining = channel(&member.client).await.expect("the port is open");
+        let status = ClusterClient::new(joining.clone()).status(v1::StatusRequest::default()).await;
+        assert_eq!(status.err().map(|status| status.code()), Some(Code::Unavailable));
+        // No call reaches its handler, which would reject this request as invalid.
+        let invalid = RegistryClient::new(joining).register(v1::RegisterRequest::default()).await;
+        assert_eq!(invalid.err().map(|status| status.code()), Some(Code::Unavailable));
         Ok(())
     })
 }

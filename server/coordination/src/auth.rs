@@ -289,6 +289,14 @@ mod tests {
     }
 
     #[test]
+    fn a_sasl_identity_can_be_a_superuser() {
+        let sasl = |id: &str| Identity { scheme: "sasl".into(), id: id.into() };
+        let authenticator = Authenticator::new(None, vec![sasl("root")]);
+        assert_eq!(authenticator.with_superuser(sasl("root")), [sasl("root"), Identity::superuser()]);
+        assert_eq!(authenticator.with_superuser(sasl("app")), [sasl("app")]);
+    }
+
+    #[test]
     fn an_authenticated_identity_fits_in_an_acl() {
         let user = |bytes| "u".repeat(bytes);
         // The identity's id is the user name, a colon and a 28-character digest.

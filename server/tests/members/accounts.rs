@@ -1,9 +1,17 @@
-//! Tests users, tokens, the replicated policy and their audit records, through the CLI.
+//! Tests users, tokens, the replicated policy and their audit records.
 
 use std::time::{Duration, Instant};
 
-use crate::shared_cluster::SharedCluster;
-use crate::support::WAIT_TIMEOUT;
+use quorate_core::acl::digest_id;
+use quorate_proto::v1;
+use quorate_proto::v1::bulk_client::BulkClient;
+use quorate_proto::v1::znodes_client::ZnodesClient;
+
+use crate::grpc_services::connect;
+use crate::permission_table::message;
+use crate::roles::{create, with};
+use crate::shared_cluster::{SharedCluster, shell};
+use crate::support::{Member, WAIT_TIMEOUT};
 
 /// Runs `script` as `client` until it exits with `code`.
 async fn wait_for_exit_code(cluster: &SharedCluster, client: &str, script: &str, code: i32) {
@@ -121,4 +129,52 @@ async fn commands_report_access_that_continues_or_is_lost() {
         for _ in $(seq 600); do if grep -q watching watch.log; then break; fi; sleep 0.1; done
         quorate --endpoints unix:data/admin.sock role revoke shop x509:CN=shop; wait $!";
     assert_eq!(cluster.try_as("shop", watch).await.status.code(), Some(6), "{}", cluster.file("watch.log"));
+}
+
+#[tokio::test]
+async fn a_bulk_read_hides_password_hashes_even_where_administration_is_open() {
+    const ROOT: &str = "Basic cm9vdDpwdw==";
+    let id = digest_id(b"root:pw").expect("an id");
+    let member = Member::start(&[("--super-digest", &id)]);
+    let (channel, holder) = (connect(&member).await, format!("digest:{id}"));
+    for node in [create("/quorate", ""), create("/quorate/roles", ""), create("/quorate/roles/web", &holder)]
+    {
+        ZnodesClient::new(channel.clone()).create(with(node, "authorization", ROOT)).await.expect("created");
+    }
+    for (authorization, expected) in [(ROOT, Some(holder.as_bytes())), ("", None)] {
+        let request = with(message!(BulkReadRequest, path: "/"), "authorization", authorization);
+        let nodes = BulkClient::new(channel.clone()).read(request).await.expect("read").into_inner().nodes;
+        let role = nodes.iter().find(|node| node.path == "/quorate/roles/web").expect("the role is listed");
+        assert_eq!(role.data.as_deref(), expected);
+    }
+}
+
+#[test]
+fn an_admin_can_revoke_access_below_the_disk_reserve() {
+    let (port, directory) =
+        (crate::ports::free_ports(3), tempfile::tempdir().expect("a temporary directory"));
+    // With a reserve of twice the free space, the member stays above a quarter of it.
+    let script = format!(
+        r#"admin() {{ quorate --endpoints unix:data/admin.sock --timeout 60s "$@"; }}
+        retry() {{ for _ in $(seq 300); do if "$@"; then return; fi; sleep 0.2; done; false; }}
+        serve() {{
+            quorated serve --member-id 1 --data-dir data --disk-reserve-mb "$1" --client-listen 127.0.0.1:{port} \
+                --peer-listen 127.0.0.1:{} --http-listen 127.0.0.1:{} >>member.log 2>&1 &
+            retry admin sync
+        }}
+        is_full() {{ quorate --endpoints unix:data/admin.sock --timeout 2s create --sequential /a 2>&1 | grep reserve; }}
+        trap 'kill -KILL $!' EXIT
+        serve 0
+        echo password | admin user add bob; admin token create ci; admin role grant shop token:ci
+        kill $!; wait $! || true
+        serve $((2 * $(df --output=avail -m . | tail -1)))
+        retry is_full
+        admin role revoke shop token:ci; admin token revoke ci
+        echo another-password | admin user passwd bob; admin user remove bob
+        admin role allow shop r /apps; admin policy set --default-access deny"#,
+        port + 1,
+        port + 2
+    );
+    let output = shell(directory.path(), &script).output().expect("bash runs");
+    assert!(output.status.success(), "{output:?}");
 }

@@ -156,6 +156,8 @@ fn an_expired_certificate_cannot_resume_its_tls_session() {
     });
     let (mut wire, config) = connected.expect("a session");
     wire.expect_end();
+    // For a second after the expiry, a new connection is verified again whatever its handshake was.
+    std::thread::sleep(Duration::from_secs(2));
     assert!(fixture.session(&config).is_none());
 }
 

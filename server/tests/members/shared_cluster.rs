@@ -21,6 +21,8 @@ const FIRST_PORT: u16 = 7430;
 const HTTP: u16 = 2;
 const CONSOLE: u16 = 3;
 const ZOOKEEPER: u16 = 4;
+const CONSUL: u16 = 5;
+const PORTS: u16 = 6;
 
 /// Returns the page's commands.
 pub fn setup_script() -> &'static str {
@@ -48,8 +50,8 @@ pub struct SharedCluster {
 impl SharedCluster {
     /// Runs the page's commands. `settings` are additional environment variables for the member.
     pub fn start(settings: &[(&str, &str)]) -> SharedCluster {
-        let (port, directory) = (free_ports(5), tempfile::tempdir().expect("a temporary directory"));
-        let moved = (0..5).fold(setup_script().to_owned(), |script, offset| {
+        let (port, directory) = (free_ports(PORTS), tempfile::tempdir().expect("a temporary directory"));
+        let moved = (0..PORTS).fold(setup_script().to_owned(), |script, offset| {
             script.replace(&format!(":{}", FIRST_PORT + offset), &format!(":{}", port + offset))
         });
         // The shell kills its process group when this process closes the pipe, however the test ends.
@@ -115,6 +117,14 @@ impl SharedCluster {
         stream
     }
 
+    /// Returns the response of the Consul port to `client`, for a request in the namespace `shop`.
+    pub fn consul(&self, client: &str, route: &str, body: &str) -> String {
+        let mut stream = self.connect(client, CONSUL);
+        let request = http_request(route, "X-Consul-Namespace: shop\r\n", body);
+        stream.write_all(request.as_bytes()).expect("a live connection");
+        read_all(stream)
+    }
+
     /// Returns the response of the HTTP port for `path`.
     pub fn page(&self, path: &str) -> String {
         let mut stream = TcpStream::connect(("127.0.0.1", self.port + HTTP)).expect("the port is open");
@@ -167,7 +177,7 @@ fn http_request(route: &str, headers: &str, body: &str) -> String {
 }
 
 /// Returns a shell that finds `quorated` and `quorate`, and inherits none of their settings.
-fn shell(directory: &Path, script: &str) -> Command {
+pub fn shell(directory: &Path, script: &str) -> Command {
     let programs: PathBuf = Path::new(env!("CARGO_BIN_EXE_quorated")).parent().expect("a directory").into();
     assert!(programs.join("quorate").exists(), "the CLI is missing: run `cargo build --package quorate-cli`");
     let mut command = Command::new("bash");

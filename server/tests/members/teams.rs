@@ -2,9 +2,11 @@
 //! ZooKeeper operation and HTTP route against `shop`, and changes and learns nothing.
 
 use quorate_proto::v1;
+use quorate_proto::v1::registry_client::RegistryClient;
+use tonic::Code;
 
 use self::Outcome::{Denied, Filtered};
-use crate::permission_table::{Needs, Row, SECRET, rows};
+use crate::permission_table::{Needs, Row, SECRET, instance, message, of_web, rows};
 use crate::permissions::{call, is_denied};
 use crate::shared_cluster::{SharedCluster, in_subtree, read_all, setup_script};
 use crate::support::has;
@@ -16,7 +18,7 @@ const SHOP: &str =
     quorate create -p /retail/lock/lock-0000000000 secret
     quorate config put shop.key secret; quorate config put shop.secret secret
     quorate service register shop/web secret --address 10.0.0.1 --port 80 --zone secret --persistent
-    quorate service register shop/web known --address 10.0.0.2 --port 80 --persistent
+    quorate service register shop/web known --address 10.0.0.2 --port 80 --generation 7 --persistent
     quorate service register shop/secret a --address 10.0.0.3 --port 80 --persistent
     quorate service export shop/web --to west";
 
@@ -93,6 +95,37 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 36] = [
     ("POST /api/rollback", "", Denied),
 ];
 
+/// What `shop` registers through Consul's API. Both teams call from one address, so they share its node.
+const CONSUL_SERVICE: &str =
+    r#"{"Name": "secret", "ID": "known", "Check": {"TTL": "1h", "Status": "passing"}}"#;
+
+/// The routes of the Consul port: a method, the route below `/v1/`, the rest of the URL, a body and the status.
+const CONSUL_ROUTES: [(&str, &str, &str, &str, u16); 23] = [
+    ("PUT", "agent/service/register", "", r#"{"Name": "web"}"#, 403),
+    ("PUT", "agent/service/deregister/", "known", "", 403),
+    ("PUT", "agent/service/maintenance/", "known?enable=true", "", 403),
+    ("PUT", "agent/check/register", "", r#"{"Name": "extra", "ServiceID": "known", "TTL": "1h"}"#, 403),
+    ("PUT", "agent/check/deregister/", "service:known", "", 403),
+    ("PUT", "agent/check/update/", "service:known", r#"{"Status": "warning"}"#, 403),
+    ("PUT", "agent/check/pass/", "service:known", "", 403),
+    ("PUT", "agent/check/warn/", "service:known", "", 403),
+    ("PUT", "agent/check/fail/", "service:known", "", 403),
+    ("GET", "agent/self", "", "", 200),
+    ("GET", "agent/services", "", "", 200),
+    ("GET", "agent/service/", "known", "", 404),
+    ("GET", "agent/checks", "", "", 200),
+    ("GET", "catalog/datacenters", "", "", 200),
+    ("GET", "catalog/services", "", "", 200),
+    ("GET", "catalog/service/", "web", "", 200),
+    ("GET", "catalog/nodes", "", "", 200),
+    ("GET", "catalog/node/", "127.0.0.1", "", 200),
+    ("GET", "health/service/", "web", "", 200),
+    ("GET", "health/checks/", "secret", "", 200),
+    ("GET", "health/state/", "any", "", 200),
+    ("GET", "status/leader", "", "", 200),
+    ("GET", "status/peers", "", "", 403),
+];
+
 /// The routes of the HTTP port, which authenticates no caller.
 const HTTP_ROUTES: [&str; 7] = [
     "/metrics",
@@ -116,6 +149,11 @@ fn every_http_route_has_a_row() {
     let http = include_str!("../../frontends/src/http.rs").split(".route(\"").skip(1);
     let routes: Vec<&str> = http.filter_map(|rest| rest.split('"').next()).collect();
     assert_eq!(routes, HTTP_ROUTES, "give each route a row, in the same order");
+    let consul = include_str!("../../consul/src/routes.rs").lines();
+    let routes: Vec<&str> = consul
+        .filter_map(|line| Some(line.trim().strip_prefix("(\"")?.split_once("\", Endpoint::")?.0))
+        .collect();
+    assert_eq!(routes, CONSUL_ROUTES.map(|(_, route, ..)| route), "give each route a row, in the same order");
 }
 
 #[test]
@@ -129,6 +167,8 @@ fn the_setup_takes_at_most_15_commands() {
 async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
     let cluster = SharedCluster::start(&[]);
     cluster.run_as("shop", SHOP).await;
+    let registered = cluster.consul("shop", "PUT /v1/agent/service/register", CONSUL_SERVICE);
+    assert!(cluster.consul("shop", "GET /v1/agent/services", "").contains(SECRET), "{registered}");
     let everything = "quorate --endpoints unix:data/admin.sock tree / --data";
     let before = cluster.run_as("ann", everything).await;
     let mut leaks = Vec::new();
@@ -148,6 +188,14 @@ async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
             leaks.push(format!("{}: {response:?}", row.call));
         }
     }
+    // The error for a conflict would reveal the generation of the registered instance.
+    for ttl_ms in [0_u32, 40_000] {
+        let conflicting = of_web!(RegisterRequest, instance: instance("known"), ttl_ms: ttl_ms);
+        let response = RegistryClient::new(channel.clone()).register(conflicting).await;
+        if !response.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+            leaks.push(format!("a conflicting registration: {response:?}"));
+        }
+    }
     for (code, request, expected) in operations() {
         let response =
             zookeeper_permissions::call(&mut cluster.zookeeper("pay"), code, &in_subtree(&request));
@@ -162,6 +210,12 @@ async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
         let response = read_all(cluster.console("pay", &format!("{route}?{query}"), "", body));
         let status = if expected == Denied { "HTTP/1.1 403" } else { "HTTP/1.1 20" };
         if !response.starts_with(status) || response.contains(SECRET) {
+            leaks.push(format!("{route}: {response}"));
+        }
+    }
+    for (method, route, rest, body, status) in CONSUL_ROUTES {
+        let response = cluster.consul("pay", &format!("{method} /v1/{route}{rest}"), body);
+        if !response.starts_with(&format!("HTTP/1.1 {status}")) || response.contains(SECRET) {
             leaks.push(format!("{route}: {response}"));
         }
     }
