@@ -139,15 +139,15 @@ impl Coordinator {
                 error = self.term_ended(term) => Err(error),
             };
         }
-        if let Err(full) = self.shared.replica.try_propose(command.clone()) {
-            if !self.shared.local.with_state(|state| state.has_role(&identities, Role::Admin)) {
-                return Err(self.shared.local.withdraw_call(ticket, full));
-            }
+        let queued = match self.shared.replica.try_propose(command.clone()) {
             // Sessions wait for room in the queue, so they can keep it full. An admin's write waits with them.
-            let queued = Box::pin(timeout(CALL_TIMEOUT, self.shared.replica.propose(vec![command])));
-            let queued = queued.await.unwrap_or(Err(full));
-            queued.map_err(|rejection| self.shared.local.withdraw_call(ticket, rejection))?;
-        }
+            Err(full) if self.shared.local.with_state(|state| state.has_role(&identities, Role::Admin)) => {
+                let queued = Box::pin(timeout(CALL_TIMEOUT, self.shared.replica.propose(vec![command])));
+                queued.await.unwrap_or(Err(full))
+            }
+            queued => queued,
+        };
+        queued.map_err(|rejection| self.shared.local.withdraw_call(ticket, rejection))?;
         let committed =
             timeout(CALL_TIMEOUT, response).instrument(trace_span!(target: TARGET, "commit and apply"));
         match committed.await {

@@ -432,3 +432,20 @@ impl Inner {
 fn moved() -> Error {
     Error::new(ErrorKind::SessionMoved, "the session was attached to another connection")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_withdrawn_call_is_never_resent_and_a_resent_one_has_an_unknown_outcome() {
+        let local = LocalState::new(MemberId(1), State::new(), 0);
+        let withdraw = |ticket| local.withdraw_call(ticket, Error::from(ErrorKind::Overloaded)).kind;
+        let _responses = [(1, Some("first")), (2, Some("second")), (3, None)]
+            .map(|(ticket, command)| local.expect_call(ticket, None, command.map(Bytes::from)));
+        assert_eq!(withdraw(1), ErrorKind::Overloaded);
+        assert_eq!(local.unapplied(), [Bytes::from("second")]);
+        assert_eq!(withdraw(2), ErrorKind::OutcomeUnknown);
+        assert_eq!(withdraw(3), ErrorKind::Overloaded, "a call without a request id is not resent");
+    }
+}
