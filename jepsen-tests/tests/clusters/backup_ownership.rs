@@ -138,6 +138,31 @@ fn a_running_backup_stops_at_a_restored_cluster_and_can_be_retired() -> Result<(
 }
 
 #[test]
+fn the_clusters_record_of_a_backup_reveals_the_loss_of_its_newest_files() -> Result<(), Failure> {
+    run_local(async {
+        let (cluster, directory) = (Cluster::start(Options::members(1)).await?, tempfile::tempdir()?);
+        let location = directory.path().display().to_string();
+        let verify = format!("backup verify --from {location}");
+        for path in ["/in-snapshot", "/in-log"] {
+            expect(&cluster, 0, &format!("create {path}")).await;
+            expect(&cluster, 0, &format!("backup run --once --to {location}")).await;
+            expect(&cluster, 0, &format!("{verify} --name main")).await;
+        }
+        for entry in std::fs::read_dir(&directory)? {
+            let path = entry?.path();
+            if path.extension().is_some_and(|extension| extension == "qlog") {
+                std::fs::remove_file(path)?;
+            }
+        }
+        expect(&cluster, 0, &verify).await;
+        let printed = expect(&cluster, 1, &format!("{verify} --name main")).await;
+        assert!(printed.contains("the newest files are missing"), "{printed}");
+        expect(&cluster, 3, &format!("{verify} --name other")).await;
+        Ok(())
+    })
+}
+
+#[test]
 fn a_backup_of_release_0_2_0_verifies_and_restores() -> Result<(), Failure> {
     let directory = tempfile::tempdir()?;
     unpack("1ebe57d/backup.tar.gz", "backup", &directory.path().join("backup"))?;

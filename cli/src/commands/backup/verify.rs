@@ -7,15 +7,17 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use indicatif::ProgressBar;
+use quorate_proto::v1;
 use serde::Serialize;
 
 use super::PROGRESS_TEMPLATE;
 use super::load::{Damage, intact, load_segment, load_snapshot};
-use super::objects::Object;
-use super::ranges::{Range, describe, gap_after, gap_after_last_range, ranges};
+use super::objects::{ClusterIds, Object};
+use super::ranges::{Range, describe, exact_time, gap_after, gap_after_last_range, ranges};
 use super::replay::Replay;
 use super::restore_point::RestorePoint;
 use super::store::{Store, StoredObject};
+use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
@@ -28,6 +30,10 @@ pub struct VerifyArguments {
     /// Backup location.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     from: String,
+    /// Also check that the backup reaches the point that it last reported to the running cluster under this
+    /// name. Only this reveals that the newest files are missing.
+    #[arg(long)]
+    name: Option<String>,
 }
 
 /// The result of reading a whole backup.
@@ -52,10 +58,22 @@ pub(super) struct Verified {
 
 pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome {
     let (store, _) = Store::open(&arguments.from).await?;
+    // Fetch the report before the files are listed, because a running backup advances both.
+    let reported_ms = match &arguments.name {
+        Some(name) => Some(reported_time(context, &store, name).await?),
+        None => None,
+    };
     let bar = context.output.progress(PROGRESS_TEMPLATE);
     let verified = verify(&store, &bar).await;
     bar.finish_and_clear();
-    let verified = verified?;
+    let mut verified = verified?;
+    let end_ms = verified.ranges.last().map(|range| range.to_ms);
+    if let Some(reported_ms) = reported_ms.filter(|reported_ms| Some(*reported_ms) > end_ms) {
+        verified.last_gap.get_or_insert(format!(
+            "the newest files are missing or damaged: the backup had reached {} UTC",
+            exact_time(reported_ms)
+        ));
+    }
     verified.verdict()?;
     context.output.show(&verified, |style| {
         let Verified { snapshots, entries, digests, gaps, .. } = &verified;
@@ -71,6 +89,23 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
             lines.extend(verified.gap_descriptions.iter().map(|gap| format!("  {gap}")));
         }
         lines.join("\n")
+    })
+}
+
+/// Returns the latest restorable time that the backup `name` has reported to its cluster.
+async fn reported_time(context: &mut Context, store: &Store, name: &str) -> Outcome<i64> {
+    let status = context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
+    let status = status.await?.into_inner();
+    let ids = ClusterIds::new(&status.cluster_id, &status.unique_id);
+    if let Some((found, expected)) = ids.difference(&store.cluster()) {
+        return Err(Failure::conflict(format!(
+            "the endpoints belong to cluster {found}, but the backup is of cluster {expected}"
+        )));
+    }
+    let report = status.backups.iter().find(|backup| backup.name == name && !backup.is_inherited);
+    report.map(|backup| backup.time_ms).ok_or_else(|| {
+        Failure::not_found(format!("no backup is registered as {name}"))
+            .with_hint("`quorate cluster status` lists the backups")
     })
 }
 
