@@ -1,5 +1,6 @@
 //! `quorate backup restore --subtree` into a running cluster, with and without the right to make bulk writes.
 
+use jepsen_tests::cluster::admin::status;
 use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
@@ -52,7 +53,7 @@ fn a_restore_is_exact_and_never_lowers_a_counter() -> Result<(), Failure> {
         client.delete_recursive("/app").await?;
         let planned = succeed(&cluster, &[&restore[..], &["--dry-run"]].concat())?;
         assert!(planned.contains("\"created\":5") && client.exists("/app").await?.is_none(), "{planned}");
-        succeed(&cluster, &restore)?;
+        assert!(!succeed(&cluster, &restore)?.contains("another cluster"));
         assert_eq!(images(&cluster, "/app").await, before);
 
         // Changes after the backup are undone under new versions, whether or not the nodes still exist.
@@ -119,6 +120,29 @@ fn an_unprivileged_restore_checks_permissions_first_and_says_what_it_loses() -> 
             "{text}"
         );
         client.get("/open/job-0000000007").await?;
+        Ok(())
+    })
+}
+
+#[test]
+fn a_restore_into_another_cluster_warns_and_names_both() -> Result<(), Failure> {
+    run_local(async {
+        let (origin, target) =
+            (Cluster::start(Options::members(1)).await?, Cluster::start(Options::members(1)).await?);
+        let location = origin.base_dir().join("backup").display().to_string();
+        succeed(&origin, &["create", "/app"])?;
+        succeed(&origin, &["backup", "run", "--once", "--to", &location])?;
+        let id = async |cluster: &Cluster| {
+            status(&cluster.member(1).client).await.map(|status| status.cluster_id).map_err(Failure::Broken)
+        };
+        let (origin_id, target_id) = (id(&origin).await?, id(&target).await?);
+        let warning = format!("is of cluster {origin_id}, but the endpoints belong to cluster {target_id}");
+        let dry_run = ["backup", "restore", "--from", &location, "--subtree", "/app", "--dry-run"];
+        for command in [&dry_run[..], &dry_run[..6]] {
+            let text = succeed(&target, command)?;
+            assert!(text.contains(&warning), "{text}");
+        }
+        succeed(&target, &["get", "/app"])?;
         Ok(())
     })
 }

@@ -17,6 +17,9 @@ use crate::output::human::instant;
 use crate::partial_file::PartialFile;
 use crate::snapshot_file;
 
+/// The entries that an empty data directory may have. A failed restore leaves the lock file.
+const IGNORED: [&str; 2] = [LOST_AND_FOUND, "LOCK"];
+
 /// Restore a backup to a point in time.
 ///
 /// With --data-dir, create the first member of a new cluster (runs `quorated restore`). The new cluster has a
@@ -66,7 +69,7 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     let (restored_time, zxid) = (instant(state.time()), state.zxid());
     context.output.note(&format!("restoring the state as of {restored_time} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
-        return mirror::write_subtree(context, state, path, delete, dry_run).await;
+        return mirror::write_subtree(context, state, &store.cluster(), path, delete, dry_run).await;
     }
     if let Some(file) = snapshot {
         let mut partial = PartialFile::create(&file)?;
@@ -90,6 +93,6 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
 }
 
 fn is_non_empty(directory: &std::path::Path) -> bool {
-    std::fs::read_dir(directory)
-        .is_ok_and(|entries| entries.flatten().any(|entry| entry.file_name() != LOST_AND_FOUND))
+    let is_content = |entry: std::fs::DirEntry| IGNORED.iter().all(|name| entry.file_name() != *name);
+    std::fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_content))
 }

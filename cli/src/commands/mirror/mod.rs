@@ -28,10 +28,14 @@ use std::cell::Cell;
 
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
+use quorate_core::error::ErrorKind;
 use quorate_core::state::State;
+use quorate_proto::v1;
 use tokio::sync::oneshot;
 
+use crate::api::Call;
 use crate::bulk::Loader;
+use crate::commands::backup::objects::ClusterIds;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
@@ -201,10 +205,12 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
     .await
 }
 
-/// Copies the subtree at `path` from a restored state into the cluster, except ephemeral nodes.
+/// Copies the subtree at `path` from a restored state of the cluster `origin` into the cluster, except ephemeral
+/// nodes.
 pub async fn write_subtree(
     context: &mut Context,
     state: State,
+    origin: &ClusterIds,
     path: String,
     delete: bool,
     dry_run: bool,
@@ -213,6 +219,7 @@ pub async fn write_subtree(
     if state.node_image(&options.path).is_none() {
         return Err(Failure::not_found(format!("{} did not exist at the restore point", options.path)));
     }
+    warn_if_other_cluster(context, origin).await?;
     if state.is_importing(&options.path) {
         context.output.warn(&format!("{} was still being imported at the restore point", options.path));
     }
@@ -232,6 +239,31 @@ pub async fn write_subtree(
         }
     })
     .await
+}
+
+/// Warns unless the endpoints belong to the cluster `origin`. Restoring into another cluster is allowed, but may
+/// be a mistake.
+async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Outcome {
+    let status =
+        context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await).await;
+    let status = match status {
+        Ok(status) => status.into_inner(),
+        Err(failure) if failure.is(ErrorKind::NoAuth) => {
+            context
+                .output
+                .warn("cannot check that the backup is of this cluster: that needs the role reader");
+            return Ok(());
+        }
+        Err(failure) => return Err(failure),
+    };
+    let target = ClusterIds::new(&status.cluster_id, &status.unique_id);
+    if let Some((origin, target)) = origin.difference(&target) {
+        context.output.warn(&format!(
+            "restoring into another cluster: the backup is of cluster {origin}, but the endpoints belong to \
+             cluster {target}"
+        ));
+    }
+    Ok(())
 }
 
 async fn connect(servers: &str, security: &SecurityArguments) -> Outcome<zookeeper::Client> {
