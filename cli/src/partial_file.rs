@@ -37,6 +37,12 @@ impl PartialFile {
         }
     }
 
+    /// Returns the name of the target, if `name` is that of a temporary file.
+    pub fn target_name(name: &str) -> Option<&str> {
+        let (target, pid) = name.strip_suffix(".partial")?.rsplit_once('.')?;
+        pid.parse::<u32>().is_ok().then_some(target)
+    }
+
     /// Returns the path of the temporary file.
     pub fn path(&self) -> &Path {
         &self.path
@@ -53,8 +59,9 @@ impl PartialFile {
 
     /// Like [`finish`](Self::finish), but keeps an existing `target` and returns false in that case.
     pub fn finish_new(self, target: &Path) -> Outcome<bool> {
-        let linked = self.file.sync_all().and_then(|()| std::fs::hard_link(&self.path, target));
-        match linked {
+        // A failed sync is final. The kernel reports lost writes only once, so a second sync would succeed.
+        self.file.sync_all().map_err(|error| self.failed(&error))?;
+        match std::fs::hard_link(&self.path, target) {
             Ok(()) => {
                 sync_parent_directory(target);
                 Ok(true)

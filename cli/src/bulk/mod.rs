@@ -174,6 +174,11 @@ impl Loader {
         Ok(())
     }
 
+    /// Returns the number of queued operations, which the cluster has not acknowledged.
+    pub fn queued(&self) -> usize {
+        self.batch.len()
+    }
+
     /// Returns the paths of the operations that the cluster has skipped since the previous call.
     pub fn take_skipped(&mut self) -> Vec<String> {
         std::mem::take(&mut self.skipped)

@@ -4,6 +4,7 @@
 
 mod alarms;
 mod backup;
+mod backup_full_disk;
 mod backup_ownership;
 mod bad_input;
 mod client_failover;

@@ -17,7 +17,7 @@ use quorate_runtime::environment::Environment;
 use quorate_storage::bootstrap_file::{self, BootstrapRecord};
 use quorate_storage::checkpoint::{CheckpointMeta, SledCheckpoints, store_state};
 use quorate_storage::data_dir::lock_data_dir;
-use quorate_storage::files::DiskFiles;
+use quorate_storage::files::{DiskFiles, temporary_name};
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
 use quorate_storage::snapshot_store::{SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{CommittedLeaderId, LogId, Membership, StoredMembership};
@@ -53,7 +53,8 @@ pub fn restore(
 /// not record it.
 ///
 /// # Errors
-/// The data directory is not empty, or the `state` callback fails.
+/// The data directory is not empty or cannot be written, or the `state` callback fails. What was written is
+/// removed, so that the restore can be repeated.
 pub fn begin(
     config: &ReplicaConfig,
     environment: &Environment,
@@ -62,6 +63,16 @@ pub fn begin(
 ) -> Result<Restored, StorageError> {
     let _lock = lock_data_dir(&config.data_dir)?;
     check_target(config)?;
+    write(config, environment, state, old).inspect_err(|_| remove_written(&config.data_dir))
+}
+
+/// Fills the empty, locked data directory.
+fn write(
+    config: &ReplicaConfig,
+    environment: &Environment,
+    state: impl FnOnce() -> Result<State, StorageError>,
+    old: u128,
+) -> Result<Restored, StorageError> {
     let incarnation_id = u128::from_le_bytes(environment.entropy());
     let incarnation_ids = BTreeMap::from([(config.member.0, incarnation_id)]);
     let cluster = cluster_id::by_initial_members(&config.cluster_name, &incarnation_ids);
@@ -88,6 +99,22 @@ pub fn begin(
     let record = BootstrapRecord { cluster, id: member, incarnation_id, incarnation_ids, is_member: true };
     bootstrap_file::write(&DiskFiles, &config.data_dir, &record).map_err(BootstrapError::from)?;
     Ok(restored)
+}
+
+/// Removes what a failed [`write()`] has left. The bootstrap file goes first, because a member could start from it.
+fn remove_written(directory: &Path) {
+    let bootstrap = directory.join(bootstrap_file::NAME);
+    let temporary = temporary_name(&bootstrap);
+    for path in [bootstrap, temporary, directory.join("log"), directory.join("checkpoint")] {
+        let removed =
+            if path.is_dir() { std::fs::remove_dir_all(&path) } else { std::fs::remove_file(&path) };
+        if let Err(error) = removed
+            && error.kind() != std::io::ErrorKind::NotFound
+        {
+            tracing::warn!(%error, path = %path.display(), "failed to remove a partly restored file");
+            return;
+        }
+    }
 }
 
 /// Checks that the new data directory is empty or does not exist.

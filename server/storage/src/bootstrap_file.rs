@@ -13,7 +13,8 @@ use crate::files::{self, Files};
 /// An incarnation id: a random number generated when an empty data directory is first used.
 pub type IncarnationId = u128;
 
-pub(crate) const NAME: &str = "founding";
+/// The bootstrap file's name.
+pub const NAME: &str = "founding";
 const FORMAT: &str = "quorate founding 1";
 
 /// The contents of the bootstrap file.

@@ -144,6 +144,8 @@ struct Archiver<'a> {
     snapshot: LastSnapshot,
     /// Whether the newest log segments cannot be restored until there is a new snapshot.
     needs_snapshot: bool,
+    /// Whether this process has applied `--keep`.
+    has_pruned: bool,
     download: Option<SnapshotDownload<'a>>,
     outage: Outage,
 }
@@ -190,6 +192,12 @@ struct LastSnapshot {
     is_own: bool,
 }
 
+impl LastSnapshot {
+    fn age(&self) -> Duration {
+        Duration::from_millis(u64::try_from(now_ms().saturating_sub(self.last_ms)).unwrap_or(0))
+    }
+}
+
 impl<'a> Archiver<'a> {
     async fn new(
         arguments: RunArguments,
@@ -219,6 +227,7 @@ impl<'a> Archiver<'a> {
             tail: Tail::read(store, &stored, arguments.adopt).await?,
             target_index,
             needs_snapshot: newest.is_none() || gap.is_some(),
+            has_pruned: false,
             download: None,
             next: newest.and(last).map(|last| last + 1),
             arguments,
@@ -243,6 +252,11 @@ impl<'a> Archiver<'a> {
             return self.interrupted(&member, failure).await;
         }
         self.store.record_unique_id(&status.unique_id).await?;
+        // Prune before the first write, so that a shorter --keep frees a full disk. That needs a recent snapshot,
+        // because an old one may have been damaged since it was taken.
+        if !self.has_pruned && self.arguments.keep.is_some_and(|keep| self.snapshot.age() < keep) {
+            self.prune().await?;
+        }
         let request = v1::LogRequest { from_index: *self.next.get_or_insert(status.applied_index + 1) };
         let mut client = self.context.api.admin_client(&member);
         let mut parts = match respond(&member, self.context.timeout(), client.log(request)).await {
@@ -389,10 +403,21 @@ impl<'a> Archiver<'a> {
             cluster_id,
             unique_id: unique_id.unwrap_or_default(),
         };
-        self.context
+        let reported = self
+            .context
             .api
             .cluster(Call::IdempotentWrite, async |client| client.report_backup(request.clone()).await)
-            .await?;
+            .await;
+        match reported {
+            Ok(_) => {}
+            // A cluster that is low on disk space or memory rejects the report, but still needs its backup.
+            Err(failure) if failure.is(ErrorKind::Overloaded) => self.bar.suspend(|| {
+                let warning =
+                    format!("the backup is stored, but `cluster status` will not show it: {failure}");
+                self.context.output.warn(&warning);
+            }),
+            Err(failure) => return Err(failure),
+        }
         self.reported = Some(Instant::now());
         Ok(())
     }
@@ -406,8 +431,7 @@ impl<'a> Archiver<'a> {
         if self.needs_snapshot || self.arguments.once && self.snapshot.is_own {
             return self.needs_snapshot;
         }
-        let age = now_ms().saturating_sub(self.snapshot.last_ms);
-        let is_old = age >= i64::try_from(self.arguments.snapshot_every.as_millis()).unwrap_or(i64::MAX);
+        let is_old = self.snapshot.age() >= self.arguments.snapshot_every;
         is_old || self.snapshot.log_bytes > LOG_MIN.max(self.snapshot.bytes * LOG_PER_SNAPSHOT)
     }
 
@@ -431,8 +455,14 @@ impl<'a> Archiver<'a> {
             })
         })?;
         self.flush_and_report().await?;
+        self.prune().await
+    }
+
+    /// Deletes the files that `--keep` does not need.
+    async fn prune(&mut self) -> Outcome {
         let Some(keep) = self.arguments.keep else { return Ok(()) };
         let (files, bytes) = snapshots::prune(self.store, keep).await?;
+        self.has_pruned = true;
         if files == 0 {
             return Ok(());
         }

@@ -89,12 +89,23 @@ pub(super) fn refuse(output: &Output, problems: &[Error], hint: &str) -> Outcome
 
 /// Applies the operations of `plan`. Returns whether the cluster skipped any, because the tree had changed.
 pub(super) async fn apply(loader: &mut Loader, plan: Plan, progress: &mut Progress<'_>) -> Outcome<bool> {
-    progress.begin(&format!("writing {} nodes", plan.operations.len()));
-    for operation in plan.operations {
-        loader.push(operation).await?;
-        progress.bar.inc(1);
+    let (total, mut pushed) = (plan.operations.len(), 0_usize);
+    progress.begin(&format!("writing {total} nodes"));
+    let written = async {
+        for operation in plan.operations {
+            loader.push(operation).await?;
+            pushed += 1;
+            progress.bar.inc(1);
+        }
+        loader.flush().await
+    };
+    if let Err(failure) = written.await {
+        let done = pushed.saturating_sub(loader.queued());
+        let warning =
+            format!("the copy stopped after {done} of {total} writes; run the command again to resume");
+        progress.bar.suspend(|| progress.output.warn(&warning));
+        return Err(failure);
     }
-    loader.flush().await?;
     progress.copied.count(&plan.changes);
     Ok(!loader.take_skipped().is_empty())
 }

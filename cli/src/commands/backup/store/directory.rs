@@ -4,12 +4,14 @@ use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use crate::commands::backup::objects::Archive;
+use crate::commands::backup::objects::{Archive, Object};
 use crate::failure::{Failure, Outcome};
 use crate::partial_file::PartialFile;
 
 /// The directory that mkfs creates on a new file system. It does not count as content.
 pub const LOST_AND_FOUND: &str = "lost+found";
+/// The target name of a snapshot that is being downloaded. Its final name depends on its contents.
+pub const DOWNLOAD: &str = "snapshot";
 
 /// A backup store in a local directory.
 #[derive(Debug)]
@@ -28,17 +30,31 @@ impl Directory {
         std::fs::create_dir_all(&self.path).map_err(|error| self.failed("create", &error))
     }
 
-    /// Takes an exclusive lock to keep out other writers.
+    /// Takes an exclusive lock to keep out other writers, and removes what a killed writer has left unfinished.
     pub fn lock(&mut self) -> Outcome {
         let file = File::open(self.path(Archive::NAME)).map_err(|error| self.failed("read", &error))?;
-        if let Err(TryLockError::WouldBlock) = file.try_lock() {
-            let what = format!("another `quorate backup run` is already writing to {}", self.path.display());
-            return Err(Failure::conflict(what));
+        match file.try_lock() {
+            Ok(()) => self.remove_unfinished()?,
+            Err(TryLockError::WouldBlock) => {
+                let what =
+                    format!("another `quorate backup run` is already writing to {}", self.path.display());
+                return Err(Failure::conflict(what));
+            }
+            // Continue without a lock if the file system does not support locks. Two concurrent writers would
+            // only store duplicate log entries, which is harmless.
+            Err(TryLockError::Error(_)) => {}
         }
-        // Continue without a lock if the file system does not support locks. Two concurrent writers would
-        // only store duplicate log entries, which is harmless.
         self.lock = Some(file);
         Ok(())
+    }
+
+    fn remove_unfinished(&self) -> Outcome {
+        let entries = std::fs::read_dir(&self.path).map_err(|error| self.failed("read", &error))?;
+        let is_own = |target: &str| target == DOWNLOAD || Object::parse(target).is_some();
+        entries
+            .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
+            .filter(|name| PartialFile::target_name(name).is_some_and(is_own))
+            .try_for_each(|name| self.remove(&name))
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

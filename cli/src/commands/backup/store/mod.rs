@@ -10,8 +10,8 @@ use std::path::PathBuf;
 
 #[cfg(feature = "s3")]
 use self::bucket::Bucket;
-use self::directory::Directory;
 pub use self::directory::LOST_AND_FOUND;
+use self::directory::{DOWNLOAD, Directory};
 use self::location::Location;
 use super::objects::{Archive, ClusterIds, Object};
 use crate::failure::{Failure, Outcome};
@@ -213,7 +213,7 @@ impl Store {
     /// Creates a temporary file for a snapshot download.
     pub fn begin(&self) -> Outcome<PartialFile> {
         match &self.location {
-            Backend::Directory(directory) => PartialFile::create(&directory.path("snapshot")),
+            Backend::Directory(directory) => PartialFile::create(&directory.path(DOWNLOAD)),
             #[cfg(feature = "s3")]
             Backend::Bucket(_) => PartialFile::create(&std::env::temp_dir().join("quorate-snapshot")),
         }
