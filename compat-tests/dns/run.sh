@@ -5,6 +5,7 @@
 #
 # QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
 # COREDNS=path      use this CoreDNS; if empty, skip it. Default: the one on PATH, or one installed with micromamba
+# TESTS=scripts     run only these scripts, such as resolvers_test
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 missing=()
@@ -34,6 +35,6 @@ wait_for_listener "the DNS frontend" "$server" "$dns_port"
 export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" DNS_PORT="$dns_port" WORK="$work"
 export QUORATED="$quorated" COREDNS
 timeout 60 "$python" "$here/../programs_test.py"
-for test in dns_test resolvers_test followers_test; do
+for test in ${TESTS:-dns_test resolvers_test followers_test}; do
   timeout 180 "$python" "$here/$test.py"
 done

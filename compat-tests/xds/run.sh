@@ -11,6 +11,8 @@
 # RANDOM_CHANGES=n  number of random changes of split, routes, policy and instances under load; SEED=number selects them
 # OUTAGE=seconds    duration of the outage of all members
 # KEYS=number       number of keys in the ring hash test
+# TESTS=scripts     run only these scripts, such as outage_test
+# ONLY=prefix       in xds_test, run only the tests whose names start with test_PREFIX
 # TIMEOUT=seconds   timeout of each test script (default 300)
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
@@ -35,6 +37,6 @@ start_cluster
 export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT="$port" QUORATED="$quorated" ENVOY WORK="$work"
 QUORATE="$(dirname "$quorated")/quorate"
 export QUORATE
-for test in xds_test killed_test ${ENVOY:+envoy_test outage_test}; do
-  timeout "${TIMEOUT:-300}" "$python" "$here/$test.py"
+for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test}}; do
+  timeout "${TIMEOUT:-300}" "$python" "$here/$test.py" ${ONLY:+"$ONLY"}
 done
