@@ -11,6 +11,7 @@ use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{self, WatchServiceResponse as Update};
 
 use crate::support::{Member, WAIT_TIMEOUT};
+use futures_util::future::join_all;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 use tonic::{Code, Streaming};
@@ -202,6 +203,40 @@ async fn filtered_out_instances_produce_no_updates() {
     fixture.deregister("new").await;
     fixture.register_release("later", 1, "v2").await;
     assert_eq!(shown(&next(&mut stream).await), (false, vec!["later"], vec![]));
+}
+
+/// A client passes a response's zxid to its next read, which must then not return an older version.
+#[tokio::test]
+async fn the_zxid_of_a_response_covers_its_versions_during_concurrent_writes() {
+    let fixture = &Fixture::start().await;
+    // A member limits how often one instance may register, so each write has a new id and is undone.
+    let write = |writer: u32| async move {
+        for number in 0..200 {
+            let id = format!("i-{writer}-{number}");
+            fixture.register(&id, 1).await;
+            fixture.deregister(&id).await;
+        }
+    };
+    let read = |_| async move {
+        let consistency = || Some(v1::Consistency { level: v1::consistency::Level::Session.into(), zxid: 0 });
+        loop {
+            let request = v1::DiscoverRequest {
+                service: SERVICE.into(),
+                consistency: consistency(),
+                ..Default::default()
+            };
+            let found = fixture.registry().discover(request).await.expect("discovered").into_inner();
+            assert!(found.zxid >= found.version, "{found:?}");
+            let request = v1::ListServicesRequest { consistency: consistency(), ..Default::default() };
+            let listed = fixture.registry().list_services(request).await.expect("listed").into_inner();
+            assert!(listed.services.iter().all(|service| listed.zxid >= service.version), "{listed:?}");
+        }
+    };
+    fixture.register("stays", 1).await;
+    tokio::select! {
+        _ = join_all((0..4).map(write)) => {}
+        _ = join_all((0..8).map(read)) => {}
+    }
 }
 
 #[tokio::test]
