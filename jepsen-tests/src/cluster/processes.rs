@@ -31,6 +31,7 @@ impl Cluster {
             ("--disk-reserve-mb", "16".into()),
         ]
         .into_iter()
+        .filter(|(name, _)| !self.flags.iter().any(|flag| flag == name))
         .flat_map(|(name, value)| [name.to_owned(), value])
         .collect();
         if self.zookeeper {

@@ -1,21 +1,26 @@
 //! Health checks, maintenance and `service register -- COMMAND` on clusters of real processes.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use jepsen_tests::cluster::admin::http_get;
-use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, Release, Released};
+use jepsen_tests::cluster::admin::{channel, http_get};
+use jepsen_tests::cluster::{Binaries, Build, Cluster, Options, PortBlock, Release, Released};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
-use quorate::registry::{Check, CheckKind, Health, HealthCheck, Instance, Mode, Probe};
+use quorate::registry::{Check, CheckKind, Health, HealthCheck, Instance, Mode, Probe, ServiceName};
 use quorate::{Client, ErrorKind};
 use quorate_ca::{CertificateAuthority, Owner};
+use quorate_proto::v1;
+use quorate_proto::v1::registry_client::RegistryClient;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{Identity, Server, ServerTlsConfig};
+
+use crate::traffic_agreement::{from_dns, from_xds};
 
 /// The timeout for every wait in these tests.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -96,22 +101,23 @@ fn checks_use_their_options_and_show_their_last_results() -> Result<(), Failure>
             (format!("grpcs@{secure} --check-ca {ca} --check-server-name other.test"), "critical"),
             (format!("tls@{secure} --check-skip-verify"), "passing"),
             (format!("tls@{secure} --check-server-name web.test"), "critical"),
+            ("http:/other --check-header Token:hunter2".into(), "critical"),
         ];
         for (number, (check, _)) in cases.iter().enumerate() {
             let common =
                 format!("--port {plain} --persistent --check-interval 200ms --tag t{number} --tag all");
-            cli(&cluster, &format!("service register web i{number} {common} --check {check}")).await;
+            cli(&cluster, &format!("service register web i{number:02} {common} --check {check}")).await;
         }
         let statuses: Vec<&str> = cases.iter().map(|(_, status)| *status).collect();
         expect(&cluster, "/status", json!(statuses)).await;
         let mut first_results = statuses.clone();
         first_results[5] = "passing";
         expect(&cluster, "/checks/0/last/status", json!(first_results)).await;
-        // Half of the instances have never passed. They neither receive traffic nor cause panic mode.
+        // Most instances have never passed. They neither receive traffic nor cause panic mode.
         let shares = statuses.iter().map(|status| if *status == "passing" { 0.2 } else { 0.0 });
         expect(&cluster, "/traffic", shares.collect()).await;
 
-        let checks = cli(&cluster, "service checks web i3").await;
+        let checks = cli(&cluster, "service checks web i03").await;
         assert_eq!(checks["checks"][0]["last"]["output"], "HTTP 302");
         let tagged = cli(&cluster, "service show web --tag ALL --tag t1").await;
         assert_eq!(tagged["instances"].as_array().map(Vec::len), Some(1));
@@ -224,6 +230,89 @@ fn the_autoscaler_and_prometheus_tell_other_clusters_and_critical_instances_apar
     })
 }
 
+/// Polls until `holds` returns true.
+async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
+    let began = Instant::now();
+    while !holds().await {
+        assert!(began.elapsed() < TIMEOUT, "timed out waiting until {what}");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Raises the reserve above the free space instead of filling a disk.
+#[test]
+fn statuses_change_below_the_disk_reserve_and_lookups_survive_a_full_disk() -> Result<(), Failure> {
+    run_local(async {
+        let block = PortBlock::take()?;
+        let options = Options::members(1).flag("--dns-listen", format!("127.0.0.1:{}", block.first()));
+        let mut cluster = Cluster::start(options.flag("--disk-reserve-mb", "16")).await?;
+        let west = Cluster::start(Options::members(1)).await?;
+        let address = cluster.member(1).client.clone();
+        let open = async || channel(&address).await.expect("the member listens");
+        let register = async |service: &str, id: String, ttl_ms: u32| {
+            let instance = Some(v1::Instance::from(Instance::new(id, "127.0.0.1", 83)));
+            let request =
+                v1::RegisterRequest { service: service.into(), instance, ttl_ms, ..Default::default() };
+            RegistryClient::new(open().await).register(request).await
+        };
+        let listener = TcpListener::bind("127.0.0.1:0")?;
+        let checked =
+            format!("a --port {} --check tcp --check-interval 200ms", listener.local_addr()?.port());
+        for options in [checked.as_str(), "b --port 81", "c --port 82"] {
+            cli(&cluster, &format!("service register web {options} --persistent")).await;
+        }
+        cli(&cluster, &format!("link create west --endpoints {} --as east", west.member(1).client)).await;
+        expect(&cluster, "/status", json!(["passing", "passing", "passing"])).await;
+        register("web", "leased".into(), 40_000).await.expect("the disk has room");
+
+        let disk = rustix::fs::statvfs(cluster.base_dir()).expect("a file system");
+        let free_mb = (disk.f_bavail * disk.f_frsize) >> 20;
+        cluster.kill(1)?;
+        cluster.set_flag("--disk-reserve-mb", 2 * free_mb);
+        cluster.restart(1).await?;
+        let is_for_disk = |status: tonic::Status| status.message().contains("disk_reserve_mb");
+        let mut number = 0;
+        until("a registration is rejected", async || {
+            number += 1;
+            register("other", format!("i-{number}"), 0).await.is_err_and(is_for_disk)
+        })
+        .await;
+        cli(&cluster, "service maintenance web leased --reason disk").await;
+        let marker = "web".parse::<ServiceName>().expect("a valid name").maintenance_path("leased");
+        assert!(connect(&cluster).await.exists(&marker).await?.is_some());
+        cli(&cluster, "service deregister web leased").await;
+        // This would update the record in place, and changes more than the status.
+        assert!(register("web", "b".into(), 0).await.is_err_and(is_for_disk));
+        cli(&cluster, "service drain web c --window 1h").await;
+        drop(listener);
+        cli(&west, "service register web w --port 84 --persistent").await;
+        cli(&west, "service export web --to east").await;
+        expect(&cluster, "/status", json!(["critical", "passing", "draining", "passing"])).await;
+
+        cluster.kill(1)?;
+        cluster.set_flag("--disk-reserve-mb", 100 * free_mb);
+        cluster.launch(1)?;
+        until("all writes are rejected", async || {
+            let page = http_get(&cluster.member(1).http, "/readyz").await;
+            page.is_ok_and(|(_, body)| body.contains("disk_reserve_mb"))
+        })
+        .await;
+        let request =
+            v1::DeregisterRequest { service: "web".into(), instance_id: "b".into(), ..Default::default() };
+        until("a deregistration fails with the cause", async || {
+            RegistryClient::new(open().await).deregister(request.clone()).await.is_err_and(is_for_disk)
+        })
+        .await;
+        let only_b = BTreeMap::from([(81, 1.0)]);
+        until("DNS responds", async || {
+            from_dns(block.first(), "web", 0).await.is_ok_and(|shares| shares == only_b)
+        })
+        .await;
+        assert_eq!(from_xds(&open().await, "web", "").await, only_b);
+        Ok(())
+    })
+}
+
 /// A process that is killed on drop.
 struct Process(Child);
 
@@ -305,7 +394,7 @@ fn release_0_2_0_finds_the_same_owners_after_the_upgrade() -> Result<(), Failure
         register("sick-1", "--port 3", "critical").await;
         let keys: Vec<String> = (0..100).map(|key| format!("key-{key}")).collect();
         let (source, copy) = (connect(&cluster).await, connect(&reference).await);
-        let name: quorate::registry::ServiceName = "web".parse().expect("a valid name");
+        let name: ServiceName = "web".parse().expect("a valid name");
         for (path, _) in name.parents() {
             copy.ensure_path(&path).await?;
         }

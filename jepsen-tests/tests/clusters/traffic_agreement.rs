@@ -187,7 +187,7 @@ fn from_sdk(balanced: &Balanced) -> Shares {
 }
 
 /// Queries the service's SRV records over TCP, from an address in the zone.
-async fn from_dns(port: u16, service: &str, zone: usize) -> Result<Shares, Failure> {
+pub async fn from_dns(port: u16, service: &str, zone: usize) -> Result<Shares, Failure> {
     let mut query = vec![0, 1, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0];
     for label in ["_main", "_tcp", service, "default", "svc", "quorate", "internal", ""] {
         query.push(label.len() as u8);
@@ -215,7 +215,7 @@ async fn from_dns(port: u16, service: &str, zone: usize) -> Result<Shares, Failu
 }
 
 /// Follows the service's route to the endpoints of the highest priority, as a gRPC client does.
-async fn from_xds(channel: &Channel, service: &str, zone: &str) -> Shares {
+pub async fn from_xds(channel: &Channel, service: &str, zone: &str) -> Shares {
     let routes: xds::RouteConfiguration = fetch(channel, "route.v3.RouteConfiguration", service, zone).await;
     let action =
         routes.virtual_hosts[0].routes.last().and_then(|route| route.route.clone()).expect("a route");

@@ -21,7 +21,7 @@ use openraft::errors::ClientWriteError;
 use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use quorate_core::batch::BatchBuilder;
-use quorate_core::command::{Command, EntryHeader, Operation};
+use quorate_core::command::EntryHeader;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
@@ -38,6 +38,7 @@ use crate::cluster_clock::ClusterClock;
 use crate::fair_queue::{FairQueue, is_large};
 use crate::messages::{Envelope, encode};
 use crate::peer_table::PeerTable;
+use crate::reserve;
 use crate::throttle::Throttle;
 use crate::{Leadership, QuorateRaft};
 
@@ -394,7 +395,11 @@ impl Proposer {
                     let of_this_term = leader_only.drain(..).filter(|leader_only| leader_only.term == leadership.term);
                     taken.insert(0, of_this_term.map(|leader_only| leader_only.command).collect());
                     self.throttle.admit_on_state_thread(&mut taken).await;
-                    if self.propose_all(leadership.term, admitted(&mut taken, capacity), &mut in_flight).await.is_none() {
+                    // The leader's own writes may use the disk reserve, so that imports from linked clusters
+                    // stay current.
+                    let limited = &mut taken[usize::from(capacity == Capacity::LowDisk)..];
+                    reserve::enforce(self.throttle.local(), limited, capacity).await;
+                    if self.propose_all(leadership.term, taken.drain(..).flatten(), &mut in_flight).await.is_none() {
                         return Exit::Stopped;
                     }
                 }
@@ -405,7 +410,8 @@ impl Proposer {
                     }
                     self.queue.take_more(&mut taken);
                     self.throttle.admit_on_state_thread(&mut taken).await;
-                    if self.propose_all(leadership.term, admitted(&mut taken, capacity), &mut in_flight).await.is_none() {
+                    reserve::enforce(self.throttle.local(), &mut taken, capacity).await;
+                    if self.propose_all(leadership.term, taken.drain(..).flatten(), &mut in_flight).await.is_none() {
                         return Exit::Stopped;
                     }
                 }
@@ -576,30 +582,6 @@ pub(super) fn disk_full_rejection(leader: MemberId) -> Rejection {
         "free space on the leader, {leader}, is below a quarter of its reserve (disk_reserve_mb), so nothing \
          can be written; free up disk space on that member"
     ))
-}
-
-/// Flattens the groups in order. If disk space or memory is low, replaces commands that grow the tree with
-/// rejections.
-fn admitted(groups: &mut Vec<Group>, capacity: Capacity) -> impl Iterator<Item = Bytes> {
-    groups.drain(..).flatten().map(move |command| match capacity {
-        Capacity::Sufficient => command,
-        Capacity::LowMemory => reject_if_growing(command, LOW_MEMORY),
-        Capacity::LowDisk | Capacity::DiskFull => reject_if_growing(command, LOW_DISK),
-    })
-}
-
-const LOW_DISK: &str = "disk: free space on the leader is below its reserve (disk_reserve_mb); delete data or free up disk space there";
-const LOW_MEMORY: &str =
-    "memory: the leader is almost out of memory; delete data or give the members more memory";
-
-/// Returns the command unchanged, or a rejection if it would grow the tree.
-fn reject_if_growing(encoded: Bytes, why: &'static str) -> Bytes {
-    let Ok(mut command) = Command::decode(&encoded) else { return encoded };
-    if !command.operation.grows() {
-        return encoded;
-    }
-    command.operation = Operation::Rejected(Error::new(ErrorKind::Overloaded, why));
-    command.encoded()
 }
 
 /// Splits commands into messages of bounded size, in order.

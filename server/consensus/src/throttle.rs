@@ -32,6 +32,10 @@ impl Throttle {
         Throttle { tenants: local.tenants(), local, tokens: BTreeMap::new() }
     }
 
+    pub fn local(&self) -> &Arc<LocalState> {
+        &self.local
+    }
+
     /// Runs [`Throttle::admit_all`] on the state thread, because the consensus thread must not lock the state.
     pub async fn admit_on_state_thread(&mut self, groups: &mut Vec<Vec<Bytes>>) {
         if self.now().is_none() {

@@ -32,6 +32,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::{CheckState, Entry, HealthCheck, ServiceName, registration};
 use tokio::sync::Semaphore;
@@ -179,15 +180,27 @@ impl Discovery {
     }
 
     async fn write_update(&self, key: InstanceKey, update: Update) -> InstanceKey {
-        match update {
+        let written = match update {
             Update::States(target, states) => self.write_states(&key, &target, &states).await,
             Update::Removal(decided_at) => self.remove_if_unchanged(&key, decided_at).await,
+        };
+        // No retry is needed here, because the next result or scan queues the update again.
+        if let Err(error) = written {
+            tracing::debug!(service = %key.0, instance = key.1, %error, "failed to update an instance");
+            if error.kind == ErrorKind::Overloaded {
+                self.shared.checks.with_scheduler(|scheduler| scheduler.back_off(Instant::now()));
+            }
         }
         key
     }
 
     /// Writes new states of checks, and withholds the instance if it has never passed.
-    async fn write_states(&self, (service, id): &InstanceKey, target: &Entry, states: &[HealthCheck]) {
+    async fn write_states(
+        &self,
+        (service, id): &InstanceKey,
+        target: &Entry,
+        states: &[HealthCheck],
+    ) -> Result<(), Error> {
         let mut written = None;
         let change = |entry: &Entry| {
             // Skip the write if the target has changed, or if an earlier result has already set these states.
@@ -212,30 +225,23 @@ impl Discovery {
                 .then(|| (instance.health, instance.reason.clone()));
             registration::change(service, entry, &instance).map(Some)
         };
-        match (self.change_entry(service, id, &[Identity::superuser()], change).await, written) {
-            (Ok(_), Some((health, reason))) => {
-                tracing::info!(%service, instance = id, ?health, reason, "instance health changed");
-            }
-            (Ok(_), None) => {}
-            // No retry is needed here, because the next result triggers another write.
-            (Err(error), _) => {
-                tracing::debug!(%service, instance = id, %error, "failed to write instance health")
-            }
+        self.change_entry(service, id, &[Identity::superuser()], change).await?;
+        if let Some((health, reason)) = written {
+            tracing::info!(%service, instance = id, ?health, reason, "instance health changed");
         }
+        Ok(())
     }
 
     /// Removes an instance unless its record has changed since the removal was decided.
-    async fn remove_if_unchanged(&self, (service, id): &InstanceKey, decided_at: Zxid) {
+    async fn remove_if_unchanged(&self, (service, id): &InstanceKey, decided_at: Zxid) -> Result<(), Error> {
         let current = self.service(service);
-        let Some(entry) = current.entry(id).filter(|entry| entry.changed == decided_at) else { return };
+        let Some(entry) = current.entry(id).filter(|entry| entry.changed == decided_at) else {
+            return Ok(());
+        };
         let removal = registration::deregister(service, entry);
-        let reply = self.coordinator.write(vec![Identity::superuser()], removal, None).await;
-        match reply.and_then(|reply| reply.result) {
-            Ok(_) => {
-                tracing::info!(%service, instance = id, "removed an instance whose drain window ended or that was critical for too long")
-            }
-            Err(error) => tracing::debug!(%service, instance = id, %error, "failed to remove an instance"),
-        }
+        self.coordinator.write(vec![Identity::superuser()], removal, None).await?.result?;
+        tracing::info!(%service, instance = id, "removed an instance whose drain window ended or that was critical for too long");
+        Ok(())
     }
 }
 

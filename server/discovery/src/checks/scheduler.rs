@@ -19,6 +19,8 @@ use super::{InstanceKey, ProbeResult, is_change};
 
 /// How long after a TTL expiry the leader verifies that it was written.
 const EXPIRY_RETRY: Duration = Duration::from_secs(1);
+/// How long no update is written after the cluster has rejected one as overloaded, for example for a full disk.
+const OVERLOAD_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Schedules the leader's health checks and collects the resulting updates.
 #[derive(Debug, Default)]
@@ -27,6 +29,8 @@ pub(super) struct Scheduler {
     due: DueChecks,
     /// The instances that have an update to write. For a removal, also the zxid of the record that caused it.
     updates: VecDeque<(InstanceKey, Option<Zxid>)>,
+    /// Updates wait until the first scan after this time.
+    backoff_until: Option<Instant>,
 }
 
 /// Checks in the order of their due times, each with its index among the instance's checks.
@@ -208,6 +212,7 @@ impl Scheduler {
     /// Queues the removal of overdue instances. If `may_withhold`, also queues an update for each instance that
     /// has never passed and is not withheld yet.
     pub(super) fn queue_overdue(&mut self, may_withhold: bool, now: Instant) {
+        self.backoff_until.take_if(|until| *until <= now);
         let mut total = Failures::default();
         let mut by_service = Vec::with_capacity(self.services.len());
         for TrackedService { instances, watched, established, .. } in self.services.values_mut() {
@@ -234,6 +239,9 @@ impl Scheduler {
 
     /// Takes the next update to write. The caller reports its end with [`Scheduler::finish_update`].
     pub(super) fn next_update(&mut self) -> Option<(InstanceKey, Update)> {
+        if self.backoff_until.is_some() {
+            return None;
+        }
         loop {
             let (key, removal) = self.updates.pop_front()?;
             let Some(instance) = self.instance_mut(&key) else { continue };
@@ -249,6 +257,11 @@ impl Scheduler {
             let states = states.collect();
             return Some((key, Update::States(instance.entry.clone(), states)));
         }
+    }
+
+    /// Delays all updates by [`OVERLOAD_BACKOFF`]. Probes continue.
+    pub(super) fn back_off(&mut self, now: Instant) {
+        self.backoff_until = Some(now + OVERLOAD_BACKOFF);
     }
 
     /// Marks the instance's update as finished, whether or not the write succeeded.

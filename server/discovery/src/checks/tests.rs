@@ -15,6 +15,8 @@ struct Fixture {
     now: Instant,
     /// The instances whose probes fail.
     down: Vec<&'static str>,
+    /// Whether the cluster rejects all writes.
+    is_overloaded: bool,
     probes: usize,
     writes: usize,
 }
@@ -40,8 +42,15 @@ fn checked(id: &str, check: HealthCheck) -> Instance {
 impl Fixture {
     fn new(instances: impl IntoIterator<Item = Instance>) -> Fixture {
         let (scheduler, catalog) = (Scheduler::default(), Catalog::default());
-        let mut fixture =
-            Fixture { scheduler, catalog, now: Instant::now(), down: Vec::new(), probes: 0, writes: 0 };
+        let mut fixture = Fixture {
+            scheduler,
+            catalog,
+            now: Instant::now(),
+            down: Vec::new(),
+            is_overloaded: false,
+            probes: 0,
+            writes: 0,
+        };
         instances.into_iter().for_each(|instance| fixture.put(&instance));
         fixture
     }
@@ -104,6 +113,7 @@ impl Fixture {
     fn write(&mut self, key: &InstanceKey, update: Update) {
         self.writes += 1;
         match update {
+            _ if self.is_overloaded => self.scheduler.back_off(self.now),
             Update::States(_, states) => {
                 let mut instance = self.instance(&key.1);
                 if !states.is_empty() {
@@ -167,6 +177,18 @@ fn changes_of_the_record_neither_multiply_checks_nor_extend_a_drain() {
     }
     assert_eq!(fixture.ids(), "");
     assert!((9..=12).contains(&fixture.probes), "{} probes", fixture.probes);
+}
+
+#[test]
+fn rejected_updates_are_retried_with_a_backoff() {
+    let mut fixture = Fixture::passing(&["a1", "a2"]);
+    fixture.put(&Instance { mode: Mode::Draining { window_ms: 1 }, ..fixture.instance("a2") });
+    (fixture.down, fixture.is_overloaded, fixture.writes) = (vec!["a1"], true, 0);
+    fixture.run(20);
+    assert_eq!((fixture.writes, fixture.instance("a1").health), (20, Health::Passing));
+    fixture.is_overloaded = false;
+    fixture.run(3);
+    assert_eq!(fixture.healths(), BTreeMap::from([("a1".to_owned(), Health::Critical)]));
 }
 
 #[test]
