@@ -307,10 +307,10 @@ impl Catalog {
                 None => drop(tracked.unreadable.remove(&id)),
             }
         }
-        let entries: Arc<[Arc<Entry>]> = match pending.entries.is_empty() {
-            true => old.entries().into(),
-            false => merged(old.entries(), pending.entries),
-        };
+        let mut entries = old.entries.clone();
+        for (id, entry) in pending.entries {
+            entries.set(&id, entry);
+        }
         let policy = pending.policy.unwrap_or_else(|| old.policy_entry().cloned());
         let unreadable = tracked.unreadable.len() as u32;
         let base = old.known_ring();
@@ -325,7 +325,7 @@ impl Catalog {
         if tracked.history.len() > HISTORY {
             tracked.history.pop_front();
         }
-        let is_over = service.entries().is_empty() && service.policy_entry().is_none();
+        let is_over = !service.has_instances() && service.policy_entry().is_none();
         if is_over && !tracked.exists && tracked.unreadable.is_empty() {
             self.services.remove(&name);
         }
@@ -371,19 +371,4 @@ impl Tracked {
             pending.entries.extend(entries.into_iter().map(|(id, entry)| (id, Some(entry))));
         }
     }
-}
-
-/// Applies `changes` to `old` and returns the result. Both inputs are sorted by instance id.
-fn merged(old: &[Arc<Entry>], changes: BTreeMap<String, Option<Arc<Entry>>>) -> Arc<[Arc<Entry>]> {
-    let mut entries = Vec::with_capacity(old.len() + changes.len());
-    let mut old = old.iter().peekable();
-    for (id, change) in changes {
-        while let Some(kept) = old.next_if(|entry| entry.instance.id < id) {
-            entries.push(kept.clone());
-        }
-        old.next_if(|entry| entry.instance.id == id);
-        entries.extend(change);
-    }
-    entries.extend(old.cloned());
-    entries.into()
 }

@@ -16,6 +16,7 @@
 //! - [`withheld`]: critical instances that panic mode must not use;
 //! - [`registration`]: the write that registers an instance;
 //! - [`service`]: a service at a version, its ring, and the difference to another version;
+//! - `entries`: the instances that the versions of a service share;
 //! - [`catalog`]: all services, kept up to date with the tree's changes;
 //! - [`import`]: instances of linked clusters; [`locality`]: how near an instance is to a caller;
 //! - [`selection`]: which instances receive a caller's traffic; [`routes`]: routing by path and header;
@@ -25,6 +26,7 @@
 
 pub mod catalog;
 pub mod configuration;
+mod entries;
 pub mod extensions;
 pub mod filter;
 pub mod health_check;

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
+use super::entries::Entries;
 use super::locality::rank_of_cluster;
 use super::routes::Route;
 use super::{Filter, Instance, Policy, ServiceName, Status};
@@ -60,8 +61,9 @@ pub struct PolicyEntry {
 pub struct Service {
     name: ServiceName,
     version: Zxid,
-    /// The instances, sorted by id.
-    entries: Arc<[Arc<Entry>]>,
+    pub(super) entries: Entries,
+    /// A contiguous copy of `entries`, made on first use.
+    contiguous: OnceLock<Vec<Arc<Entry>>>,
     policy: Option<Arc<PolicyEntry>>,
     pub(super) routes: Arc<[Route]>,
     /// The number of instance or import nodes whose data cannot be decoded.
@@ -100,20 +102,20 @@ pub struct Delta {
 impl Service {
     /// Creates a service with no instances and no policy.
     pub fn empty(name: ServiceName, version: Zxid) -> Service {
-        Service::new(name, version, Arc::default(), None, 0, None)
+        Service::new(name, version, Entries::default(), None, 0, None)
     }
 
     pub(super) fn new(
         name: ServiceName,
         version: Zxid,
-        entries: Arc<[Arc<Entry>]>,
+        entries: Entries,
         policy: Option<Arc<PolicyEntry>>,
         unreadable: u32,
         base: Option<Arc<ServiceRing>>,
     ) -> Service {
-        debug_assert!(entries.is_sorted_by(|a, b| a.instance.id < b.instance.id));
+        let (contiguous, routes) = (OnceLock::new(), Arc::default());
         let (ring, owning) = (OnceLock::new(), OnceLock::new());
-        Service { name, version, entries, policy, routes: Arc::default(), unreadable, ring, owning, base }
+        Service { name, version, entries, contiguous, policy, routes, unreadable, ring, owning, base }
     }
 
     /// Returns the service's name.
@@ -128,13 +130,17 @@ impl Service {
 
     /// Returns all instances, sorted by id.
     pub fn entries(&self) -> &[Arc<Entry>] {
-        &self.entries
+        self.contiguous.get_or_init(|| self.entries.iter().cloned().collect())
+    }
+
+    /// Returns whether the service has any instance. Cheaper than [`Service::entries`].
+    pub fn has_instances(&self) -> bool {
+        !self.entries.is_empty()
     }
 
     /// Returns the instance with this id.
     pub fn entry(&self, id: &str) -> Option<&Arc<Entry>> {
-        let found = self.entries.binary_search_by(|entry| entry.instance.id.as_str().cmp(id));
-        found.ok().map(|index| &self.entries[index])
+        self.entries.get(id)
     }
 
     /// Returns the instances that match `filter`.
@@ -282,8 +288,8 @@ impl Service {
     /// Returns the changes from `old`, an earlier version of the same service, to this version.
     pub fn since(&self, old: &Service) -> Delta {
         let mut delta = Delta::default();
-        let mut before = old.entries.iter().peekable();
-        for entry in self.entries.iter() {
+        let mut before = old.entries.unshared(&self.entries).peekable();
+        for entry in self.entries.unshared(&old.entries) {
             while let Some(gone) = before.next_if(|old| old.instance.id < entry.instance.id) {
                 delta.removed.push(gone.instance.id.clone());
             }

@@ -4,7 +4,7 @@
 //! The index is derived from the instances' records, so all members agree on it. Lookups ignore ASCII case, and
 //! do not check permissions: pass their results to [`Discovery::visible`].
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use quorate_core::id::Zxid;
@@ -16,7 +16,7 @@ use crate::Discovery;
 pub type Found = (ServiceName, Arc<Entry>);
 
 /// For each lowercase node and id, the services and ids of the instances that claim it.
-type Index = BTreeMap<(String, String), BTreeSet<(ServiceName, String)>>;
+type Index = BTreeMap<(String, String), Vec<(ServiceName, String)>>;
 
 /// The local instances that have an alias.
 #[derive(Debug, Default)]
@@ -54,9 +54,9 @@ impl Aliases {
     /// Indexes a new version of a service.
     pub(super) fn update(&mut self, service: &Arc<Service>) {
         let name = service.name();
-        let old = match service.entries().is_empty() {
-            true => self.services.remove(name),
-            false => self.services.insert(name.clone(), service.clone()),
+        let old = match service.has_instances() {
+            true => self.services.insert(name.clone(), service.clone()),
+            false => self.services.remove(name),
         };
         let old = old.unwrap_or_else(|| Arc::new(Service::empty(name.clone(), Zxid(0))));
         let delta = service.since(&old);
@@ -74,10 +74,15 @@ impl Aliases {
         let set = |index: &mut Index, id: &str| {
             let key = (alias.node.to_ascii_lowercase(), id.to_ascii_lowercase());
             let claim = (service.clone(), entry.instance.id.clone());
+            let mut claims = index.remove(&key).unwrap_or_default();
+            claims.retain(|other| *other != claim);
             if is_claimed {
-                index.entry(key).or_default().insert(claim);
-            } else if index.get_mut(&key).is_some_and(|claims| claims.remove(&claim) && claims.is_empty()) {
-                index.remove(&key);
+                // Nearly every key has one claim.
+                claims.reserve_exact(1);
+                claims.insert(claims.partition_point(|other| *other < claim), claim);
+            }
+            if !claims.is_empty() {
+                index.insert(key, claims);
             }
         };
         set(&mut self.instances, &alias.id);
