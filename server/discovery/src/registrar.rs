@@ -17,7 +17,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
 use quorate_core::registry::{Entry, Instance, Policy, ServiceName, registration};
 use quorate_core::reply::WriteReply;
-use quorate_core::request::Consistency;
+use quorate_core::request::{Consistency, ReadRequest};
 use quorate_core::znode::CreateMode;
 use quorate_state::sessions::inbox::Incoming;
 use quorate_state::sessions::outbox::Outgoing;
@@ -189,7 +189,13 @@ impl Discovery {
         if authorized.is_ok() {
             self.shared.limiter.admit(service, &instance.id)?;
         }
-        self.wait_directory(Consistency::Linearizable).await?;
+        // A new instance of Consul's API needs no read barrier. It is persistent, so it has no maintenance node to
+        // inherit. If this member lags and the instance does exist, the create fails and is retried as a change.
+        let is_new_persistent =
+            lifetime == Lifetime::Persistent && self.service(service).entry(&instance.id).is_none();
+        if !(is_new_persistent && instance.alias().is_some() && self.is_extended()) {
+            self.wait_directory(Consistency::Linearizable).await?;
+        }
         if instance.has_checks() || instance.has_extensions() {
             self.wait_first_upgrade().await;
         }
@@ -254,7 +260,13 @@ impl Discovery {
                 Ok(_) => return Ok(reply.zxid),
                 Err(error) => match error.kind {
                     ErrorKind::NoNode => {
-                        self.create_parents(service.parents(), identities).await?;
+                        // This member has just applied the failed write, so it knows which parents are missing.
+                        let mut parents = service.parents();
+                        parents.retain(|(path, _)| {
+                            let exists = ReadRequest::Exists { path: path.clone(), watch: None };
+                            self.coordinator.read_as_superuser(&exists).is_err()
+                        });
+                        self.create_parents(parents, identities).await?;
                         last = error;
                     }
                     // Another client has changed the node meanwhile.
