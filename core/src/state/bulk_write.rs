@@ -220,6 +220,7 @@ impl State {
             self.write_data(transaction, slot, image.data.as_deref());
         }
         if image.acl != live.acl {
+            self.acl_changes += 1;
             let acl = self.acquire_acl(&image.acl);
             transaction.released_acls.push(std::mem::replace(&mut self.tree.node_mut(slot).acl, acl));
         }

@@ -89,6 +89,8 @@ pub struct State {
     cluster: ClusterRecord,
     tree: Tree,
     acls: AclTable,
+    /// See [`State::acl_changes`]. Not replicated.
+    acl_changes: u64,
     /// The path permissions derived from the role nodes stored under the path [`crate::roles::ROOT`].
     access: std::sync::Arc<Access>,
     /// The limits and session counts derived from the quota nodes.
@@ -171,6 +173,7 @@ impl State {
             cluster: ClusterRecord::default(),
             tree: Tree::new(index_seed),
             acls: AclTable::default(),
+            acl_changes: 0,
             access: Default::default(),
             tenants: TenantTable::default(),
             sessions: Sessions::new(),
@@ -275,6 +278,12 @@ impl State {
             }
         });
         nodes.filter(|node| !self.is_importing(&node.path))
+    }
+
+    /// Returns a counter that increases when the ACL of an existing node changes, which triggers no watch. Use it
+    /// with [`State::access`] to invalidate cached permissions. It starts at 0 in a state that was loaded.
+    pub fn acl_changes(&self) -> u64 {
+        self.acl_changes
     }
 
     /// Returns size statistics, for metrics and limits.

@@ -203,6 +203,7 @@ impl State {
         self.count_quota(transaction, path, 0, growth);
         self.touch_node(slot);
         let acl = self.acquire_acl(&list);
+        self.acl_changes += 1;
         let node = self.tree.node_mut(slot);
         node.aversion = next_version(node.aversion);
         transaction.released_acls.push(std::mem::replace(&mut node.acl, acl));

@@ -10,7 +10,6 @@ use quorate_coordination::access::revocation::{Dependency, Grant};
 use quorate_coordination::client_memory::client_share;
 use quorate_coordination::serving::Serving;
 use quorate_core::error::ErrorKind;
-use quorate_core::id::Zxid;
 use quorate_core::registry::{Service, layout};
 use quorate_core::request::Consistency;
 use quorate_discovery::Discovery;
@@ -47,7 +46,7 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     coordinator.audit_registry_read(path, &call.identities);
 
     let view = call.shared.views.get(query);
-    let mut result = view.read(call, query, coordinator.last_zxid(), index).await;
+    let mut result = view.read(call, query, index).await;
     if result.index <= index {
         result = wait_for_change(call, query, &view, index, wait).await?;
     }
@@ -98,7 +97,7 @@ async fn wait_for_change(
     coordinator.check_credentials(&call.identities)?;
     match changed {
         Some(result) => Ok(result),
-        None => Ok(view.read(call, query, coordinator.last_zxid(), 0).await),
+        None => Ok(view.read(call, query, 0).await),
     }
 }
 
@@ -117,7 +116,7 @@ async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) ->
     let (mut known, mut has_woken) = (None, false);
     loop {
         let started = Instant::now();
-        let result = view.read(call, query, Zxid(0), if known.is_some() { 0 } else { index }).await;
+        let result = view.read(call, query, if known.is_some() { 0 } else { index }).await;
         if result.index > index && known != Some(result.digest) {
             return result;
         }

@@ -73,6 +73,17 @@ impl Query {
         }
     }
 
+    /// Removes those of a service's `entries` that add nothing to the result if the others are included.
+    pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<&Arc<Entry>>) {
+        if self.selection == Selection::Services {
+            let mut seen = BTreeSet::new();
+            entries.retain(|entry| {
+                let tags: Vec<String> = entry.instance.tags().map(str::to_owned).collect();
+                seen.insert((Record::new(service, entry).alias.service, tags))
+            });
+        }
+    }
+
     /// Encodes the result, given the instances that the caller may see.
     pub fn encode<'a>(
         &self,

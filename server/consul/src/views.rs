@@ -6,6 +6,7 @@
 //!   another member, and may stand for a result that this member skipped.
 //! - Permissions only add to what an anonymous caller may read. So each caller is checked only against the
 //!   *restricted* instances, which such a caller may not read.
+//! - A service is examined again only if it, an ACL or the roles have changed.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -52,12 +53,27 @@ pub struct View(tokio::sync::Mutex<Cached>);
 struct Cached {
     /// The version of the data that `services` has, or 0 before the first load.
     version: u64,
-    /// The last transaction whose permissions the restricted instances reflect.
-    checked: Zxid,
-    /// The services that the query reads, each with its restricted instances.
-    services: Vec<(Arc<Service>, Vec<Arc<Entry>>)>,
+    /// What the last load saw, or `None` before the first.
+    inputs: Option<Inputs>,
+    /// The services that the query reads, sorted by name.
+    services: Vec<Arc<Loaded>>,
     /// The results, by a hash of the restricted instances that they include.
     results: HashMap<u128, Encoded>,
+}
+
+/// Identifies the state of the registry and of the permissions that a query depends on.
+struct Inputs {
+    registry: Zxid,
+    access: Arc<Access>,
+    acl_changes: u64,
+}
+
+/// A service's instances, divided by who may read them.
+struct Loaded {
+    service: Arc<Service>,
+    /// The instances that every caller may read, without those that are irrelevant to the query.
+    public: Vec<Arc<Entry>>,
+    restricted: Vec<Arc<Entry>>,
 }
 
 /// A query's result. Cheap to clone.
@@ -113,15 +129,16 @@ impl Views {
 }
 
 impl View {
-    /// Returns the caller's current result, with permissions as of `checked` or later. `client_index` is the index of
-    /// the result that the client already has, or 0.
-    pub async fn read(&self, call: &Call<'_>, query: &Query, checked: Zxid, client_index: u64) -> Encoded {
+    /// Returns the caller's current result. `client_index` is the index of the result that the client already has,
+    /// or 0.
+    pub async fn read(&self, call: &Call<'_>, query: &Query, client_index: u64) -> Encoded {
         let mut cached = self.0.lock().await;
-        cached.refresh(call, query, checked);
+        cached.refresh(call, query);
         let Cached { version, services, results, .. } = &mut *cached;
 
         let (mut granted, mut key) = (HashSet::new(), Xxh3::new());
-        for (service, restricted) in services.iter().filter(|(_, restricted)| !restricted.is_empty()) {
+        for loaded in services.iter().filter(|loaded| !loaded.restricted.is_empty()) {
+            let Loaded { service, restricted, .. } = loaded.as_ref();
             for entry in readable(call.discovery(), service, restricted, &call.identities) {
                 granted.insert(Arc::as_ptr(entry));
                 key.update(entry.path(service.name()).as_bytes());
@@ -132,12 +149,10 @@ impl View {
         let mut result = match earlier {
             Some(current) if current.version == *version => current,
             _ => {
-                let all_restricted = services.iter().flat_map(|(_, restricted)| restricted).map(Arc::as_ptr);
-                let hidden: HashSet<_> = all_restricted.filter(|entry| !granted.contains(entry)).collect();
-                let instances = services.iter().flat_map(|(service, _)| {
-                    service.entries().iter().map(move |entry| (service.name(), entry))
+                let visible = services.iter().flat_map(|loaded| {
+                    let own = loaded.restricted.iter().filter(|entry| granted.contains(&Arc::as_ptr(entry)));
+                    loaded.public.iter().chain(own).map(move |entry| (loaded.service.name(), entry))
                 });
-                let visible = instances.filter(|(_, entry)| !hidden.contains(&Arc::as_ptr(entry)));
                 let body = query.encode(visible, call.datacenter());
                 let growth =
                     body.len().saturating_sub(earlier.as_ref().map_or(0, |earlier| earlier.body.len()));
@@ -166,37 +181,59 @@ impl View {
 
 impl Cached {
     /// Loads the services and determines their restricted instances, unless both are current.
-    fn refresh(&mut self, call: &Call<'_>, query: &Query, checked: Zxid) {
-        let (discovery, applied) = (call.discovery(), call.coordinator().last_zxid());
+    fn refresh(&mut self, call: &Call<'_>, query: &Query) {
+        let (discovery, coordinator) = (call.discovery(), call.coordinator());
+        let (access, acl_changes) =
+            coordinator.with_state(|state| (state.access().clone(), state.acl_changes()));
         let registry_version = discovery.registry_version();
         let only = query.service().map(|name| discovery.service(name));
         // A service without instances may have been removed, and then has no version of its own.
-        let own_version = only.as_ref().filter(|only| !only.entries().is_empty()).map(|only| only.version());
-        let version =
-            own_version.unwrap_or(registry_version).max(call.shared.views.roles_version(call)).0.max(1);
-        if version <= self.version && checked <= self.checked {
+        let own_version = only.as_ref().filter(|only| only.has_instances()).map(|only| only.version());
+        let registry = own_version.unwrap_or(registry_version);
+        let last = self.inputs.replace(Inputs { registry, access: access.clone(), acl_changes });
+        let same_permissions =
+            last.filter(|last| Arc::ptr_eq(&last.access, &access) && last.acl_changes == acl_changes);
+        if same_permissions.as_ref().is_some_and(|last| last.registry == registry) {
             return;
         }
         let mut services = only.map_or_else(|| discovery.services(), |only| vec![only]);
         services.retain(|service| service.name().namespace() == query.namespace);
-        let newest = services.iter().map(|service| service.version().0).max().unwrap_or(0);
-        let with_restricted = |service: Arc<Service>| {
-            let mut public = discovery.public_entries(&service).into_iter().peekable();
-            let is_restricted =
-                |entry: &&Arc<Entry>| public.next_if(|next| Arc::ptr_eq(next, entry)).is_none();
-            let restricted = service.entries().iter().filter(is_restricted).cloned().collect();
-            (service.clone(), restricted)
+        let newest = services.iter().map(|service| service.version()).max().unwrap_or(Zxid(0));
+        let version =
+            registry.max(newest).max(call.shared.views.roles_version(call)).0.max(self.version).max(1);
+        let load = |service: Arc<Service>| {
+            let index = self.services.binary_search_by(|known| known.service.name().cmp(service.name()));
+            match index.map(|index| &self.services[index]) {
+                Ok(known) if same_permissions.is_some() && Arc::ptr_eq(&known.service, &service) => {
+                    known.clone()
+                }
+                _ => Arc::new(Loaded::new(discovery, query, service)),
+            }
         };
-        let services: Vec<(_, Vec<_>)> = services.into_iter().map(with_restricted).collect();
-        let version = version.max(newest).max(self.version);
-        let restricted = |services: &[(Arc<Service>, Vec<Arc<Entry>>)]| -> Vec<_> {
-            services.iter().flat_map(|(_, restricted)| restricted).map(Arc::as_ptr).collect()
-        };
-        // An ACL can change without a new version of its service, and a service can vanish during the load.
+        let services: Vec<Arc<Loaded>> = services.into_iter().map(load).collect();
+        // An ACL can change without a new version of its service, and a service can change during the load.
         let has_changed = version == self.version
-            && (services.len() != self.services.len() || restricted(&services) != restricted(&self.services));
-        self.version = if has_changed { call.coordinator().last_zxid().0.max(version + 1) } else { version };
-        (self.services, self.checked) = (services, applied);
+            && (services.len() != self.services.len()
+                || services.iter().zip(&self.services).any(|(new, old)| !new.is_same(old)));
+        self.version = if has_changed { coordinator.last_zxid().0.max(version + 1) } else { version };
+        self.services = services;
+    }
+}
+
+impl Loaded {
+    fn new(discovery: &Discovery, query: &Query, service: Arc<Service>) -> Loaded {
+        let mut public = discovery.public_entries(&service);
+        let mut remaining = public.iter().copied().peekable();
+        let is_restricted =
+            |entry: &&Arc<Entry>| remaining.next_if(|next| Arc::ptr_eq(next, entry)).is_none();
+        let restricted = service.entries().iter().filter(is_restricted).cloned().collect();
+        query.retain_relevant(service.name(), &mut public);
+        let public = public.into_iter().cloned().collect();
+        Loaded { service, public, restricted }
+    }
+
+    fn is_same(&self, other: &Loaded) -> bool {
+        self.service.version() == other.service.version() && self.restricted == other.restricted
     }
 }
 
