@@ -77,9 +77,8 @@ impl Listeners {
             listeners.console = Some(Listener::new(listener, acceptor, listeners.limits.clients.clone()));
         }
         if let Some(consul) = &config.consul {
-            // This port needs the same TLS configuration as the console: HTTP/1.1 with client certificates.
             let listener = listen("consul_listen", &consul.listen).await?;
-            let acceptor = acceptors.for_port(Port::Console, tls.clients);
+            let acceptor = acceptors.for_port(Port::Consul, tls.clients);
             listeners.consul = Some(Listener::new(listener, acceptor, listeners.limits.clients.clone()));
         }
         Ok(listeners)

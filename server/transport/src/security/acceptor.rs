@@ -54,6 +54,8 @@ pub enum Port {
     Zookeeper,
     /// The web console.
     Console,
+    /// Clients of Consul's API.
+    Consul,
 }
 
 impl Port {
@@ -64,6 +66,7 @@ impl Port {
             Port::Http => "http",
             Port::Zookeeper => "zookeeper",
             Port::Console => "console",
+            Port::Consul => "consul",
         }
     }
 }
@@ -158,7 +161,7 @@ impl Acceptor {
             Port::Members => &active.members.as_ref()?.0,
             Port::Http => &active.http,
             Port::Zookeeper => &active.zookeeper,
-            Port::Console => &active.console,
+            Port::Console | Port::Consul => &active.console,
         };
         Some((configuration.clone(), trust))
     }
@@ -177,7 +180,7 @@ impl Acceptor {
                 let remote = match self.port {
                     Port::Members => Remote::DialingPeer,
                     Port::Clients => trust.borrow().classify(chain, UnixTime::now()),
-                    Port::Http | Port::Zookeeper | Port::Console => Remote::Client,
+                    Port::Http | Port::Zookeeper | Port::Console | Port::Consul => Remote::Client,
                 };
                 return Some(Socket::tls(stream.into(), Some(address), remote, trust));
             }

@@ -76,8 +76,8 @@ pub struct ActiveConfig {
     /// The server configuration for metrics and health. It requests no client certificate, because probes and
     /// scrapers have none.
     pub http: Arc<ServerConfig>,
-    /// The server configuration for the console. It requests client certificates, because the console shows
-    /// client data.
+    /// The server configuration for the console and Consul's API. It requests client certificates, because both
+    /// serve client data.
     pub console: Arc<ServerConfig>,
     /// The server and client configurations for peer connections.
     pub members: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
