@@ -1,5 +1,6 @@
 """Tests what Quorate adds to Consul's API or must get right by itself: hosts, blocking, permissions and failures."""
 
+import hashlib
 import re
 import time
 from concurrent import futures
@@ -87,9 +88,10 @@ def test_there_is_one_registry(cluster):
 def test_queries_wake_only_when_their_result_changes(cluster):
     writer, reader = cluster.apis[:2]
     writer.register("watched", ID="w1", Tags=["a"], Check=PASSING)
+    writer.register("unrelated", ID="u1", Tags=["green"])
     paths = ["health/service/watched?passing&", "health/service/watched?tag=b&", "catalog/service/watched?"]
     passing, tagged, catalog, services, absent = (block(reader, path) for path in [*paths, "catalog/services?", "health/service/absent?"])
-    writer.register("native", ID="c", Port=82, Tags=["green"])
+    writer.register("unrelated", ID="u2", Tags=["green"])
     writer.register("watched", ID="w1", Tags=["a"], Check=PASSING)
     writer.put("agent/check/pass/service:w1?note=still+fine")
     assert are_waiting(passing, tagged, catalog, services, absent)
@@ -151,6 +153,7 @@ def test_a_leader_change_fails_no_check_and_a_lone_member_serves_only_stale_read
     leader = cluster.peers.index(cluster.apis[0].get("status/leader").json())
     survivor, other = (number for number in range(3) if number != leader)
     api = cluster.apis[survivor]
+    api.register("steady", Check=PASSING)
     api.register("beating", Check={"TTL": "4s", "Status": "passing"})
     before = api.get("health/checks/beating").json()
     cluster.processes[leader].kill()
@@ -188,6 +191,10 @@ def tokens_and_roles():
         def admin(*arguments):
             return cluster.cli(*arguments, endpoints=f"unix:{cluster.directory}/1/admin.sock")
 
+        # An instance that a registration of the id `taken` conflicts with.
+        label = "taken-" + hashlib.sha256(b"127.0.0.1\0taken").hexdigest()[:12]
+        options = ["--address", "127.0.0.4", "--port", "80", "--persistent", "--generation", "7"]
+        cluster.cli("service", "register", "shop/taken", label, *options)
         admin("role", "grant", "admin", "token:operator")
         tokens = {name: re.search(r"qt_[\w-]+", admin("token", "create", name))[0] for name in ("shop", "pay")}
         for name in tokens:
@@ -208,10 +215,15 @@ def tokens_and_roles():
         writes += [("check/register", {"Name": "extra", "ServiceID": "secret", "TTL": "1m"}), ("check/update/service:secret", {"Status": "passing"})]
         writes += [(f"check/{action}/service:secret", None) for action in ("pass", "warn", "fail", "deregister")]
         writes += [("service/maintenance/secret?enable=true", None), ("service/deregister/secret", None)]
+        writes += [("check/register", {"Name": "extra", "ServiceID": "secret", "TCP": "127.0.0.6:1", "Interval": "1s"})]
+        writes += [("service/register", {"Name": "taken"})]
+        conflict = shop.call("PUT", "agent/service/register", {"Name": "taken"})
+        assert conflict.status == 409 and "generation 7" in conflict.text, conflict
         for path, body in writes:
             for stranger in (anonymous, pay):
                 response = stranger.call("PUT", f"agent/{path}", body)
                 assert response.status == 403 and "Permission denied" in response.text, (path, response)
+                assert "cart" not in response.text, (path, response)
         assert anonymous.get("status/peers").status == 403
         assert anonymous.get("status/leader").json() == "member-1"
 

@@ -187,8 +187,9 @@ class Handler(BaseHTTPRequestHandler):
 
 
 def run_tests(scope, *arguments):
-    """Runs the functions in `scope` whose names start with `test_`, in order."""
-    for name, test in [each for each in scope.items() if each[0].startswith("test_")]:
+    """Runs the functions in `scope` whose names start with `test_`, in order, or those on the command line."""
+    prefixes = tuple(sys.argv[1:]) or "test_"
+    for name, test in [each for each in scope.items() if each[0].startswith(prefixes)]:
         started = time.monotonic()
         test(*arguments)
         print(f"passed in {time.monotonic() - started:.1f} s: {name}", flush=True)

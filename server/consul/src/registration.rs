@@ -2,7 +2,7 @@
 //! and never on another node. The discovery layer authorizes each change.
 
 use quorate_core::acl::Permissions;
-use quorate_core::error::ErrorKind;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::{Alias, Entry, Health, HealthCheck, Instance, Mode, ServiceName};
 use quorate_core::request::Consistency;
 use quorate_discovery::directory::Found;
@@ -125,6 +125,10 @@ pub async fn register_check(call: &Call<'_>, mut fields: Fields) -> Result<(), F
     let Some((service, entry)) = find_instances(call, &owner).await?.into_iter().next() else {
         return Err(Failure::invalid(format!("ServiceID {} does not exist on this node", quoted(&owner))));
     };
+    // An error about the check's target names the instance's address.
+    if call.discovery().visible(&service, [&entry], &call.identities).is_empty() {
+        return Err(Error::new(ErrorKind::NoAuth, entry.path(&service)).into());
+    }
     let mut check = check_definition::parse(fields, &entry.instance.address)?;
     if check.name.is_empty() {
         return Err(Failure::invalid("Missing check name: Name is required"));

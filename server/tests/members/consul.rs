@@ -4,8 +4,15 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::support::{Member, WAIT_TIMEOUT};
+use quorate_core::registry::names::scoped_label;
 
+use crate::disk_reserve::free_mb;
+use crate::support::{Member, WAIT_TIMEOUT, put_bytes};
+
+/// ZooKeeper's opcode for setACL.
+const SET_ACL: i32 = 7;
+/// ZooKeeper's ADMIN permission.
+const ADMIN: i32 = 16;
 const LISTEN: (&str, &str) = ("--consul-listen", "127.0.0.1:TLS_PORT");
 const REGISTER: &str = "PUT /v1/agent/service/register";
 const WEB: &str = r#"{"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}"#;
@@ -93,6 +100,12 @@ fn bad_input_gets_an_error_that_names_the_field_or_limit() {
         expect(request, "", status, part);
     }
     assert_eq!(send(&member, "GET /v1/catalog/services", ""), (200, "{}".into()));
+
+    // The first byte of a TLS handshake.
+    let mut stream = TcpStream::connect(("127.0.0.1", member.tls_port())).expect("the port is open");
+    stream.write_all(&[22]).expect("a live connection");
+    let counted = r#"quorate_connections_refused_total{port="consul",reason="tls_at_plain_port"} 1"#;
+    member.wait_until("the rejection is counted", |member| member.page("/metrics").contains(counted));
 }
 
 #[test]
@@ -106,6 +119,49 @@ fn a_web_page_changes_nothing() {
         assert_eq!(send(&member, request, body), (200, String::new()), "{request}");
     }
     assert_eq!(send_with(&member, "GET /v1/catalog/services", "Host: rebound.example.org", "").0, 421);
+}
+
+#[test]
+fn an_unreadable_instance_appears_in_neither_results_nor_errors() {
+    let member = Member::start(&[LISTEN, ("--consul-shared-ids", "true")]);
+    for (id, tag) in [("a", "blue"), ("b", "green"), ("c", "blue")] {
+        let fields = r#""Name": "web", "Address": "127.0.0.5", "Check": {"TTL": "1h"}"#;
+        let body = format!(r#"{{"ID": "{id}", "Tags": ["{tag}"], {fields}}}"#);
+        assert_eq!(send(&member, REGISTER, &body).0, 200);
+    }
+    let services = || send(&member, "GET /v1/catalog/services", "").1;
+    assert_eq!(services(), r#"{"web":["blue","green"]}"#);
+
+    // Changing an ACL creates no new version of the service.
+    let (mut wire, _) = member.session();
+    for id in ["a", "b"] {
+        let path = format!("/quorate/registry/default/web/instances/{}", scoped_label("shared", id));
+        let mut record = Vec::new();
+        put_bytes(&mut record, Some(path.as_bytes()));
+        record.extend([1, ADMIN].map(i32::to_be_bytes).concat());
+        put_bytes(&mut record, Some(b"world"));
+        put_bytes(&mut record, Some(b"anyone"));
+        record.extend((-1_i32).to_be_bytes());
+        wire.send_request(1, SET_ACL, &record);
+        assert_eq!(wire.receive().expect("a response").error, 0);
+    }
+    assert_eq!(services(), r#"{"web":["blue"]}"#);
+    let other_host = r#"{"Name": "extra", "ServiceID": "b", "TCP": "127.0.0.6:1", "Interval": "1s"}"#;
+    for (request, body) in [
+        ("PUT /v1/agent/check/pass/service:b", ""),
+        ("PUT /v1/agent/check/deregister/service:b", ""),
+        ("PUT /v1/agent/check/register", other_host),
+    ] {
+        assert_eq!(send(&member, request, body), (403, "Permission denied".into()), "{request}");
+    }
+}
+
+#[test]
+fn below_the_disk_reserve_a_registration_gets_429_and_reads_work() {
+    let member = Member::start(&[LISTEN, ("--disk-reserve-mb", &(free_mb() * 2).to_string())]);
+    let (status, text) = send(&member, REGISTER, WEB);
+    assert!(status == 429 && text.contains("disk_reserve_mb"), "{status} {text}");
+    assert_eq!(send(&member, "GET /v1/catalog/services", ""), (200, "{}".into()));
 }
 
 #[test]

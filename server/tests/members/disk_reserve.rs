@@ -15,7 +15,7 @@ const EXISTS: i32 = 3;
 const THROTTLED: i32 = -127;
 const NO_NODE: i32 = -101;
 
-fn free_mb() -> u64 {
+pub fn free_mb() -> u64 {
     let disk = rustix::fs::statvfs(std::env::temp_dir().as_path()).expect("a file system");
     (disk.f_bavail * disk.f_frsize) >> 20
 }
