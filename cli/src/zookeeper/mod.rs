@@ -3,7 +3,7 @@
 //! - [`Client`] is a session with an ensemble and offers the node operations.
 //! - [`address`] parses connect strings, [`connection`] handles one socket, and [`session`] keeps the session
 //!   alive across connections.
-//! - [`security`] holds the credentials and TLS settings, and [`digest_md5`] answers SASL challenges.
+//! - [`security`] holds the credentials and TLS settings.
 //! - [`request`] encodes requests, [`watch`] delivers events, and [`error`] defines the errors.
 //!
 //! One-shot watches, ephemeral and sequential nodes, transactions and Kerberos are not supported. The
@@ -11,7 +11,6 @@
 
 mod address;
 mod connection;
-mod digest_md5;
 mod error;
 mod request;
 mod security;

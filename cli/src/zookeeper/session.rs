@@ -9,13 +9,13 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_proto::zookeeper::digest_md5;
 use quorate_proto::zookeeper::jute::Reader;
 use quorate_proto::zookeeper::records::{ConnectRequest, XID_PING, opcode};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::connection::{Connection, Message};
-use super::digest_md5::{self, ZOOKEEPER_URI};
 use super::error::Error;
 use super::request::Request;
 use super::security::Security;
@@ -159,7 +159,7 @@ impl Session {
         let cnonce = format!("{:016x}{:016x}", random()?, random()?);
         // A server without SASL sends no challenge.
         let answer =
-            digest_md5::answer(&challenge, login, ZOOKEEPER_URI, &cnonce).ok_or(Error::AuthFailed)?;
+            digest_md5::answer(&challenge, login, digest_md5::URI, &cnonce).ok_or(Error::AuthFailed)?;
         let proof = self.exchange_token(connection, &answer.response).await?;
         if proof == answer.proof { Ok(()) } else { Err(Error::AuthFailed) }
     }

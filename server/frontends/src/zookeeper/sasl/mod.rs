@@ -2,10 +2,9 @@
 //! opcode 102. The mechanism is not negotiated, and no security layer is used afterwards.
 //!
 //! - [`jaas`] reads the server's JAAS file;
-//! - `digest_md5` authenticates the users in that file;
+//! - [`digest_md5`] authenticates the users in that file;
 //! - `kerberos` authenticates Kerberos principals, in a build with the feature `kerberos`.
 
-mod digest_md5;
 pub mod jaas;
 #[cfg(feature = "kerberos")]
 mod kerberos;
@@ -16,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use quorate_proto::zookeeper::digest_md5;
 use quorate_runtime::environment::Environment;
 
 /// The maximum size of a client's token, in bytes. Kerberos tickets with many groups come close to it.

@@ -1,24 +1,55 @@
-//! The server's side of DIGEST-MD5 (RFC 2831), for authentication only.
+//! Both sides of SASL's DIGEST-MD5 mechanism (RFC 2831), as ZooKeeper uses it: authentication only, without a
+//! security layer.
+//!
+//! The server sends a [`challenge`], the client computes an [`answer`], and the server calls [`verify`].
 
 use std::collections::BTreeMap;
 
 use md5::{Digest, Md5};
 
 /// The service and host that every ZooKeeper client names in its response.
-pub(super) const URI: &str = "zookeeper/zk-sasl-md5";
-/// A response must be smaller than this many bytes (section 2.1.2).
-const RESPONSE_BYTES_MAX: usize = 4096;
+pub const URI: &str = "zookeeper/zk-sasl-md5";
+/// A token must be smaller than this many bytes (section 2.1.2).
+const TOKEN_BYTES_MAX: usize = 4096;
 /// The only valid nonce count, because a nonce is never used twice.
 const FIRST_USE: &[u8] = b"00000001";
 
+/// The client's answer to a challenge.
+#[derive(Debug)]
+pub struct Answer {
+    /// The token to send.
+    pub response: String,
+    /// The token with which the server proves that it knows the password too.
+    pub proof: String,
+}
+
 /// Returns the challenge that opens an exchange.
-pub(super) fn challenge(nonce: &str) -> String {
+pub fn challenge(nonce: &str) -> String {
     format!("realm=\"zk-sasl-md5\",nonce=\"{nonce}\",qop=\"auth\",charset=utf-8,algorithm=md5-sess")
+}
+
+/// Answers the server's `challenge`, using the random `cnonce`. Returns `None` if the challenge is malformed or
+/// has no nonce.
+pub fn answer(challenge: &str, (user, password): (&str, &str), uri: &str, cnonce: &str) -> Option<Answer> {
+    let directives = parse(challenge.as_bytes())?;
+    let (realm, nonce) = (directives.get("realm").map_or(&[][..], Vec::as_slice), directives.get("nonce")?);
+    let secret = hash(&[&latin1_if_possible(user), realm, &latin1_if_possible(password)]);
+    let (digest, proof) = digests(secret, nonce, cnonce.as_bytes(), None, uri);
+    let [user, realm, nonce] = [user.as_bytes(), realm, nonce.as_slice()]
+        .map(|value| String::from_utf8_lossy(value).replace('\\', "\\\\").replace('"', "\\\""));
+    let response = format!(
+        "charset=utf-8,username=\"{user}\",realm=\"{realm}\",nonce=\"{nonce}\",nc=00000001,cnonce=\"{cnonce}\",\
+         digest-uri=\"{uri}\",response={digest},qop=auth"
+    );
+    Some(Answer { response, proof })
 }
 
 /// Verifies the client's response. Returns the user's name, and the token that proves that the server knows the
 /// password too.
-pub(super) fn verify(
+///
+/// # Errors
+/// Why authentication has failed. The text is for the log, and must not be sent to the client.
+pub fn verify(
     response: &[u8],
     nonce: &str,
     uri: &str,
@@ -46,27 +77,33 @@ pub(super) fn verify(
     let encodings: [fn(&str) -> Vec<u8>; 2] = [latin1_if_possible, |text| text.as_bytes().to_vec()];
     for encode in encodings {
         let secret = hash(&[&encode(&name), get("realm").unwrap_or_default(), &encode(password)]);
-        let mut session = vec![&secret[..], nonce.as_bytes(), client_nonce];
         // The authorization id is part of the hash, but as in ZooKeeper it does not change the identity.
-        session.extend(get("authzid"));
-        let session = hex(hash(&session));
-        let digest = |method: &[u8]| {
-            let request = hex(hash(&[method, uri.as_bytes()]));
-            hex(hash(&[
-                session.as_bytes(),
-                nonce.as_bytes(),
-                FIRST_USE,
-                client_nonce,
-                b"auth",
-                request.as_bytes(),
-            ]))
-        };
+        let (digest, proof) = digests(secret, nonce.as_bytes(), client_nonce, get("authzid"), uri);
         // The comparison need not take constant time, because each digest can be tried only once.
-        if digest(b"AUTHENTICATE").as_bytes() == claimed {
-            return Ok((name, format!("rspauth={}", digest(b""))));
+        if digest.as_bytes() == claimed {
+            return Ok((name, proof));
         }
     }
     Err(format!("wrong password for user {name:?}"))
+}
+
+/// Returns the digest in the client's response, and the server's last token. `secret` is the hash of the user's
+/// name, the realm and the password.
+fn digests(
+    secret: [u8; 16],
+    nonce: &[u8],
+    client_nonce: &[u8],
+    authorization_id: Option<&[u8]>,
+    uri: &str,
+) -> (String, String) {
+    let mut session = vec![&secret[..], nonce, client_nonce];
+    session.extend(authorization_id);
+    let session = hex(hash(&session));
+    let digest = |method: &[u8]| {
+        let request = hex(hash(&[method, uri.as_bytes()]));
+        hex(hash(&[session.as_bytes(), nonce, FIRST_USE, client_nonce, b"auth", request.as_bytes()]))
+    };
+    (digest(b"AUTHENTICATE"), format!("rspauth={}", digest(b"")))
 }
 
 /// Returns the MD5 hash of `parts`, joined by colons.
@@ -85,12 +122,12 @@ fn latin1_if_possible(text: &str) -> Vec<u8> {
 
 /// Parses a comma-separated list of `name=value` and `name="value"`. Returns `None` if it is malformed or a name
 /// is repeated.
-fn parse(response: &[u8]) -> Option<BTreeMap<String, Vec<u8>>> {
-    if response.len() >= RESPONSE_BYTES_MAX {
+fn parse(token: &[u8]) -> Option<BTreeMap<String, Vec<u8>>> {
+    if token.len() >= TOKEN_BYTES_MAX {
         return None;
     }
     let mut directives = BTreeMap::new();
-    let mut bytes = response.iter().copied().peekable();
+    let mut bytes = token.iter().copied().peekable();
     loop {
         while bytes.next_if(|byte| *byte == b',' || byte.is_ascii_whitespace()).is_some() {}
         if bytes.peek().is_none() {
@@ -136,6 +173,15 @@ mod tests {
             "imap/elwood.innosoft.com",
             &[("chris".into(), password.into())].into(),
         )
+    }
+
+    #[test]
+    fn the_example_of_the_rfc_is_reproduced() {
+        let challenge = r#"realm="elwood.innosoft.com",nonce="OA6MG9tEQGm2hh",qop="auth",algorithm=md5-sess,charset=utf-8"#;
+        let answer = answer(challenge, ("chris", "secret"), "imap/elwood.innosoft.com", "OA6MHXh6VqTrRk")
+            .expect("a nonce");
+        assert_eq!(answer.response, RESPONSE);
+        assert_eq!(answer.proof, "rspauth=ea40f60335c427b5527b84dbabcdfffd");
     }
 
     #[test]
