@@ -4,6 +4,7 @@
 //! out.
 
 mod migrated;
+mod security;
 mod sent;
 mod stored;
 mod typed;
@@ -19,7 +20,7 @@ pub struct Target {
 }
 
 /// All fuzz targets.
-pub const TARGETS: [Target; 12] = [
+pub const TARGETS: [Target; 13] = [
     Target { name: "zookeeper", read: sent::zookeeper, seeds: sent::requests_of_all_kinds },
     Target { name: "dns", read: sent::dns, seeds: sent::dns_queries },
     Target { name: "nodes", read: sent::nodes, seeds: sent::nodes_and_names },
@@ -32,6 +33,7 @@ pub const TARGETS: [Target; 12] = [
     Target { name: "zk-snapshot", read: migrated::snapshot, seeds: migrated::snapshots },
     Target { name: "zk-log", read: migrated::log, seeds: migrated::logs },
     Target { name: "zk-leader", read: migrated::leader, seeds: migrated::leader_streams },
+    Target { name: "zk-security", read: security::credentials, seeds: security::credentials_of_all_kinds },
 ];
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ const JKS_MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 /// The text that JKS hashes between the password and the contents.
 const JKS_SALT: &[u8] = b"Mighty Aphrodite";
 const SHA1_BYTES: usize = 20;
+const DAMAGED: &str = "is a damaged Java key store: copy the file again from its source";
 const WRONG_PASSWORD: &str = "the password is wrong, or the file is damaged: check tls_store_password_file or the store's password in zoo.cfg";
 
 /// The passwords of key stores. Its `Debug` output is redacted.
@@ -95,13 +96,23 @@ fn pkcs12(_contents: &[u8], _password: &str) -> Result<KeyStore, String> {
 
 /// Reads a JKS file: a header, the entries, and a SHA-1 hash of the password and all that.
 fn jks(contents: &[u8], password: &str) -> Result<KeyStore, String> {
-    const DAMAGED: &str = "is a damaged Java key store: copy the file again from its source";
     let password: Vec<u8> = password.encode_utf16().flat_map(u16::to_be_bytes).collect();
     let (body, hash) = contents.split_last_chunk::<SHA1_BYTES>().ok_or(DAMAGED)?;
     // Java also reads the certificates of a store whose password it is not given.
     if !password.is_empty() && sha1(&[&password, JKS_SALT, body]) != *hash {
         return Err(WRONG_PASSWORD.into());
     }
+    jks_entries(body, &password)
+}
+
+/// Returns whether `body` is a JKS file with the password `p`, without its final hash. This is the entry point of
+/// the fuzz target, whose inputs could not get past the hash.
+pub fn is_jks_body(body: &[u8]) -> bool {
+    jks_entries(body, b"\0p").is_ok()
+}
+
+/// Reads a JKS file without its hash. `password` is in UTF-16.
+fn jks_entries(body: &[u8], password: &[u8]) -> Result<KeyStore, String> {
     let mut reader = Reader(body);
     let (_magic, version, count) = (reader.number(4), reader.number(4), reader.number(4).ok_or(DAMAGED)?);
     if version != Some(2) {
@@ -118,7 +129,7 @@ fn jks(contents: &[u8], password: &str) -> Result<KeyStore, String> {
                 if store.identity.is_none() && !password.is_empty() {
                     store.add_key(
                         chain,
-                        decrypt_key(encrypted, &password)
+                        decrypt_key(encrypted, password)
                             .ok_or("the key has another password than its store")?,
                     );
                 }
