@@ -66,14 +66,57 @@ mod tests {
         apply(state, Operation::Bulk(BulkWrite { operations: vec![operation], ..BulkWrite::default() }));
     }
 
+    /// Returns a state in which the whole tree is being imported.
+    fn importing() -> State {
+        let mut state = State::new();
+        apply(&mut state, Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 });
+        bulk(&mut state, BulkOperation::BeginImport { path: "/".into() });
+        state
+    }
+
+    /// Writes a checkpoint to `stored`, and runs `change` after the freeze. Returns whether the stored records
+    /// are those at the freeze.
+    fn is_checkpoint_exact(
+        state: &mut State,
+        stored: &mut BTreeMap<Bytes, Bytes>,
+        change: impl FnOnce(&mut State),
+    ) -> bool {
+        state.freeze();
+        let expected: BTreeMap<_, _> = state.all_records().map(|record| (record.key, record.value)).collect();
+        change(state);
+        for write in state.frozen_chunk(usize::MAX) {
+            match write.value {
+                Some(value) => stored.insert(write.key, value),
+                None => stored.remove(&write.key),
+            };
+        }
+        *stored == expected
+    }
+
+    #[test]
+    fn checkpoints_stay_exact_when_a_new_session_gets_a_deleted_imported_id() {
+        let (session, mut state, mut stored) = (SessionId(1), importing(), BTreeMap::new());
+        bulk(&mut state, BulkOperation::PutSession { session, password: [1; 16], timeout_ms: 4000 });
+        assert!(is_checkpoint_exact(&mut state, &mut stored, |_| {}));
+        bulk(&mut state, BulkOperation::DeleteSession { session });
+        bulk(&mut state, BulkOperation::EndImport { path: "/".into() });
+
+        let open = |state: &mut State| {
+            let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+            let operation = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
+            state.apply(&EntryHeader::default(), &Command { origin, identities: Vec::new(), operation });
+            assert!(state.sessions.contains_key(&session), "the new session has the same id");
+        };
+        assert!(is_checkpoint_exact(&mut state, &mut stored, open), "the session is newer than the freeze");
+        assert!(is_checkpoint_exact(&mut state, &mut stored, |_| {}), "the next checkpoint has the session");
+    }
+
     #[test]
     fn checkpoints_stay_exact_when_an_id_is_imported_again() {
         let session = SessionId(u64::MAX);
         // Each bit decides whether one step deletes the session or writes it.
         for steps in 0..1_u32 << 8 {
-            let (mut state, mut stored) = (State::new(), BTreeMap::<Bytes, Bytes>::new());
-            apply(&mut state, Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 });
-            bulk(&mut state, BulkOperation::BeginImport { path: "/".into() });
+            let (mut state, mut stored) = (importing(), BTreeMap::new());
             let step = |state: &mut State, number: u32| match steps >> number & 1 {
                 0 => bulk(state, BulkOperation::DeleteSession { session }),
                 _ => {
@@ -82,17 +125,8 @@ mod tests {
             };
             for first in [0, 4] {
                 (first..first + 3).for_each(|number| step(&mut state, number));
-                state.freeze();
-                let expected: BTreeMap<_, _> =
-                    state.all_records().map(|record| (record.key, record.value)).collect();
-                step(&mut state, first + 3);
-                for write in state.frozen_chunk(usize::MAX) {
-                    match write.value {
-                        Some(value) => stored.insert(write.key, value),
-                        None => stored.remove(&write.key),
-                    };
-                }
-                assert_eq!(stored, expected, "steps {steps:b}");
+                let is_exact = is_checkpoint_exact(&mut state, &mut stored, |state| step(state, first + 3));
+                assert!(is_exact, "steps {steps:b}");
             }
         }
     }
