@@ -4,12 +4,14 @@
 # krb5-kdc and krb5-admin-server.
 #
 # QUORATED=path     use this server instead of making a debug build; it needs the features kerberos and pkcs12
-# SKIP=kerberos     skip the Kerberos tests
+# SKIP=names        skip the tests of these features, comma-separated: kerberos, pkcs12
 set -euo pipefail
 here=$(cd "$(dirname "$0")" && pwd)
 root=$(cd "$here/../.." && pwd)
 # shellcheck source=compat-tests/processes.sh
 . "$root/compat-tests/processes.sh"
+# shellcheck source=compat-tests/sasl/kdc.sh
+. "$here/kdc.sh"
 if [[ -z ${QUORATED:-} ]]; then
   (cd "$root" && cargo build --locked -p quorate-server --features kerberos)
   QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
@@ -26,6 +28,7 @@ trap finish EXIT
 cd "$work"
 port=$(free_ports 0 1 2 3 4)
 secure_port=$((port + 3)) kdc_port=$((port + 4))
+export JAVA_TOOL_OPTIONS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC" # short runs of Java take less processor time
 classes=$(printf %s: /usr/share/java/{zookeeper,zookeeper-jute,slf4j-api,slf4j-nop}.jar)
 javac -cp "$classes" -d . "$here/WhoAmI.java"
 
@@ -45,7 +48,7 @@ start() {
 # expect NAME OUTPUT [JAAS_FILE]: runs the Java client, and fails unless it prints OUTPUT.
 expect() {
   local output
-  output=$(timeout 120 java -XX:TieredStopAtLevel=1 -cp "$classes." -Dzookeeper.fips-mode=false -Djava.security.krb5.conf=krb5.conf \
+  output=$(timeout 120 java -cp "$classes." -Dzookeeper.fips-mode=false -Djava.security.krb5.conf=krb5.conf \
     -Dzookeeper.server.principal=zookeeper/localhost ${3:+"-Djava.security.auth.login.config=$3"} WhoAmI "127.0.0.1:$port" 2>client.log) || true
   [[ $output == "$2" ]] || fail "$1: expected $2, got $output"
   echo "$1: $output"
@@ -67,10 +70,12 @@ openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -CA ca.pem -CAkey 
   -addext subjectAltName=IP:127.0.0.1 -keyout own-key.pem -out own.pem 2>openssl.log
 openssl pkcs12 -export -in own.pem -inkey own-key.pem -passout pass:changeit -out openssl.p12
 echo trusted >password
-for type in JKS PKCS12; do
-  keytool -importkeystore -srckeystore openssl.p12 -srcstorepass changeit -destkeystore "key.$type" -deststoretype $type \
+types=(JKS)
+if uses_client pkcs12 "apt-get install default-jdk-headless" command -v keytool; then types+=(PKCS12); fi
+for type in "${types[@]}"; do
+  keytool -importkeystore -srckeystore openssl.p12 -srcstorepass changeit -destkeystore "key.$type" -deststoretype "$type" \
     -deststorepass changeit 2>keytool.log
-  keytool -importcert -noprompt -file ca.pem -keystore "trust.$type" -storetype $type -storepass trusted 2>keytool.log
+  keytool -importcert -noprompt -file ca.pem -keystore "trust.$type" -storetype "$type" -storepass trusted 2>keytool.log
   start /dev/null "secureClientPort=$secure_port" secureClientPortAddress=127.0.0.1 "ssl.keyStore.location=key.$type" \
     ssl.keyStore.password=changeit "ssl.trustStore.location=trust.$type" ssl.trustStore.passwordPath=password
   response=$(printf ruok | timeout 60 openssl s_client -quiet -verify_return_error -CAfile ca.pem -cert own.pem -key own-key.pem \
@@ -84,40 +89,21 @@ for type in JKS PKCS12; do
 done
 
 if uses_client kerberos "apt-get install krb5-kdc krb5-admin-server" command -v krb5kdc kadmin.local; then
-  export KRB5_CONFIG=$work/krb5.conf KRB5_KDC_PROFILE=$work/krb5.conf KRB5RCACHEDIR=$work
-  cat >krb5.conf <<END
-[libdefaults]
-default_realm = TESTS.INVALID
-dns_lookup_kdc = false
-dns_canonicalize_hostname = false
-[realms]
-TESTS.INVALID = {
-  kdc = 127.0.0.1:$kdc_port
-  kdc_listen = 127.0.0.1:$kdc_port
-  kdc_tcp_listen = 127.0.0.1:$kdc_port
-  database_name = $work/principals
-  key_stash_file = $work/stash
-}
-END
-  kdb5_util create -s -P master >kdc.log 2>&1
+  start_kdc "$work" TESTS.INVALID "$kdc_port"
   # principal NAME SECTION FILE: creates a principal, and a JAAS file with its keytab.
   principal() {
-    kadmin.local addprinc -randkey "$1" >>kdc.log 2>&1
-    kadmin.local ktadd -k "$work/$3.keytab" "$1" >>kdc.log 2>&1
+    add_principal "$1" "$work/$3.keytab"
     echo "$2 { com.sun.security.auth.module.Krb5LoginModule required useKeyTab=true storeKey=true
       keyTab=\"$work/$3.keytab\" principal=\"$1@TESTS.INVALID\"; };" >"$3.conf"
   }
   principal zookeeper/localhost Server service
   principal app/host1 Client app
-  krb5kdc -n >>kdc.log 2>&1 &
-  kdc=$!
-  wait_for_listener krb5kdc "$kdc" "$kdc_port"
   start service.conf sessionRequireClientSASLAuth=true
   expect Kerberos sasl:app/host1@TESTS.INVALID app.conf
   start service.conf kerberos.removeHostFromPrincipal=true kerberos.removeRealmFromPrincipal=true
   expect "a shortened principal" sasl:app app.conf
   # The KDC now issues tickets for a new key, which the member's keytab lacks until it is updated.
-  kadmin.local ktadd -k "$work/renewed.keytab" zookeeper/localhost >>kdc.log 2>&1
+  write_keytab zookeeper/localhost "$work/renewed.keytab"
   expect "a ticket that the member cannot verify" AuthFailed app.conf
   mv renewed.keytab service.keytab
   expect "a renewed keytab" sasl:app app.conf
