@@ -8,19 +8,22 @@ import socket
 import subprocess
 import sys
 import time
+from collections import deque
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from kazoo.client import KazooClient
-from kazoo.protocol.serialization import Create2, int_struct, long_struct
+from kazoo.protocol.serialization import Create, Create2, MultiHeader, int_struct, long_struct, write_string
 from kazoo.security import OPEN_ACL_UNSAFE, make_acl, make_digest_acl
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 from ports import free_port
 
 CLASSPATH = os.environ.get("ZOOKEEPER_CLASSPATH", "/usr/share/java/zookeeper.jar")
-JAVA = ["java", "-Xshare:auto", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+JAVA = ["java", "-Xshare:auto", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData"]
+JAVA += ["-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"]
 CREDENTIAL = ("digest", "ann:secret")
+DIRECTORY_NODES = 500
 
 
 def wait_until(condition: Callable, what: str, seconds: float = 120):
@@ -82,6 +85,8 @@ class Ensemble:
     def start(self) -> None:
         for server in self.servers:
             server.start()
+
+    def wait_until_serving(self) -> None:
         wait_until(lambda: all(server.mode() for server in self.servers), "the ensemble serves clients")
 
     def leader(self) -> Server:
@@ -150,6 +155,39 @@ def fill(client: KazooClient, has_extended_types: bool = True) -> None:
             client._call(request, result)  # kazoo has no methods for these kinds
             result.get()
         client.create("/app/container/child")
+
+
+class CreateMany:
+    """A multi request that creates nodes of 100 bytes. kazoo's own takes several times longer to encode and decode."""
+
+    type = 14
+    HEADER = bytes(MultiHeader(Create.type, False, -1).serialize())
+    AFTER_PATH = bytes(Create("", b"x" * 100, OPEN_ACL_UNSAFE, 0).serialize()[4:])
+
+    def __init__(self, paths: Sequence[str]):
+        self.paths = paths
+
+    def serialize(self) -> bytes:
+        creates = b"".join(self.HEADER + write_string(path) + self.AFTER_PATH for path in self.paths)
+        return creates + MultiHeader(-1, True, -1).serialize()
+
+    def deserialize(self, buffer: bytes, offset: int) -> list:
+        assert MultiHeader.deserialize(buffer, offset)[0].type != -1, "the multi request has failed"
+        return []
+
+
+def add_nodes(client: KazooClient, count: int) -> None:
+    """Creates `count` nodes below /bulk. Each request creates one directory, and eight are in flight."""
+    client.create("/bulk")
+    in_flight = deque()
+    for first in range(0, count, DIRECTORY_NODES):
+        children = [f"/bulk/{first}/{number}" for number in range(first + 1, min(first + DIRECTORY_NODES, count))]
+        in_flight.append(client.handler.async_result())
+        client._call(CreateMany([f"/bulk/{first}", *children]), in_flight[-1])
+        if len(in_flight) == 8:
+            in_flight.popleft().get()
+    for result in in_flight:
+        result.get()
 
 
 def dump(client: KazooClient, path: str = "/") -> list[str]:

@@ -2,8 +2,11 @@
 # Tests `quorate migrate` against three-server ZooKeeper ensembles under kazoo and Curator load.
 # Requires: apt-get install libzookeeper-java libcurator-recipes-java default-jdk-headless python3-kazoo
 #
-# TAKEOVERS=2              number of takeovers, each with a new ensemble and random timing
-# NODES=500                number of nodes created before each takeover
+# usage: migrate.sh [RUN...]     the default is takeovers=2 files=5000
+#   takeovers=COUNT              live takeovers, each with a new ensemble and random timing
+#   applications=solr,clickhouse one takeover while these run; requires solr or clickhouse-server in the PATH
+#   files=NODES                  an import of a stopped server's files, with its time and peak memory
+#
 # ZOOKEEPER_CLASSPATH=...  use this ZooKeeper instead of Debian's
 # PYTHON=/usr/bin/python3  an interpreter that has kazoo
 # QUORATED=path            with QUORATE=path: use these executables instead of making a debug build
@@ -15,4 +18,5 @@ if [[ -z "${QUORATED:-}" || -z "${QUORATE:-}" ]]; then
   export QUORATED=${CARGO_TARGET_DIR:-$root/target}/debug/quorated
   export QUORATE=${CARGO_TARGET_DIR:-$root/target}/debug/quorate
 fi
-exec "${PYTHON:-/usr/bin/python3}" -B "$here/migrate_test.py"
+if (($# == 0)); then set -- takeovers=2 files=5000; fi
+PYTHONPATH=$root/compat-tests exec "${PYTHON:-/usr/bin/python3}" -B -u "$here/migrate_test.py" "$@"

@@ -6,20 +6,23 @@ The clients' connect strings list the servers of both systems, so they move by r
 import json
 import os
 import random
+import statistics
 import subprocess
+import sys
 import tempfile
 import threading
 import time
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-from ensemble import CLASSPATH, JAVA, Ensemble, connect, dump, fill, free_port, wait_until
+from applications import APPLICATIONS
+from ensemble import CLASSPATH, DIRECTORY_NODES, JAVA, Ensemble, Server, add_nodes, connect, dump, fill, wait_until
 from kazoo.client import KazooClient, KazooState
 from kazoo.exceptions import ConnectionLoss
-from ports import dev_port
+from kazoo.protocol.states import ZnodeStat
+from ports import dev_port, free_port
 
-TAKEOVERS = int(os.environ.get("TAKEOVERS", "2"))
-NODES = int(os.environ.get("NODES", "500"))
 CURATOR_JARS = ["curator-client", "curator-framework", "curator-recipes", "guava", "slf4j-nop"]
 CURATOR_CLASSPATH = ":".join([CLASSPATH, *(f"/usr/share/java/{name}.jar" for name in CURATOR_JARS)])
 
@@ -36,7 +39,8 @@ class Cluster:
 
     def __init__(self, stack: ExitStack, log: Path):
         port, zookeeper_port = dev_port(3), free_port(range(3))
-        spawn(stack, [os.environ["QUORATED"], "dev", f"--port={port}", f"--zookeeper-port={zookeeper_port}"], log)
+        command = [os.environ["QUORATED"], "dev", f"--port={port}", f"--zookeeper-port={zookeeper_port}"]
+        self.process = spawn(stack, command, log)
         wait_until(lambda: "members run" in log.read_text(), "the cluster runs")
         self.addresses = ",".join(f"127.0.0.1:{zookeeper_port + member}" for member in range(3))
         self.command = [os.environ["QUORATE"], f"--endpoints=127.0.0.1:{port}"]
@@ -47,6 +51,10 @@ class Cluster:
     def expect_failure(self, expected: str, *arguments) -> None:
         result = subprocess.run([*self.command, *arguments], capture_output=True, text=True, check=False)
         assert result.returncode != 0 and expected in result.stderr, result
+
+    def peak_mib(self) -> int:
+        """Returns the peak memory of the process that runs all three members."""
+        return int(Path(f"/proc/{self.process.pid}/status").read_text().split("VmHWM:")[1].split()[0]) // 1024
 
     def is_following(self, epoch: int = 0) -> int | None:
         """Returns the leader's epoch if the cluster follows one after `epoch`."""
@@ -63,7 +71,7 @@ class Writer(threading.Thread):
     def __init__(self, hosts: str):
         super().__init__(daemon=True)
         self.client, self.is_running, self.failures = connect(hosts), True, []
-        self.acknowledged: list[tuple[float, str, int]] = []
+        self.acknowledged: list[tuple[float, str, ZnodeStat]] = []
         self.client.add_listener(lambda state: state == KazooState.LOST and self.failures.append("session lost"))
         self.start()
 
@@ -74,7 +82,7 @@ class Writer(threading.Thread):
             assert self.holder.acquire(blocking=False), "the lock has two holders"
             try:
                 path, stat = self.client.create("/load/items/", sequence=True, include_data=True)
-                self.acknowledged.append((time.monotonic(), path, stat.czxid))
+                self.acknowledged.append((time.monotonic(), path, stat))
             except ConnectionLoss:
                 pass
             time.sleep(0.02)
@@ -92,41 +100,37 @@ class Writer(threading.Thread):
         assert not self.failures, self.failures
 
 
-def add_nodes(client: KazooClient) -> None:
-    """Creates NODES nodes of 100 bytes, in directories of 500."""
-    client.create("/bulk")
-    for first in range(0, NODES, 500):
-        transaction = client.transaction()
-        transaction.create(f"/bulk/{first}")
-        for number in range(first + 1, min(first + 500, NODES)):
-            transaction.create(f"/bulk/{first}/{number}", b"x" * 100)
-        transaction.commit()
-
-
 def dump_static(client: KazooClient) -> list[str]:
     return [line for path in ("/app", "/bulk/0", "/zookeeper/quota") for line in dump(client, path)]
 
 
-def take_over(stack: ExitStack, work: Path, number: int) -> None:
-    """Runs one takeover. Every second one has an election, and ends with all servers killed at once."""
+def take_over(stack: ExitStack, work: Path, number: int, names: Sequence[str] = ()) -> float:
+    """Runs one takeover, with the named applications. Returns the seconds until writes resumed.
+
+    Every second one has an election, and ends with all servers killed at once.
+    """
     is_rough = number % 2 == 1
-    ensemble, cluster = Ensemble(work), Cluster(stack, work / "quorate.log")
+    ensemble = Ensemble(work)
     stack.callback(ensemble.stop)
     ensemble.start()
+    cluster = Cluster(stack, work / "quorate.log")
+    ensemble.wait_until_serving()
     hosts = f"{ensemble.addresses},{cluster.addresses}"
     owner = connect(ensemble.addresses)
     stack.callback(owner.stop)
     fill(owner)
-    add_nodes(owner)
+    add_nodes(owner, DIRECTORY_NODES)
     owner.create("/load/items", makepath=True)
     expected, session, changed = dump_static(owner), owner.client_id, threading.Event()
 
     command = [*cluster.command, "migrate", "follow", f"--from={ensemble.quorum_addresses}"]
     follow = spawn(stack, command, work / "follow.log")
     epoch = wait_until(cluster.is_following, "the cluster follows")
-    cluster.expect_failure("not complete", "--timeout=1s", "get", "/app")
+    if number == 0:
+        cluster.expect_failure("not complete", "--timeout=1s", "get", "/app")
     # Only now may clients try the cluster: before, it would have told them that their sessions had expired.
     owner.set_hosts(hosts)
+    applications = [APPLICATIONS[name](stack, work, hosts, owner) for name in names]
     writers = [Writer(hosts), Writer(hosts)]
     for writer in writers:
         stack.callback(writer.client.stop)
@@ -151,7 +155,7 @@ def take_over(stack: ExitStack, work: Path, number: int) -> None:
     for server in ensemble.servers:
         (server.directory / "myid").rename(server.directory / "myid.retired")
     cluster.expect_failure("is still running", "migrate", *cutover)
-    time.sleep(random.uniform(0, 2))
+    time.sleep(random.uniform(0, 1))
     for server in [*followers, leader]:
         server.process.kill() if is_rough else server.stop()
     ensemble.stop()
@@ -160,7 +164,7 @@ def take_over(stack: ExitStack, work: Path, number: int) -> None:
         cutover = ["cutover", *(f"--data-dir={server.directory}" for server in random.sample(ensemble.servers, 2))]
     summary = cluster.migrate(*cutover)
     finished, turns_before = time.monotonic(), turns.read_text().count("held")
-    assert summary["digest"] == "verified" and summary["sessions"] == 5, summary
+    assert summary["digest"] == "verified" and (summary["sessions"] == 5 or applications), summary
 
     wait_until(lambda: all(writer.acknowledged[-1][0] > finished for writer in writers), "the writers continue")
     wait_until(lambda: curator.poll() or turns.read_text().count("held") > turns_before + 3, "Curator continues")
@@ -171,49 +175,99 @@ def take_over(stack: ExitStack, work: Path, number: int) -> None:
     owner.sync("/")
     assert owner.client_id == session and dump_static(owner) == expected
     acknowledged = sorted(writers[0].acknowledged + writers[1].acknowledged)
-    assert all(owner.exists(path).czxid == czxid for _, path, czxid in acknowledged), "a write is lost"
-    for column in (1, 2):
-        values = [write[column] for write in acknowledged]
+    for _, path, stat in acknowledged:
+        assert owner.exists(path) == stat, f"{path} is lost, or its Stat has changed"
+    for values in ([path for _, path, _ in acknowledged], [stat.czxid for _, _, stat in acknowledged]):
         assert values == sorted(set(values)), "a sequence number or zxid has gone back"
     writers[0].client.set("/load", b"moved")
     assert changed.wait(60), "the watch is lost"
     assert follow.wait(60) == 0 or is_rough, (work / "follow.log").read_text()
-    leader.start()
-    assert leader.process.wait(60) != 0, "ZooKeeper has started again"
+    for application in applications:
+        application.finish(stopped, finished)
+    if number == 0:
+        leader.start()
+        assert leader.process.wait(60) != 0, "ZooKeeper has started again"
     resumed = next(moment for moment, _, _ in acknowledged if moment > finished)
     print(
         f"takeover {number + 1}: {len(acknowledged)} writes kept; after the last server's exit, the cutover was done "
         f"in {finished - stopped:.1f} s and writes resumed in {resumed - stopped:.1f} s"
     )
-    if number == 0:
-        import_files(stack, work, leader.directory, expected)
+    return resumed - stopped
 
 
-def import_files(stack: ExitStack, work: Path, directory: Path, expected: list[str]) -> None:
-    cluster, started = Cluster(stack, work / "second.log"), time.monotonic()
-    command = [*cluster.command, "migrate", "files", f"--data-dir={directory}"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+def is_sealed(snapshot: Path) -> bool:
+    with snapshot.open("rb") as file:
+        file.seek(max(snapshot.stat().st_size - 5, 0))
+        return file.read() == b"\0\0\0\1/"
+
+
+def import_files(stack: ExitStack, work: Path, count: int) -> None:
+    """Imports a snapshot that ZooKeeper took in the second half of creating `count` nodes, and the log after it."""
+    server = Server(work / "zookeeper", properties=["preAllocSize=1024", f"snapCount={count // DIRECTORY_NODES + 50}"])
+    stack.callback(server.stop)
+    server.start()
+    cluster = Cluster(stack, work / "quorate.log")
+    wait_until(server.mode, "ZooKeeper serves clients")
+    owner = connect(server.address, timeout=40)
+    stack.callback(owner.stop)
+    fill(owner)
+    add_nodes(owner, count)
+    expected = dump_static(owner)
+    wait_until(lambda: all(map(is_sealed, server.directory.glob("*/snapshot.*"))), "the snapshots are complete")
+    server.stop()
+    owner.stop()
+
+    command, started = ["migrate", "files", f"--data-dir={server.directory}"], time.monotonic()
+    with subprocess.Popen([*cluster.command, "--output=json", *command], stdout=subprocess.PIPE) as process:
         output = process.stdout.read()
-        usage = os.wait4(process.pid, 0)[2]
+        _, status, usage = os.wait4(process.pid, 0)
     seconds = time.monotonic() - started
-    assert "matches ZooKeeper's digest" in output, output
+    assert status == 0, output
+    summary = json.loads(output)
+    assert summary["digest"] == "verified" and summary["nodes"] > count, summary
     client = connect(cluster.addresses)
     stack.callback(client.stop)
+    client.sync("/")
     assert dump_static(client) == expected
-    cluster.expect_failure("not empty", *command[2:])
-    print(f"files: {output.splitlines()[0]} in {seconds:.1f} s with {usage.ru_maxrss // 1024} MiB")
-
-
-with tempfile.TemporaryDirectory() as root:
-    subprocess.run(
-        ["javac", "-cp", CURATOR_CLASSPATH, "-d", root, Path(__file__).with_name("Contenders.java")], check=True
+    print(
+        f"files: {summary['nodes']} nodes in {seconds:.1f} s, digest verified; the command used "
+        f"{usage.ru_utime + usage.ru_stime:.1f} s of CPU and {usage.ru_maxrss // 1024} MiB, "
+        f"the three members together {cluster.peak_mib()} MiB"
     )
-    for takeover in range(TAKEOVERS):
-        directory = Path(root) / str(takeover)
+    cluster.expect_failure("not empty", *command)
+
+
+def run(root: str, test: Callable, *arguments):
+    """Runs a test in a new directory. Prints the end of its logs if it fails."""
+    with tempfile.TemporaryDirectory(dir=root) as work:
         try:
-            with ExitStack() as cleanup:
-                take_over(cleanup, directory, takeover)
+            with ExitStack() as stack:
+                return test(stack, Path(work), *arguments)
         except BaseException:
-            for path in directory.glob("**/*.log"):
-                print(f"== {path.relative_to(directory)}", *path.read_text().splitlines()[-10:], sep="\n")
+            for path in Path(work).glob("**/*.log"):
+                print(f"== {path.relative_to(work)}", *path.read_text(errors="replace").splitlines()[-10:], sep="\n")
             raise
+
+
+def main(root: str, runs: Sequence[str]) -> None:
+    for kind, _, value in (text.partition("=") for text in runs):
+        if kind != "files" and not Path(root, "Contenders.class").exists():
+            source = Path(__file__).with_name("Contenders.java")
+            flags = [f"-J{flag}" for flag in JAVA[1:]]
+            subprocess.run(["javac", *flags, "-proc:none", "-cp", CURATOR_CLASSPATH, "-d", root, source], check=True)
+        match kind:
+            case "takeovers":
+                seconds = [run(root, take_over, number) for number in range(int(value))]
+                print(f"writes resumed in {statistics.median(seconds):.1f} s (median), at most {max(seconds):.1f} s")
+            case "applications":
+                for name in value.split(","):
+                    APPLICATIONS[name].check_installed()
+                run(root, take_over, 0, value.split(","))
+            case "files":
+                run(root, import_files, int(value))
+            case _:
+                sys.exit(f"unknown run {kind}: see migrate.sh")
+
+
+with tempfile.TemporaryDirectory() as directory:
+    main(directory, sys.argv[1:])
