@@ -48,6 +48,7 @@ pub mod read_barrier;
 pub mod reconfiguration;
 pub mod recover;
 mod replica;
+mod reserve;
 pub mod restore;
 pub mod serving;
 pub mod session_details;

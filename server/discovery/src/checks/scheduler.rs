@@ -125,7 +125,7 @@ impl Scheduler {
             }
             tracked.instances.insert(key.1, instance);
         }
-        if service.entries().is_empty() {
+        if !service.has_instances() {
             self.services.remove(name);
         }
     }
