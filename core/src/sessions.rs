@@ -183,6 +183,11 @@ impl Session {
         }
     }
 
+    /// Returns the approximate bytes that the cached replies take in memory.
+    pub fn reply_memory(&self) -> usize {
+        self.reply_bytes + self.replies.len() * size_of::<CachedReply>()
+    }
+
     /// Returns an upper bound on the encoded size in bytes.
     pub fn encoded_length_max(&self) -> usize {
         HEAD_BYTES + 10 + self.reply_bytes + self.replies.len() * 5

@@ -46,6 +46,11 @@ impl State {
         self.sessions.get(&id).is_some_and(|session| session.is_reply_cache_full(acknowledged))
     }
 
+    /// Returns the approximate bytes that the session's cached replies take in memory.
+    pub fn cached_reply_bytes(&self, id: SessionId) -> usize {
+        self.sessions.get(&id).map_or(0, Session::reply_memory)
+    }
+
     /// Applies a session's write in order, at most once, and only if it comes from the session's latest
     /// connection. Returns `Err` with the outcome to report if the write was not executed, for example
     /// because it is a retry.

@@ -100,14 +100,15 @@ impl Coordinator {
     ///
     /// # Errors
     /// `MemberBehind` if the client has seen a later zxid than this member has applied; `SessionExpired` for
-    /// an unknown session or a wrong password; `Unavailable` without a quorum.
+    /// an unknown session or a wrong password; `Unavailable` without a quorum; `Overloaded` if a new
+    /// session would exceed a limit.
     pub async fn connect(&self, connect: Connect) -> Result<Connection, Error> {
         self.ensure_serving().await?;
         self.wait_zxid(connect.last_zxid_seen, CATCH_UP_TIMEOUT).await?;
         let timeout_ms = self.shared.limits.session_timeout_ms(connect.timeout_ms);
         let member = self.shared.member;
         let operation = match connect.resume {
-            None => Operation::OpenSession { timeout_ms, member },
+            None => self.new_session(timeout_ms, &connect.identities)?,
             Some((session, password)) => Operation::Attach { session, password, member, timeout_ms },
         };
         let backlog = self.shared.local.backlog();
@@ -163,7 +164,7 @@ impl Coordinator {
         request: RequestId,
     ) -> Result<(SessionId, [u8; 16]), Error> {
         let timeout_ms = self.shared.limits.session_timeout_ms(timeout_ms);
-        let operation = Operation::OpenSession { timeout_ms, member: self.shared.member };
+        let operation = self.new_session(timeout_ms, &identities)?;
         match self.call(self.next_ticket(), identities, operation, Some(request), None).await?.result? {
             WriteResult::SessionOpened(attachment) => Ok((attachment.session, attachment.password)),
             other => Err(Error::new(
@@ -171,6 +172,13 @@ impl Coordinator {
                 format!("unexpected result of opening a session: {other:?}"),
             )),
         }
+    }
+
+    /// Returns the operation that opens a session, if the limits allow the caller another one.
+    fn new_session(&self, timeout_ms: u32, identities: &[Identity]) -> Result<Operation, Error> {
+        let admitted = self.shared.local.admit_session(identities);
+        admitted.inspect_err(|_| self.shared.metrics.sessions_rejected.inc())?;
+        Ok(Operation::OpenSession { timeout_ms, member: self.shared.member })
     }
 
     /// Closes a session, authorized by its password, and returns the zxid of the close.

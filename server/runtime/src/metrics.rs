@@ -31,6 +31,8 @@ pub struct Metrics {
     pub requests: IntCounterVec,
     /// Sessions that this member expired while it was the leader, because their heartbeats stopped.
     pub sessions_expired: IntCounter,
+    /// New sessions and leases that this member rejected because of a limit.
+    pub sessions_rejected: IntCounter,
     /// Clients disconnected for reading too slowly.
     pub slow_clients_disconnected: IntCounter,
     /// Gauges, which the caller updates before [`Metrics::show`].
@@ -150,6 +152,13 @@ impl Metrics {
                 IntCounter::new(
                     "quorate_sessions_expired_total",
                     "Sessions that this member, as leader, expired for lack of heartbeats.",
+                ),
+            ),
+            sessions_rejected: register(
+                &registry,
+                IntCounter::new(
+                    "quorate_sessions_rejected_total",
+                    "New sessions and leases that this member rejected because of a limit.",
                 ),
             ),
             slow_clients_disconnected: register(

@@ -8,6 +8,8 @@
 //! | [`Backlog`] | the sessions' queues of requests, responses and events | each queue is kept short |
 //! | watches | registered watches, counted in `quorate_core::watches` | new watches are rejected |
 //!
+//! The setting also determines the limits on sessions, which are part of the replicated state.
+//!
 //! A client is an IP address. Callers without one, on the admin socket, are exempt from the limits, so that an
 //! operator can always act.
 
@@ -16,6 +18,7 @@ use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 
 /// A queue counts towards the [`Backlog`] in steps of this many bytes, so that short queues never touch the
@@ -25,6 +28,11 @@ pub const SHORT_QUEUE_BYTES: usize = 64 << 10;
 /// Returns how much of a limit one client may use. The rest is kept for other clients.
 pub fn client_share(limit: usize) -> usize {
     limit / 4 * 3
+}
+
+/// Returns the client to which a caller's use of memory is charged.
+pub(crate) fn client_of(identities: &[Identity]) -> Option<IpAddr> {
+    identities.iter().find(|identity| identity.scheme == "ip")?.id.parse().ok()
 }
 
 /// Limits the memory of requests, for each client and in total. Cheap to clone.

@@ -15,7 +15,7 @@ use tokio_stream::StreamExt;
 use tonic::codec::CompressionEncoding::{self, Gzip, Zstd};
 use tonic::transport::Channel;
 
-use crate::support::{Member, WAIT_TIMEOUT};
+use crate::support::{Member, Session, WAIT_TIMEOUT};
 
 async fn connect(member: &Member) -> Channel {
     let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", member.client_port()));
@@ -116,6 +116,38 @@ async fn shared_and_compressed_responses_decode_like_any_other() {
             "{compression:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn abandoned_sessions_are_limited_on_every_protocol() {
+    let member = Member::start(&[("--client-memory-mb", "64"), ("--session-timeout-max-ms", "600000")]);
+    let resumable = member.connect().handshake(&Session { timeout_ms: 600_000, ..Session::default() });
+    let channel = connect(&member).await;
+    let abandon = |_| {
+        let mut client = SessionClient::new(channel.clone());
+        async move {
+            let connect = Some(v1::Connect { timeout_ms: 600_000, ..Default::default() });
+            let frames = tokio_stream::once(v1::ClientFrame { connect, ..Default::default() });
+            let frames = client.open(frames).await.expect("the call starts").into_inner();
+            match frames.collect::<Vec<_>>().await.remove(0).expect("a frame").greeting {
+                Some(v1::server_frame::Greeting::Refused(error)) => error.detail,
+                _ => String::new(),
+            }
+        }
+    };
+    // A client may have 12,288 sessions, which takes 48 rounds.
+    let (limit, mut rounds) = ("127.0.0.1 have reached the limit of 12288", 0);
+    while !futures_util::future::join_all((0..256).map(abandon)).await.iter().any(|why| why.contains(limit)) {
+        rounds += 1;
+        assert!(rounds < 60, "no session was rejected");
+    }
+    let lock = v1::AcquireRequest { path: "/lock".into(), ..Default::default() };
+    let rejected = v1::locks_client::LocksClient::new(channel.clone()).acquire(lock).await;
+    let error = error_from_status(&rejected.expect_err("a lease is a session"));
+    assert!(error.kind == ErrorKind::Overloaded && error.detail.contains(limit), "{error}");
+    assert!(member.connect().handshake(&Session::default()).is_none());
+    let resumable = resumable.expect("the first session opened");
+    assert_eq!(member.connect().handshake(&resumable).map(|resumed| resumed.id), Some(resumable.id));
 }
 
 #[tokio::test]

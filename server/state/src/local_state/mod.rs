@@ -14,11 +14,12 @@
 //! - the consensus thread takes neither lock: it reads the [`summary`], or runs its work on the state thread.
 //!
 //! [`subscribers`] tracks waiting clients, and [`watches`] serves reads and fires watches.
-//! [`large_reads`] shares large results between sessions.
+//! [`large_reads`] shares large results between sessions. [`session_owners`] limits the sessions of each client.
 //! `quorate_consensus` replicates the commands, which `quorate_coordination` builds from requests.
 
 mod large_reads;
 mod revocation;
+mod session_owners;
 mod subscribers;
 mod summary;
 mod watches;
@@ -43,6 +44,7 @@ use rustc_hash::FxHashMap;
 use tokio::sync::{Notify, Semaphore, watch};
 
 pub use self::large_reads::{Encoding, SharedRead};
+use self::session_owners::SessionOwners;
 pub use self::subscribers::{AttachParams, CallResult};
 use self::subscribers::{Attached, PendingCall, Wake};
 use self::summary::Published;
@@ -102,6 +104,7 @@ struct Inner {
     attached_count: Arc<AtomicUsize>,
     watchers: FxHashMap<WatcherId, Watcher>,
     watcher_last: u64,
+    owners: SessionOwners,
     calls: FxHashMap<u64, PendingCall>,
     gap_seen: bool,
     /// The number of applied commands that were submitted at this member.
@@ -169,6 +172,7 @@ impl LocalState {
         let part = bytes / 3;
         (self.request_budget, self.backlog) = (RequestBudget::new(part), Backlog::new(part));
         self.lock().watches.limit_memory(part, client_share(part));
+        self.lock().owners.limit(bytes);
         self
     }
 
@@ -294,6 +298,7 @@ impl LocalState {
             {
                 self.published().add_mark(*ticket, state.digest().0);
             }
+            inner.owners.record(&state, command, &applied);
             if let Some(session) = inner.publish(&state, self.member, command, applied) {
                 self.run_deferred_reads(&state, &mut inner, session);
             }
@@ -324,6 +329,7 @@ impl LocalState {
             "this member installed a snapshot; reconnect and resume",
         ));
         let replaced = std::mem::replace(&mut *state, installed);
+        inner.owners.release_ended(&state);
         self.sync_tenants(&state, &mut inner);
         let progress = self.finish_entry(&state, applied_index);
         drop((inner, state));

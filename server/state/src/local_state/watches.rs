@@ -338,8 +338,7 @@ impl Inner {
     pub(super) fn add_watcher(&mut self, outbox: Outbox, identities: Vec<Identity>) -> WatcherId {
         self.watcher_last += 1;
         let watcher = WatcherId(self.watcher_last);
-        let address = identities.iter().find(|identity| identity.scheme == "ip");
-        if let Some(client) = address.and_then(|identity| identity.id.parse().ok()) {
+        if let Some(client) = crate::client_memory::client_of(&identities) {
             self.watches.set_client(watcher, client);
         }
         self.watchers.insert(watcher, Watcher { outbox, identities: identities.into() });

@@ -1,0 +1,247 @@
+//! Limits the number of sessions and the bytes of their cached replies, for each client and in total.
+//!
+//! Both outlive a session's connection, so the limits on connections do not bound them. A session belongs to the
+//! IP address that opened it. Every member derives the owners from the log, so a client gains nothing by
+//! spreading its sessions over the members. A session that was loaded from a checkpoint or a snapshot has no
+//! owner until its next write, and counts only towards the total number.
+//!
+//! The limits are checked before a command is proposed, so the commands in flight can exceed them.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+
+use quorate_core::acl::Identity;
+use quorate_core::command::{Command, Origin};
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{SessionId, WriteNumber};
+use quorate_core::reply::{WriteReply, WriteResult};
+use quorate_core::roles::Role;
+use quorate_core::state::{Applied, CommandOutcome, State};
+use rustc_hash::FxHashMap;
+
+use super::LocalState;
+use crate::client_memory::{client_of, client_share};
+
+/// The cluster may have one session for this many bytes of `client_memory_mb`.
+const MEMORY_PER_SESSION: usize = 4 << 10;
+/// The cached replies may take `client_memory_mb` divided by this number.
+const REPLY_MEMORY_DIVISOR: usize = 4;
+/// A session's replies are counted in steps of this many bytes, so that most writes change no sum.
+const REPLY_STEP_BYTES: usize = 1 << 10;
+/// While the limit on replies is exceeded, a session may have this many unacknowledged writes.
+const UNACKNOWLEDGED_MAX: u64 = 8;
+
+/// What each client's sessions hold. The default has no limit.
+#[derive(Debug, Default)]
+pub(super) struct SessionOwners {
+    limit: Option<Usage>,
+    sessions: FxHashMap<SessionId, Owned>,
+    by_client: HashMap<IpAddr, Usage>,
+    reply_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Usage {
+    sessions: usize,
+    reply_bytes: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Owned {
+    client: IpAddr,
+    reply_bytes: usize,
+}
+
+impl LocalState {
+    /// Checks that a caller may open another session. Admins always may.
+    ///
+    /// # Errors
+    /// `Overloaded` if the caller's address or the cluster has reached a limit.
+    pub fn admit_session(&self, identities: &[Identity]) -> Result<(), Error> {
+        let Some(client) = client_of(identities) else { return Ok(()) };
+        let state = self.state();
+        let sessions = usize::try_from(state.counts().sessions).unwrap_or(usize::MAX);
+        match self.lock().owners.check_open(client, sessions) {
+            Err(_) if state.has_role(identities, Role::Admin) => Ok(()),
+            admitted => admitted,
+        }
+    }
+}
+
+impl SessionOwners {
+    /// Derives the limits from the bytes of `client_memory_mb`.
+    pub(super) fn limit(&mut self, bytes: usize) {
+        self.limit =
+            Some(Usage { sessions: bytes / MEMORY_PER_SESSION, reply_bytes: bytes / REPLY_MEMORY_DIVISOR });
+    }
+
+    /// Records the effect of an applied command.
+    pub(super) fn record(&mut self, state: &State, command: &Command, applied: &Applied) {
+        match (applied.ended_session, &command.origin, &applied.outcome) {
+            (Some(session), ..) => self.release(session),
+            (None, Origin::Session { session, .. }, CommandOutcome::Reply(_)) => {
+                self.charge(*session, &command.identities, state.cached_reply_bytes(*session));
+            }
+            (
+                None,
+                _,
+                CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::SessionOpened(opened)), .. }),
+            ) => self.charge(opened.session, &command.identities, 0),
+            _ => {}
+        }
+    }
+
+    /// Forgets the sessions that an installed snapshot does not have.
+    pub(super) fn release_ended(&mut self, state: &State) {
+        let ended: Vec<SessionId> =
+            self.sessions.keys().copied().filter(|session| state.session(*session).is_none()).collect();
+        ended.into_iter().for_each(|session| self.release(session));
+    }
+
+    /// Checks that a session may submit write `number`, which adds a reply to its cache.
+    pub(super) fn check_write(
+        &self,
+        session: SessionId,
+        number: WriteNumber,
+        acknowledged: WriteNumber,
+    ) -> Result<(), Error> {
+        // No client can exceed its share before all clients together do, which saves most writes the lookups.
+        let is_ample = self.limit.is_none_or(|limit| self.reply_bytes <= client_share(limit.reply_bytes));
+        if is_ample || number.0.saturating_sub(acknowledged.0) <= UNACKNOWLEDGED_MAX {
+            return Ok(());
+        }
+        self.sessions.get(&session).map_or(Ok(()), |owned| self.check_replies(owned.client))
+    }
+
+    fn check_open(&self, client: IpAddr, sessions: usize) -> Result<(), Error> {
+        let Some(Usage { sessions: total, .. }) = self.limit else { return Ok(()) };
+        let (owner, limit) = if self.usage(client).sessions >= client_share(total) {
+            (client.to_string(), client_share(total))
+        } else if sessions >= total {
+            ("all clients".to_owned(), total)
+        } else {
+            return self.check_replies(client);
+        };
+        let detail = format!(
+            "the sessions and leases of {owner} have reached the limit of {limit}; \
+             close some, wait until they expire, or raise client_memory_mb"
+        );
+        Err(Error::new(ErrorKind::Overloaded, detail))
+    }
+
+    fn check_replies(&self, client: IpAddr) -> Result<(), Error> {
+        let Some(Usage { reply_bytes: total, .. }) = self.limit else { return Ok(()) };
+        let (owner, limit) = if self.usage(client).reply_bytes > client_share(total) {
+            (client.to_string(), client_share(total))
+        } else if self.reply_bytes > total {
+            ("all clients".to_owned(), total)
+        } else {
+            return Ok(());
+        };
+        let detail = format!(
+            "the unacknowledged responses of {owner} exceed {limit} bytes; \
+             acknowledge responses, close sessions, or raise client_memory_mb"
+        );
+        Err(Error::new(ErrorKind::Overloaded, detail))
+    }
+
+    fn usage(&self, client: IpAddr) -> Usage {
+        self.by_client.get(&client).copied().unwrap_or_default()
+    }
+
+    /// Records that a session has `reply_bytes` of cached replies. If it has no owner yet, that is the caller.
+    fn charge(&mut self, session: SessionId, caller: &[Identity], reply_bytes: usize) {
+        let reply_bytes = reply_bytes - reply_bytes % REPLY_STEP_BYTES;
+        let client = match self.sessions.get(&session) {
+            Some(owned) if owned.reply_bytes == reply_bytes => return,
+            Some(owned) => Some(owned.client),
+            None => client_of(caller),
+        };
+        let Some(client) = client else { return };
+        let earlier = self.sessions.insert(session, Owned { client, reply_bytes });
+        let earlier_bytes = earlier.map_or(0, |owned| owned.reply_bytes);
+        let usage = self.by_client.entry(client).or_default();
+        usage.sessions += usize::from(earlier.is_none());
+        usage.reply_bytes = usage.reply_bytes - earlier_bytes + reply_bytes;
+        self.reply_bytes = self.reply_bytes - earlier_bytes + reply_bytes;
+    }
+
+    fn release(&mut self, session: SessionId) {
+        let Some(Owned { client, reply_bytes }) = self.sessions.remove(&session) else { return };
+        self.reply_bytes -= reply_bytes;
+        let usage = self.by_client.get_mut(&client).expect("the session was charged to its client");
+        usage.sessions -= 1;
+        usage.reply_bytes -= reply_bytes;
+        if usage.sessions == 0 {
+            self.by_client.remove(&client);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::command::{CloseReason, EntryHeader, Operation};
+    use quorate_core::id::{AttachEpoch, MemberId};
+
+    use super::*;
+
+    /// Returns a member that allows 8 sessions with 8 KiB of replies.
+    fn member() -> LocalState {
+        LocalState::new(MemberId(1), State::new(), 0).with_client_memory(32 << 10)
+    }
+
+    fn host(number: u8) -> Vec<Identity> {
+        vec![Identity { scheme: "ip".into(), id: format!("10.0.0.{number}") }]
+    }
+
+    fn apply(local: &LocalState, origin: Origin, identities: Vec<Identity>, operation: Operation) {
+        local.apply(1, &EntryHeader::default(), &[Command { origin, identities, operation }]);
+    }
+
+    /// Opens a session through another member, if this one admits it.
+    fn open(local: &LocalState, identities: Vec<Identity>) -> Result<(), Error> {
+        local.admit_session(&identities)?;
+        let (member, request) = (MemberId(2), None);
+        let operation = Operation::OpenSession { timeout_ms: 40_000, member };
+        apply(local, Origin::Call { member, ticket: 1, request }, identities, operation);
+        Ok(())
+    }
+
+    #[test]
+    fn one_client_leaves_sessions_for_others_and_admins_are_exempt() {
+        let local = member();
+        let opened = |number| (0..20).take_while(|_| open(&local, host(number)).is_ok()).count();
+        assert_eq!(opened(1), 6);
+        assert!(open(&local, host(1)).expect_err("beyond the share").detail.contains("10.0.0.1"));
+        assert_eq!(opened(2), 2);
+        assert!(open(&local, host(2)).expect_err("beyond the total").detail.contains("all clients"));
+        assert!(local.admit_session(&[host(1), vec![Identity::superuser()]].concat()).is_ok());
+
+        let reason = CloseReason::Expired { epoch: AttachEpoch(1) };
+        let expiry = Operation::CloseSession { session: SessionId(1), reason };
+        apply(&local, Origin::Internal, Vec::new(), expiry);
+        assert_eq!(opened(1), 1, "an expired session is released");
+        local.install(State::new(), 2);
+        assert_eq!(opened(1), 6, "the sessions that a snapshot lacks are released");
+    }
+
+    #[test]
+    fn unacknowledged_replies_are_limited_per_client() {
+        let (local, session, epoch) = (member(), SessionId(1), AttachEpoch(1));
+        open(&local, host(1)).expect("the first session");
+        let write = |number, acknowledged| {
+            let (number, acknowledged) = (WriteNumber(number), WriteNumber(acknowledged));
+            let admitted = local.lock().owners.check_write(session, number, acknowledged).is_ok();
+            if admitted {
+                let operation = Operation::Rejected(Error::new(ErrorKind::BadArguments, "x".repeat(100)));
+                apply(&local, Origin::Session { session, epoch, number, acknowledged }, host(1), operation);
+            }
+            admitted
+        };
+        let rejected = (1..100).find(|number| !write(*number, 0)).expect("the replies exceed 6 KiB");
+        assert!(open(&local, host(1)).expect_err("beyond the share").detail.contains("unacknowledged"));
+        open(&local, host(2)).expect("other clients are not affected");
+        assert!(write(rejected, rejected - 1), "a client that acknowledges its replies continues");
+        open(&local, host(1)).expect("acknowledged replies are released");
+    }
+}
