@@ -91,6 +91,8 @@ const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
 const RESET_STREAMS_MAX: usize = 4096;
 /// Maximum number of concurrent streams per connection.
 const STREAMS_MAX: u32 = 4096;
+/// The HTTP/2 receive window of a client's stream: the most that is buffered while the stream is not read.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 /// The names for which health is reported: the whole server, and each service.
 const HEALTH_SERVICES: [&str; 9] = [
     "",
@@ -252,7 +254,7 @@ fn server() -> Server {
         .http2_keepalive_timeout(Some(KEEP_ALIVE))
         .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
         .max_concurrent_streams(STREAMS_MAX)
-        .initial_stream_window_size(1 << 20)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(4 << 20)
 }
 

@@ -17,10 +17,9 @@ use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};
 
 /// Maximum number of queued requests. At this limit the frontend stops reading.
 const REQUESTS_MAX: usize = 4096;
-/// Maximum total bytes of queued large requests. At this limit the frontend stops reading.
+/// Maximum total bytes of queued requests. At this limit the frontend stops reading.
 const BYTES_MAX: u32 = 8 << 20;
-/// Requests smaller than this many bytes do not count towards [`BYTES_MAX`], because [`REQUESTS_MAX`] already
-/// bounds their total memory.
+/// Requests smaller than this many bytes are not counted while the queue is short.
 const LARGE: usize = 2 << 10;
 
 /// One request of a connected session.
@@ -82,7 +81,7 @@ pub enum Incoming {
 pub struct QueuedRequest {
     /// The request.
     pub incoming: Incoming,
-    /// The request's bytes in this queue and in the member's backlog. Only large requests are counted.
+    /// The request's bytes in this queue and in the member's backlog. `None` if it is not counted.
     _permit: Option<(OwnedSemaphorePermit, BacklogShare)>,
 }
 
@@ -117,8 +116,9 @@ impl InboxSender {
     /// # Cancel safety
     /// If the future is dropped, the request is not queued.
     pub async fn send(&self, incoming: Incoming) -> Result<(), InboxClosed> {
-        let bytes = weight(&incoming);
-        let capacity = if bytes < LARGE {
+        let bytes = size_of::<QueuedRequest>() + weight(&incoming);
+        let queued = REQUESTS_MAX - self.requests.capacity();
+        let capacity = if bytes < LARGE && queued * bytes < SHORT_QUEUE_BYTES {
             None
         } else {
             // While the backlog is full, requests count for more, which keeps the queue short.
@@ -252,6 +252,18 @@ mod tests {
         );
         drop(receiver.recv().await);
         next.await.expect("capacity was released");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn small_requests_count_towards_the_backlog_once_they_pile_up() {
+        let backlog = Backlog::new(1 << 20);
+        let (sender, _receiver) = inbox(backlog.clone());
+        let timeout = std::time::Duration::from_secs(60);
+        let mut queued = 0;
+        while tokio::time::timeout(timeout, sender.send(write(1_500))).await.is_ok() {
+            queued += 1;
+        }
+        assert!(backlog.is_full() && queued < 1_000, "{queued} requests are queued");
     }
 
     #[tokio::test(start_paused = true)]

@@ -5,7 +5,8 @@
 //! with messages that it never sends. No buffer outlives its message.
 
 use std::future::poll_fn;
-use std::io::Read;
+use std::io::{self, Read};
+use std::ops::Range;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,6 +48,11 @@ pub(super) struct Buffer {
 }
 
 impl Buffer {
+    /// Creates an empty buffer for about `expected` bytes.
+    pub fn new(expected: usize, charge: Charge) -> Buffer {
+        Buffer { bytes: Vec::new(), expected, charge }
+    }
+
     pub fn finish(self) -> Message {
         Message { bytes: self.bytes.into(), charge: self.charge }
     }
@@ -146,13 +152,13 @@ impl Messages {
         };
         let mut compressed = self.buffer(prefix.length);
         self.copy(prefix.length, &mut compressed).await?;
-        let mut reader =
-            compression.decompressor(&compressed.bytes).map_err(|error| to_status(corrupt(&error)))?;
         // The compressed size says little about the work, so move off the worker once the output is large.
+        // Start again there instead of keeping the decoder, whose window is not charged, while waiting for a turn.
         let first = LARGE_MESSAGE_BYTES.min(bytes_max);
-        let mut is_complete = decompress(&mut reader, first, sink).map_err(to_status)?;
+        let mut is_complete =
+            decompress(compression, &compressed.bytes, 0..first, sink).map_err(to_status)?;
         if !is_complete {
-            let rest = long_work(|| decompress(&mut reader, bytes_max + 1 - first, sink));
+            let rest = long_work(|| decompress(compression, &compressed.bytes, first..bytes_max + 1, sink));
             is_complete = rest.await.map_err(to_status)?;
         }
         if is_complete { Ok(()) } else { Err(to_status(self.limits.too_large(format!("over {bytes_max}")))) }
@@ -160,7 +166,7 @@ impl Messages {
 
     /// Returns an empty buffer for about `expected` bytes.
     pub fn buffer(&self, expected: usize) -> Buffer {
-        Buffer { bytes: Vec::new(), expected, charge: self.client.another() }
+        Buffer::new(expected, self.client.another())
     }
 
     async fn copy(&mut self, mut length: usize, sink: &mut dyn Sink) -> Result<(), Status> {
@@ -206,9 +212,17 @@ impl Messages {
     }
 }
 
-/// Passes up to `limit` bytes from `reader` to `sink`. Returns whether the data ended before the limit.
-fn decompress(reader: &mut impl Read, mut limit: usize, sink: &mut dyn Sink) -> Result<bool, Error> {
-    let mut part = [0; 8 << 10];
+/// Passes `range` of the uncompressed data to `sink`. Returns whether the data ended before the end of the range.
+fn decompress(
+    compression: Compression,
+    compressed: &[u8],
+    range: Range<usize>,
+    sink: &mut dyn Sink,
+) -> Result<bool, Error> {
+    let mut reader = compression.decompressor(compressed).map_err(|error| corrupt(&error))?;
+    io::copy(&mut Read::take(&mut reader, range.start as u64), &mut io::sink())
+        .map_err(|error| corrupt(&error))?;
+    let (mut part, mut limit) = ([0; 8 << 10], range.len());
     while limit > 0 {
         let wanted = part.len().min(limit);
         let length = reader.read(&mut part[..wanted]).map_err(|error| corrupt(&error))?;
@@ -221,6 +235,6 @@ fn decompress(reader: &mut impl Read, mut limit: usize, sink: &mut dyn Sink) -> 
     Ok(false)
 }
 
-fn corrupt(error: &std::io::Error) -> Error {
+fn corrupt(error: &io::Error) -> Error {
     Error::new(ErrorKind::Internal, format!("cannot decompress the request: {error}"))
 }

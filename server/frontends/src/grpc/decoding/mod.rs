@@ -2,6 +2,7 @@
 //!
 //! A layer around all services charges each call to its client, and replaces tonic's reading of request
 //! bodies:
+//! - `read_ahead` charges the data of a request stream that waits for its handler;
 //! - `messages` receives and decompresses one message at a time, within the size limit and the request budget;
 //! - `elements` counts a message's repeated elements, each of which takes far more memory once decoded;
 //! - `session_frames` decodes the frames of a session stream one request at a time;
@@ -9,6 +10,7 @@
 
 mod elements;
 mod messages;
+mod read_ahead;
 mod session_frames;
 mod wire;
 
@@ -31,6 +33,7 @@ use tower::{Layer, Service};
 
 use self::elements::Schema;
 use self::messages::Messages;
+use self::read_ahead::read_ahead;
 pub(super) use self::session_frames::{SessionFrame, SessionFrames, Undecoded};
 use super::caller::to_status;
 use super::compression::Compression;
@@ -38,6 +41,9 @@ use super::large_responses::prefix;
 
 /// The path of `Session.Open`, whose handler reads its messages through [`SessionFrames`].
 const SESSION: &str = "/quorate.v1.Session/Open";
+/// The path prefixes of the methods that take a stream of requests. All other handlers read their whole request
+/// at once, so nothing waits in their receive windows.
+const REQUEST_STREAMS: [&str; 3] = [SESSION, "/envoy.service.discovery.", "/grpc.reflection."];
 /// The approximate memory of an open call: its buffers, its task and its HTTP/2 stream.
 const CALL_BYTES: usize = 16 << 10;
 
@@ -142,6 +148,8 @@ where
             return Box::pin(async move { Ok(to_status(error).into_http()) });
         }
         let limits = self.layer.limits.clone();
+        let is_stream = REQUEST_STREAMS.iter().any(|start| head.uri.path().starts_with(*start));
+        let body = if is_stream { read_ahead(body, call.another()) } else { body };
         let messages = Messages::new(body, Compression::of(&head.headers), limits.clone(), call.another());
         let charges = Arc::new(CallCharges { _call: call, message: Mutex::default() });
         let body = if head.uri.path() == SESSION {
