@@ -78,6 +78,10 @@ fn idle_http_connections_stop_neither_probes_nor_checkpoints() {
         stream.read(&mut [0]).is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock)
     };
     assert!(idle.iter().filter(|stream| is_open(stream)).count() < FILES / 4);
+    let replaced = r#"quorate_connections_refused_total{port="http",reason="replaced"}"#;
+    member.wait_until("the closed connections are counted", |member| {
+        member.page("/metrics").contains(replaced)
+    });
     let (mut wire, _) = member.session();
     for number in 0..6 {
         call(&mut wire, CREATE, &create(&format!("/n{number}"), &[b'x'; 500_000], 0));

@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, sleep};
 
 use crate::permit::Permit;
+use crate::security::metrics::{RejectedConnections, RejectionReason};
 
 /// The default limit on the client connections from one address.
 pub const PER_ADDRESS_DEFAULT: usize = 10_000;
@@ -63,7 +64,8 @@ impl ConnectionLimits {
             // One address may never take the last tenth.
             let per_address_max = per_address.min(max - max / 10);
             let (closing, table) = (closing.clone(), Mutex::default());
-            ConnectionLimit(Arc::new(Pool { name, max, per_address_max, replaces, closing, table }))
+            let pool = Arc::new(Pool { name, max, per_address_max, replaces, closing, table });
+            ConnectionLimit { pool, port: None }
         };
         ConnectionLimits {
             clients: limit("client", clients, per_address, Replaces::None),
@@ -79,7 +81,11 @@ impl ConnectionLimits {
 
 /// A limit on the connections of one or more listeners. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct ConnectionLimit(Arc<Pool>);
+pub struct ConnectionLimit {
+    pool: Arc<Pool>,
+    /// The port's label in the metric of rejected connections, and that metric.
+    port: Option<(&'static str, RejectedConnections)>,
+}
 
 #[derive(Debug)]
 struct Pool {
@@ -122,6 +128,19 @@ impl ConnectionLimit {
         ConnectionLimits::for_file_limit(usize::MAX, None, usize::MAX).clients
     }
 
+    /// Returns the same limit for a listener whose rejected connections are counted under the label `port`.
+    #[must_use]
+    pub fn counted_as(self, port: &'static str, rejections: RejectedConnections) -> ConnectionLimit {
+        ConnectionLimit { port: Some((port, rejections)), ..self }
+    }
+
+    /// Counts a rejected connection in the metrics.
+    pub fn count(&self, reason: RejectionReason) {
+        if let Some((port, rejections)) = &self.port {
+            rejections.count(port, reason);
+        }
+    }
+
     /// Accepts the next connection that is within the limit, and closes the others.
     ///
     /// # Cancel safety
@@ -145,12 +164,13 @@ impl ConnectionLimit {
 
     /// Counts a new connection from `address`. Returns `None` if the connection must be closed.
     pub(crate) fn admit(&self, address: Option<IpAddr>) -> Option<Permit> {
-        let (pool, mut table) = (&self.0, self.lock());
+        let (pool, mut table) = (&self.pool, self.lock());
         let count_of = |address: &IpAddr| table.by_address.get(address).copied().unwrap_or(0);
         let full_address = address.filter(|address| count_of(address) >= pool.per_address_max);
         if (full_address.is_some() || table.open.len() >= pool.max)
             && self.replace_oldest(&mut table, full_address).is_none()
         {
+            self.count(full_address.map_or(RejectionReason::Limit, |_| RejectionReason::AddressLimit));
             self.log_rejection(&mut table, full_address);
             return None;
         }
@@ -166,7 +186,7 @@ impl ConnectionLimit {
 
     /// Records that a connection has completed its handshake.
     pub(crate) fn establish(&self, id: u64) {
-        if self.0.replaces == Replaces::InHandshake
+        if self.pool.replaces == Replaces::InHandshake
             && let Some(entry) = self.lock().open.get_mut(&id)
         {
             entry.close = None;
@@ -180,12 +200,12 @@ impl ConnectionLimit {
 
     /// Counts a connection as closing. Returns `None` if too many are.
     pub(crate) fn closing(&self) -> Option<OwnedSemaphorePermit> {
-        self.0.closing.clone().try_acquire_owned().ok()
+        self.pool.closing.clone().try_acquire_owned().ok()
     }
 
     /// Closes the oldest connection that may be replaced, among those from `address` if there is one.
     fn replace_oldest(&self, table: &mut Table, address: Option<IpAddr>) -> Option<()> {
-        if self.0.replaces == Replaces::None {
+        if self.pool.replaces == Replaces::None {
             return None;
         }
         let may_go = |entry: &Entry| entry.close.is_some() && (address.is_none() || entry.address == address);
@@ -193,6 +213,7 @@ impl ConnectionLimit {
         let closing = self.closing()?;
         // Sending fails only if the connection is being dropped anyway.
         drop(table.remove(id)?.close?.send(closing));
+        self.count(RejectionReason::Replaced);
         Some(())
     }
 
@@ -201,7 +222,7 @@ impl ConnectionLimit {
             return;
         }
         table.logged_at = Some(Instant::now());
-        let Pool { name, max, per_address_max, .. } = &*self.0;
+        let Pool { name, max, per_address_max, .. } = &*self.pool;
         match address {
             Some(address) => tracing::warn!(
                 %address,
@@ -216,7 +237,7 @@ impl ConnectionLimit {
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.0.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pool.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -237,6 +258,8 @@ impl Table {
 
 #[cfg(test)]
 mod tests {
+    use quorate_runtime::metrics::Metrics;
+
     use super::*;
 
     fn host(number: u8) -> Option<IpAddr> {
@@ -247,8 +270,8 @@ mod tests {
     fn all_listeners_together_stay_below_the_reserve() {
         for (files, reserve) in [(256, 64), (1024, 256), (65_536, 2048)] {
             let limits = ConnectionLimits::for_file_limit(files, None, PER_ADDRESS_DEFAULT);
-            let listeners = [&limits.clients, &limits.http, &limits.admin].map(|limit| limit.0.max);
-            let closing = limits.clients.0.closing.available_permits();
+            let listeners = [&limits.clients, &limits.http, &limits.admin].map(|limit| limit.pool.max);
+            let closing = limits.clients.pool.closing.available_permits();
             let others = limits.dns + limits.health_checks + closing;
             assert_eq!(listeners.iter().sum::<usize>() + others, files - reserve);
         }
@@ -257,12 +280,19 @@ mod tests {
     #[test]
     fn one_address_leaves_connections_for_others() {
         let clients = ConnectionLimits::for_file_limit(1024, Some(10), PER_ADDRESS_DEFAULT).clients;
+        let metrics = Metrics::new();
+        let clients = clients.counted_as("client", RejectedConnections::new(&metrics));
         let mut greedy: Vec<Permit> = std::iter::from_fn(|| clients.admit(host(1))).collect();
         assert_eq!(greedy.len(), 9);
         let _other = clients.admit(host(2)).expect("the last tenth is for other addresses");
         assert!(clients.admit(host(3)).is_none(), "the total is reached");
         greedy.pop();
         assert!(clients.admit(host(3)).is_some());
+        for reason in ["address_limit", "limit"] {
+            let line =
+                format!("quorate_connections_refused_total{{port=\"client\",reason=\"{reason}\"}} 1\n");
+            assert!(metrics.show().contains(&line), "{reason}");
+        }
     }
 
     #[test]

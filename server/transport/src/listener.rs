@@ -38,6 +38,7 @@ pub struct Listener {
 impl Listener {
     /// Creates a listener whose connections count towards `limit`.
     pub fn new(listener: TcpListener, acceptor: Acceptor, limit: ConnectionLimit) -> Listener {
+        let limit = acceptor.counting(limit);
         Listener { listener, acceptor, limit, handshakes: JoinSet::new() }
     }
 

@@ -43,6 +43,7 @@ use quorate_core::id::SessionId;
 use quorate_runtime::environment::Environment;
 use quorate_transport::connection_limit::ConnectionLimit;
 use quorate_transport::security::acceptor::Acceptor;
+use quorate_transport::security::metrics::RejectionReason;
 use quorate_transport::security::socket::Caller;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -148,6 +149,7 @@ pub async fn serve(
                         served.await;
                     });
                 } else {
+                    admission.count(RejectionReason::AddressLimit);
                     tracing::warn!(%address, limit = frontend.connections.per_address_max, "too many connections from one address; rejected a ZooKeeper client");
                 }
             }

@@ -15,6 +15,12 @@ pub enum RejectionReason {
     Handshake,
     /// The port accepts no clients.
     Closed,
+    /// The listener has reached its limit on connections.
+    Limit,
+    /// The client's address has reached its limit on connections.
+    AddressLimit,
+    /// The connection was closed to admit a newer one.
+    Replaced,
 }
 
 impl RejectionReason {
@@ -24,6 +30,9 @@ impl RejectionReason {
             RejectionReason::NoTls => "tls_at_plain_port",
             RejectionReason::Handshake => "handshake",
             RejectionReason::Closed => "closed",
+            RejectionReason::Limit => "limit",
+            RejectionReason::AddressLimit => "address_limit",
+            RejectionReason::Replaced => "replaced",
         }
     }
 }
@@ -37,7 +46,7 @@ impl RejectedConnections {
     pub fn new(metrics: &Metrics) -> RejectedConnections {
         let options = Opts::new(
             "quorate_connections_refused_total",
-            "Connections rejected for a failed TLS handshake or the wrong TLS mode.",
+            "Connections rejected for a connection limit, a failed TLS handshake or the wrong TLS mode.",
         );
         RejectedConnections(metrics.add(IntCounterVec::new(options, &["port", "reason"])))
     }
