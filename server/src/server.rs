@@ -154,9 +154,9 @@ fn spawn_host_tasks(
 ) -> [TaskGuard; 5] {
     let Backend { coordinator, discovery, links, admin, monitor, .. } = backend.clone();
     let prober = Arc::new(NetworkProber::new(config.limits.check_targets.clone()));
-    let data_dir = config.replica.data_dir.clone();
+    let (data_dir, reserve_bytes) = (config.replica.data_dir.clone(), config.replica.disk_reserve_bytes);
     [
-        TaskGuard::spawn("resource guard", admin.run_resource_guard(data_dir, config.disk_reserve_bytes)),
+        TaskGuard::spawn("resource guard", admin.run_resource_guard(data_dir, reserve_bytes)),
         TaskGuard::spawn("monitor", monitor.run(acceptors.certificates.clone())),
         TaskGuard::spawn("health checks", discovery.run_checks(prober, probes_max)),
         TaskGuard::spawn("links", links.run(LinkDialer::new(acceptors.certificates.clone()))),

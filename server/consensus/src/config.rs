@@ -30,6 +30,8 @@ pub struct ReplicaConfig {
     pub timing: Timing,
     /// When checkpoints are written.
     pub checkpoints: Checkpoints,
+    /// The disk space to keep free, in bytes.
+    pub disk_reserve_bytes: u64,
 }
 
 /// Raft's heartbeat interval and election timeouts. docs/decisions/0003-timeouts.md explains the defaults.

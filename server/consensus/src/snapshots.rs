@@ -52,6 +52,12 @@ const ENTRIES_BYTES: usize = 1 << 20;
 /// multiple of [`Checkpoints::log_bytes`].
 const HELD_MAX: u64 = 16;
 
+/// An export leaves the disk reserve divided by this number free. That is more than the quarter below which all
+/// writes are rejected.
+const EXPORT_RESERVE_DIVISOR: u64 = 3;
+/// The same for a peer's snapshot. It may use more of the reserve, because the quorum may depend on that peer.
+const PEER_RESERVE_DIVISOR: u64 = 8;
+
 /// The snapshot data type that openraft passes around.
 pub enum SnapshotHandle {
     /// This member's own durable checkpoint.
@@ -94,6 +100,7 @@ pub struct Snapshots {
     log: LogReader,
     local: Arc<LocalState>,
     policy: Checkpoints,
+    disk_reserve_bytes: u64,
     holds: Arc<LogHolds>,
     /// The metadata of the checkpoint that is being written from a frozen view of the state, if there is one.
     frozen: Mutex<Option<CheckpointMeta>>,
@@ -115,6 +122,7 @@ impl Snapshots {
         log: LogReader,
         local: Arc<LocalState>,
         policy: Checkpoints,
+        disk_reserve_bytes: u64,
         durable: Option<CheckpointMeta>,
     ) -> Snapshots {
         Snapshots {
@@ -123,6 +131,7 @@ impl Snapshots {
             log,
             local,
             policy,
+            disk_reserve_bytes,
             holds: Arc::new(LogHolds::new(policy.log_bytes.saturating_mul(HELD_MAX))),
             frozen: Mutex::new(None),
             durable: Mutex::new(durable),
@@ -226,22 +235,26 @@ impl Snapshots {
     /// Opens the durable checkpoint as a stream of chunks for `peer`, and retains the following log entries
     /// for that peer.
     pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Chunks, Transfer), String> {
-        let (meta, pieces) = self.open_file().await.map_err(|error| error.to_string())?;
+        let (meta, pieces) = self.open_file(PEER_RESERVE_DIVISOR).await.map_err(|error| error.to_string())?;
         let transfer = self.holds.begin(peer, meta.applied.index, self.log.stats().bytes_written);
         Ok((meta.snapshot_meta(), pieces, transfer))
     }
 
     /// Opens the durable checkpoint as a stream of chunks for an export.
     pub async fn export(&self) -> Result<Export, String> {
-        let (meta, chunks) = self.open_file().await.map_err(|error| error.to_string())?;
+        let (meta, chunks) =
+            self.open_file(EXPORT_RESERVE_DIVISOR).await.map_err(|error| error.to_string())?;
         Ok(Export { applied_index: meta.applied.index, zxid: meta.zxid.0, digest: meta.digest.0, chunks })
     }
 
-    async fn open_file(&self) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
-        let files = self.files.clone();
+    /// Builds and opens a snapshot file, leaving the disk reserve divided by `divisor` free.
+    async fn open_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
+        let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
         let built = self.checkpointer.run(move |store| {
-            let file = files.build(store)?;
+            let file = files.build_leaving(store, reserve / divisor)?;
             let reader = files.reader(&file.path)?;
+            // The file must not keep the member below its reserve after the transfer.
+            files.make_room(reserve)?;
             Ok::<_, CheckpointError>((file.meta, reader))
         });
         let (meta, reader) = built.await??;

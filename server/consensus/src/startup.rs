@@ -211,6 +211,7 @@ pub async fn start_raft(
         log.reader(),
         local.clone(),
         config.checkpoints,
+        config.disk_reserve_bytes,
         durable,
     ));
     let suspension = Arc::new(Suspension::default());

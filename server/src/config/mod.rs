@@ -88,8 +88,6 @@ pub struct Config {
     pub limits: Limits,
     /// The threads, connections and memory for clients.
     pub resources: Resources,
-    /// The disk space to keep free, in bytes.
-    pub disk_reserve_bytes: u64,
     /// Authenticates clients and recognizes the superuser.
     pub authenticator: Authenticator,
     /// Which clients may administer the cluster.

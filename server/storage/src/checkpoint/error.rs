@@ -65,6 +65,15 @@ pub enum CheckpointError {
     /// A snapshot was installed while the checkpoint was being written or read.
     #[error("the checkpoint was superseded by an installed snapshot")]
     Superseded,
+    /// A snapshot file was abandoned, because it would use disk space that the log needs.
+    #[error(
+        "not enough disk space on the member for a snapshot file: {} MiB of its reserve (disk_reserve_mb) must stay free; free up disk space there",
+        free_min >> 20
+    )]
+    LowDisk {
+        /// The number of bytes that must stay free.
+        free_min: u64,
+    },
     /// There is no checkpoint to make a snapshot from.
     #[error("no checkpoint has been written yet")]
     Empty,

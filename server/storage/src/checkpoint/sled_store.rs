@@ -293,7 +293,7 @@ impl Shared {
         bytes: u64,
         work: impl FnOnce() -> Result<T, CheckpointError>,
     ) -> Result<Option<T>, CheckpointError> {
-        let free = free_bytes(&self.directory);
+        let free = DiskFiles.free_bytes(&self.directory);
         let waits = |reason: &dyn std::fmt::Display| {
             tracing::warn!(
                 needed_mb = bytes >> 20,
@@ -487,11 +487,6 @@ fn remove_unfinished(path: &Path) {
         // A warning is enough, because the directory is removed when the store is next opened.
         tracing::warn!(path = %path.display(), %error, "failed to remove an incomplete checkpoint");
     }
-}
-
-/// Returns the free bytes on the directory's file system, or `u64::MAX` if that is unknown.
-fn free_bytes(directory: &Path) -> u64 {
-    rustix::fs::statvfs(directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
 fn is_ours(name: &str) -> bool {

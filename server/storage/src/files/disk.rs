@@ -17,6 +17,10 @@ impl Files for DiskFiles {
         fs::create_dir_all(path)
     }
 
+    fn free_bytes(&self, directory: &Path) -> u64 {
+        rustix::fs::statvfs(directory).map_or(u64::MAX, |disk| disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(directory)? {

@@ -38,6 +38,10 @@ pub trait Files: Send + Sync + 'static {
     fn remove_directory(&self, path: &Path) -> io::Result<()>;
     /// Syncs a directory, making its entries durable.
     fn sync_directory(&self, path: &Path) -> io::Result<()>;
+    /// Returns the free bytes on the directory's file system, or `u64::MAX` if that is unknown.
+    fn free_bytes(&self, _directory: &Path) -> u64 {
+        u64::MAX
+    }
 }
 
 /// An open file. Every read and write specifies its offset, so threads share no file position.

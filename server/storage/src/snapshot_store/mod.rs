@@ -9,14 +9,14 @@
 //! # Invariants
 //!
 //! - A file with its final name is complete: it was synced, read back and verified before the rename.
-//! - The newest complete file is kept until a newer one is complete. Incomplete files are removed on open.
+//! - The newest complete file is kept until a newer one is complete, unless disk space is low. Incomplete
+//!   files are removed on open.
 //! - A receiver that fails or is dropped leaves the old checkpoint as it was.
 
 mod reader;
 mod rebuild;
 mod receiver;
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -69,6 +69,19 @@ impl SnapshotStore {
     /// once the new one is verified. Call this only on the checkpoint thread, because the checkpoint must not
     /// change during the call.
     pub fn build(&self, checkpoints: &dyn CheckpointStore) -> Result<SnapshotFile, CheckpointError> {
+        self.build_leaving(checkpoints, 0)
+    }
+
+    /// Like [`SnapshotStore::build`], but leaves `free_min` bytes of the disk free. Free space is measured before
+    /// each chunk, so the log's growth and files that other transfers still hold open count too.
+    ///
+    /// # Errors
+    /// [`CheckpointError::LowDisk`] if the file does not fit, even without the older files.
+    pub fn build_leaving(
+        &self,
+        checkpoints: &dyn CheckpointStore,
+        free_min: u64,
+    ) -> Result<SnapshotFile, CheckpointError> {
         let meta = checkpoints.meta()?.ok_or(CheckpointError::Empty)?;
         let path = self.directory.join(file_name(meta.applied.index));
         if self.has(&path)? {
@@ -80,7 +93,7 @@ impl SnapshotStore {
             }
         }
         let temporary = files::temporary_name(&path);
-        if let Err(error) = self.write_whole(checkpoints, &meta, &temporary) {
+        if let Err(error) = self.write_whole(checkpoints, &meta, &temporary, free_min) {
             // Remove the incomplete file now. The next attempt may use a different file name and would not
             // replace it.
             if let Err(remove_error) = self.remove_if_exists(&temporary) {
@@ -90,13 +103,13 @@ impl SnapshotStore {
         }
         self.files.rename(&temporary, &path).map_err(CheckpointError::io("rename", &temporary))?;
         self.files.sync_directory(&self.directory).map_err(CheckpointError::io("sync", &self.directory))?;
-        for name in self.names()?.iter().filter(|name| name.ends_with(ENDING)) {
-            let other = self.directory.join(name);
-            if other != path {
-                self.remove(&other)?;
-            }
-        }
+        self.remove_complete(Some(&path))?;
         Ok(SnapshotFile { path, meta })
+    }
+
+    /// Removes the complete files if less than `free_min` bytes are free. Open readers are not affected.
+    pub fn make_room(&self, free_min: u64) -> Result<(), CheckpointError> {
+        if self.has_free(free_min) { Ok(()) } else { self.remove_complete(None) }
     }
 
     /// Returns the newest valid snapshot file. Corrupt files are logged and skipped.
@@ -126,6 +139,20 @@ impl SnapshotStore {
         Ok(reader.meta().clone())
     }
 
+    fn has_free(&self, bytes: u64) -> bool {
+        self.files.free_bytes(&self.directory) >= bytes
+    }
+
+    fn remove_complete(&self, except: Option<&Path>) -> Result<(), CheckpointError> {
+        for name in self.names()?.iter().filter(|name| name.ends_with(ENDING)) {
+            let path = self.directory.join(name);
+            if except != Some(path.as_path()) {
+                self.remove(&path)?;
+            }
+        }
+        Ok(())
+    }
+
     fn has(&self, path: &Path) -> Result<bool, CheckpointError> {
         let requested = path.file_name().and_then(|name| name.to_str());
         Ok(self.names()?.iter().any(|name| Some(name.as_str()) == requested))
@@ -142,8 +169,9 @@ impl SnapshotStore {
         checkpoints: &dyn CheckpointStore,
         meta: &CheckpointMeta,
         path: &Path,
+        free_min: u64,
     ) -> Result<(), CheckpointError> {
-        self.write(checkpoints, meta, path)?;
+        self.write(checkpoints, meta, path, free_min)?;
         if checkpoints.meta()?.as_ref() != Some(meta) {
             return Err(CheckpointError::Superseded);
         }
@@ -155,25 +183,31 @@ impl SnapshotStore {
         checkpoints: &dyn CheckpointStore,
         meta: &CheckpointMeta,
         path: &Path,
+        free_min: u64,
     ) -> Result<(), CheckpointError> {
         self.remove_if_exists(path)?;
         let file = self.files.create(path).map_err(CheckpointError::io("create", path))?;
         let mut offset = 0;
         let mut put = |bytes: &[u8]| {
-            file.write_at(offset, bytes)?;
+            let needed = free_min.saturating_add(bytes.len() as u64);
+            self.make_room(needed)?;
+            if !self.has_free(needed) {
+                return Err(CheckpointError::LowDisk { free_min });
+            }
+            file.write_at(offset, bytes).map_err(CheckpointError::io("write", path))?;
             offset += bytes.len() as u64;
-            Ok::<(), io::Error>(())
+            Ok::<(), CheckpointError>(())
         };
-        put(&record_file::encode_header(Kind::Snapshot, &meta.encode()))
-            .map_err(CheckpointError::io("write", path))?;
+        put(&record_file::encode_header(Kind::Snapshot, &meta.encode()))?;
         let mut writer = ChunkWriter::new(CHUNK);
         try_visit(checkpoints, |key, value| match writer.push(key, Some(value)) {
-            Some(chunk) => put(&chunk).map_err(CheckpointError::io("write", path)),
+            Some(chunk) => put(&chunk),
             None => Ok(()),
         })?;
         let (last, footer) = writer.finish();
-        let ended = last.map_or(Ok(()), |chunk| put(&chunk)).and_then(|()| put(&footer));
-        ended.and_then(|()| file.sync()).map_err(CheckpointError::io("write", path))
+        last.map_or(Ok(()), |chunk| put(&chunk))?;
+        put(&footer)?;
+        file.sync().map_err(CheckpointError::io("write", path))
     }
 
     fn names(&self) -> Result<Vec<String>, CheckpointError> {
