@@ -215,7 +215,8 @@ impl Operation {
 
     /// Returns whether the operation can make the tree larger. Such operations are rejected when the disk is
     /// nearly full, while other writes are still accepted. Changes to roles and links do not count, so that an
-    /// admin can still revoke the rights of the client that filled it.
+    /// admin can still revoke the rights of the client that filled it. Neither does a bulk write that replaces
+    /// only reserved nodes and the existing node that guards it, as the abort of a migration does.
     pub fn grows(&self) -> bool {
         match self {
             _ if self.path().is_some() && self.paths().all(crate::roles::is_admin_only) => false,
@@ -223,9 +224,18 @@ impl Operation {
             Operation::Multi(operations) => operations.iter().any(|operation| {
                 matches!(operation, MultiOperation::Create(_) | MultiOperation::SetData { .. })
             }),
-            Operation::Bulk(write) => write.operations.iter().any(|operation| {
-                matches!(operation, BulkOperation::Put { .. } | BulkOperation::Replace { .. })
-            }),
+            Operation::Bulk(write) => {
+                let guard = match write.operations.first() {
+                    Some(BulkOperation::Check { path, version: Some(_) }) => Some(path),
+                    _ => None,
+                };
+                write.operations.iter().any(|operation| match operation {
+                    BulkOperation::Replace { node } => {
+                        guard != Some(&node.path) && !crate::path::is_reserved(&node.path)
+                    }
+                    other => matches!(other, BulkOperation::Put { .. }),
+                })
+            }
             _ => false,
         }
     }

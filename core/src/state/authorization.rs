@@ -9,10 +9,12 @@ use super::{Caller, State};
 use crate::access::policy::{self, Policy};
 use crate::access::{Access, Decision};
 use crate::acl::{self, Identity, Permissions};
+use crate::command::{Command, Operation};
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
 use crate::path;
 use crate::roles::{self, Role};
+use crate::tenants::QUOTA_ROOT;
 use crate::tree::node::Slot;
 
 /// The published membership, which ZooKeeper clients read to find the members.
@@ -75,6 +77,20 @@ impl State {
     pub(super) fn may_repair_acls(&self, identities: &[Identity]) -> bool {
         self.cluster.cluster_version.supports_access_policy()
             && self.access.built_in_role(identities) == Some(Role::Admin)
+    }
+
+    /// Returns whether the command is an admin's change of an ACL or a quota. A leader that is low on disk space or
+    /// memory accepts these, so that an admin can stop the growth and delete data. Apply does not use this.
+    pub fn is_admin_repair(&self, command: &Command) -> bool {
+        let is_repair = match &command.operation {
+            Operation::SetAcl { .. } => true,
+            // Clients also try to create the reserved ancestors of a quota's nodes.
+            operation @ (Operation::Create(_) | Operation::SetData { .. }) => {
+                operation.paths().all(|path| path::is_within(path, QUOTA_ROOT) || path::is_reserved(path))
+            }
+            _ => false,
+        };
+        is_repair && self.has_role(&command.identities, Role::Admin)
     }
 
     /// Returns whether a write to `path` may proceed although the node in `slot` does not permit it. To create

@@ -84,6 +84,7 @@ fn below_the_reserve_backups_and_repairs_work_and_a_restore_says_how_far_it_came
     run_local(async {
         let mut cluster = Cluster::start(Options::members(1).flag("--disk-reserve-mb", 0)).await?;
         let base = cluster.base_dir().display().to_string();
+        let snapshots = cluster.member(1).data_dir.join("snapshots");
         let disk = rustix::fs::statvfs(cluster.base_dir()).expect("a file system");
         expect(&cluster, 0, "create --parents /app/child").await;
         expect(&cluster, 0, "create /probe").await;
@@ -97,11 +98,25 @@ fn below_the_reserve_backups_and_repairs_work_and_a_restore_says_how_far_it_came
         let printed = expect(&cluster, 0, &format!("backup run --once --to {base}/backup")).await;
         assert!(printed.contains("the backup is stored") && printed.contains("disk_reserve_mb"), "{printed}");
         expect(&cluster, 0, &format!("snapshot save {base}/saved")).await;
+        assert_eq!(names(&snapshots)?, BTreeSet::new(), "no snapshot file stays below the reserve");
+        // Only an admin may set an ACL or a quota.
+        let printed = expect(&cluster, 5, "--timeout 2s acl set /app world:anyone:cdrw").await;
+        assert!(printed.contains("disk_reserve_mb"), "{printed}");
+        administer(&cluster, &["acl set /app world:anyone:cdrw", "quota set /probe --nodes 5 --watches 5"])?;
         expect(&cluster, 0, "delete -r /app").await;
         administer(&cluster, &["role revoke reader x509:CN=ann"])?;
         let restore = format!("backup restore --from {base}/backup --subtree /app");
         let printed = expect(&cluster, 5, &restore).await;
         assert!(printed.contains("after 0 of 2 writes") && printed.contains("disk_reserve_mb"), "{printed}");
+
+        // Between a quarter and a third of the reserve, the member still serves but exports no snapshot.
+        cluster.kill(1)?;
+        let disk = rustix::fs::statvfs(cluster.base_dir()).expect("a file system");
+        cluster.set_flag("--disk-reserve-mb", (7 * disk.f_bavail * disk.f_frsize) >> 21);
+        cluster.restart(1).await?;
+        let printed = expect(&cluster, 5, &format!("snapshot save {base}/rejected")).await;
+        assert!(printed.contains("for a snapshot file") && printed.contains("disk_reserve_mb"), "{printed}");
+        assert_eq!(names(&snapshots)?, BTreeSet::new());
 
         cluster.kill(1)?;
         cluster.set_flag("--disk-reserve-mb", 0);

@@ -199,7 +199,12 @@ async fn an_interrupted_import_serves_no_client_and_can_be_resumed_or_aborted() 
             cluster.restart();
             assert!(cluster.apply(OPEN_SESSION).is_err());
             if is_aborted {
-                abort(&mut cluster.connect(), &Warnings::default()).await.expect("the abort succeeds");
+                let mut low = cluster.connect();
+                low.is_low_on_disk = true;
+                if requests == 1 {
+                    import(&mut low, &fixture).await.expect_err("an import needs disk space");
+                }
+                abort(&mut low, &Warnings::default()).await.expect("the abort needs no disk space");
                 assert_eq!((cluster.dump(), cluster.state.borrow().counts().sessions), (empty, 0));
             }
             import(&mut cluster.connect(), &fixture).await.expect("the import succeeds");

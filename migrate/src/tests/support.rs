@@ -34,6 +34,8 @@ pub struct Memory {
     /// The connection fails after this many more requests.
     pub requests_left: usize,
     pub data_bytes_max: usize,
+    /// Whether writes that grow the tree are rejected, as below the disk reserve.
+    pub is_low_on_disk: bool,
     /// The number of nodes that have been read through a cursor.
     pub scanned: usize,
     imports: Vec<String>,
@@ -59,10 +61,23 @@ impl Memory {
         let imports = state.borrow().cluster().imports.iter().cloned().collect();
         let (requests_left, data_bytes_max) = (usize::MAX, usize::MAX);
         let (queued, skipped) = (Vec::new(), Vec::new());
-        Memory { state, requests_left, data_bytes_max, scanned: 0, imports, guard: None, queued, skipped }
+        Memory {
+            state,
+            requests_left,
+            data_bytes_max,
+            is_low_on_disk: false,
+            scanned: 0,
+            imports,
+            guard: None,
+            queued,
+            skipped,
+        }
     }
 
     pub fn apply(&self, operation: Operation) -> Result<WriteResult, CoreError> {
+        if self.is_low_on_disk && operation.grows() {
+            return Err(CoreError::new(ErrorKind::Overloaded, "the disk is below its reserve"));
+        }
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
         let command = Command { origin, identities: Vec::new(), operation };
         match self.state.borrow_mut().apply(&EntryHeader::default(), &command).outcome {
