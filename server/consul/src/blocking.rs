@@ -26,6 +26,9 @@ use crate::views::{Encoded, View};
 const WAIT: Duration = Duration::from_secs(5 * 60);
 /// Consul's maximum for `wait`. A longer one is lowered to it.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
+/// How long a query that accepts stale data waits on a stale member. It limits the rate of a client that has no
+/// other member to move to.
+const STALE_WAIT: Duration = Duration::from_secs(1);
 /// After a change that left its result the same, a query pauses for this multiple of the time that it took to find
 /// that out, within [`PAUSE`]. This limits the cost of queries over a large registry that changes constantly.
 const PAUSE_FACTOR: u32 = 10;
@@ -67,7 +70,8 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     Ok(([(header::CONTENT_TYPE, "application/json")], headers, result.body).into_response())
 }
 
-/// Waits until the result differs from the one at `index`, `wait` has passed or the caller's roles change.
+/// Waits until the result differs from the one at `index`, `wait` has passed, the caller's roles change or this
+/// member is stale.
 async fn wait_for_change(
     call: &Call<'_>,
     query: &Query,
@@ -87,7 +91,10 @@ async fn wait_for_change(
     let changed = tokio::select! {
         result = next_result(call, query, view, index) => Some(result),
         () = sleep(wait) => None,
-        failure = until_too_stale(call) => return Err(failure),
+        outcome = until_stale(call) => {
+            outcome?;
+            None
+        }
         error = coordinator.until_revoked(grant) => match error.kind {
             // The caller's roles have changed. Respond with what it may see now.
             ErrorKind::Unavailable => None,
@@ -132,20 +139,18 @@ async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) ->
     }
 }
 
-/// Resolves when this member can no longer provide the consistency that the request asks for.
-async fn until_too_stale(call: &Call<'_>) -> Failure {
-    loop {
-        call.coordinator().until_stale().await;
-        match call.consistency() {
-            Ok(Consistency::Linearizable) => {
-                if let Err(error) = call.coordinator().ensure_serving().await {
-                    return error.into();
-                }
-            }
-            // The data may yet become older than `max_stale`.
-            _ => sleep(PAUSE.1).await,
-        }
+/// Resolves soon after this member has become stale, so that the client can repeat its query on another member.
+/// Fails if this member can no longer provide the consistency that the request asks for.
+async fn until_stale(call: &Call<'_>) -> Result<(), Failure> {
+    call.coordinator().until_stale().await;
+    if call.consistency()? != Consistency::Linearizable {
+        sleep(STALE_WAIT).await;
     }
+    // The data may have become older than `max_stale` meanwhile.
+    if call.consistency()? == Consistency::Linearizable {
+        call.coordinator().ensure_serving().await?;
+    }
+    Ok(())
 }
 
 /// Notifies of the changes that may affect a query.

@@ -12,6 +12,7 @@ use axum::extract::{ConnectInfo, Path, Request, State};
 use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
+use quorate_coordination::serving::Serving;
 use quorate_core::registry::Health;
 use quorate_core::registry::names::check_label;
 use quorate_transport::security::socket::Caller;
@@ -128,7 +129,12 @@ async fn handle(
     requests.with_label_values(&["consul", route.trim_end_matches('/'), outcome]).inc();
     let mut response = result.into_response();
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    response.headers_mut().insert("keep-alive", HeaderValue::from_static(KEEP_ALIVE));
+    if components.backend.coordinator.serving() == Serving::Current {
+        response.headers_mut().insert("keep-alive", HeaderValue::from_static(KEEP_ALIVE));
+    } else {
+        // Even after a successful stale read, a client behind a load balancer should move to a current member.
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
     response
 }
 

@@ -1,7 +1,7 @@
 //! Tests the Consul frontend with bad input, with requests from web pages, and without permissions.
 //! compat-tests/consul tests it with real clients.
 
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 
 use quorate_core::registry::names::scoped_label;
@@ -162,6 +162,29 @@ fn below_the_disk_reserve_a_registration_gets_429_and_reads_work() {
     let (status, text) = send(&member, REGISTER, WEB);
     assert!(status == 429 && text.contains("disk_reserve_mb"), "{status} {text}");
     assert_eq!(send(&member, "GET /v1/catalog/services", ""), (200, "{}".into()));
+}
+
+#[test]
+fn a_stale_member_ends_blocking_queries_and_closes_http_connections() {
+    // Returns the status, and whether the member closes a connection that the client would keep.
+    let get = |port: u16, path: &str| {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).expect("the port is open");
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a live socket");
+        let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        stream.write_all(request.as_bytes()).expect("a live connection");
+        let lines = BufReader::new(stream).lines().map(|line| line.expect("a response"));
+        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+        let status: u16 = head[0][9..12].parse().expect("a status");
+        (status, head.iter().any(|line| line == "connection: close"))
+    };
+    let [member, other] = Member::start_pair(&[LISTEN]);
+    let (consul, http) = (member.tls_port(), member.zookeeper_port - 1);
+    member.wait_until("a connection is kept", |_| get(consul, "/v1/health/service/web") == (200, false));
+
+    drop(other);
+    assert_eq!(get(consul, "/v1/health/service/web?stale&index=999999999999&wait=10m"), (200, true));
+    assert_eq!(get(consul, "/v1/health/service/web"), (503, true));
+    assert_eq!(get(http, "/v1/prometheus/targets"), (503, true));
 }
 
 #[test]

@@ -3,6 +3,9 @@
 use std::time::Duration;
 
 use axum::extract::ConnectInfo;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::middleware::map_response;
+use axum::response::Response;
 use axum::{Extension, Router};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -39,6 +42,7 @@ where
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_TIMEOUT)
         .max_buf_size(BUFFER_BYTES_MAX);
+    let router = router.layer(map_response(close_if_unavailable));
     let mut connections = JoinSet::new();
     loop {
         let mut socket = tokio::select! {
@@ -60,4 +64,13 @@ where
             }
         });
     }
+}
+
+/// Closes the connection after status 503. Otherwise a client behind a load balancer would keep retrying on the same
+/// connection, and never reach another member.
+async fn close_if_unavailable(mut response: Response) -> Response {
+    if response.status() == StatusCode::SERVICE_UNAVAILABLE {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    response
 }
