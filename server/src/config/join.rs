@@ -39,19 +39,52 @@ impl Settings {
             ("tls_crl", path(&self.tls_crl)),
             ("tls_min_version", name(self.tls_min_version)),
             ("tls_cipher_suites", self.tls_cipher_suites.clone()),
+            ("tls_store_password_file", path(&self.tls_store_password_file)),
+            ("check_targets", self.check_targets.clone()),
+            ("audit_log", path(&self.audit_log)),
             ("zookeeper_jaas_file", path(&self.zookeeper_jaas_file)),
             ("zookeeper_required_auth", self.zookeeper_required_auth.clone()),
             ("zookeeper_commands", self.zookeeper_commands.clone()),
         ];
         let line = |(key, value): (&str, Option<String>)| {
-            let is_own = key.ends_with("_certificate") || key.ends_with("_key");
+            let is_own = key.ends_with("_certificate") || key.ends_with("_key") || key == "audit_log";
             let note = if is_own { "  # replace with the new member's own" } else { "" };
             Some(format!("{key} = {:?}{note}", value?))
         };
-        settings.into_iter().filter_map(line).collect()
+        // Each key with its value, and the value that differs from its default.
+        let switches = [
+            ("grpc_clients", self.grpc_clients, false),
+            ("audit_reads", self.audit_reads, true),
+            ("kerberos_remove_host", self.kerberos_remove_host, true),
+            ("kerberos_remove_realm", self.kerberos_remove_realm, true),
+        ];
+        let switches = switches.into_iter().filter(|(_, value, changed)| *value == Some(*changed));
+        let switches = switches.map(|(key, _, changed)| format!("{key} = {changed}"));
+        settings.into_iter().filter_map(line).chain(switches).collect()
     }
 }
 
 fn name(value: Option<impl ValueEnum>) -> Option<String> {
     Some(value?.to_possible_value()?.get_name().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_member_keeps_closed_ports_and_the_audit_log() {
+        let own = Settings {
+            grpc_clients: Some(false),
+            check_targets: Some("10.0.0.0/8".into()),
+            audit_log: Some("audit.log".into()),
+            audit_reads: Some(true),
+            ..Settings::default()
+        };
+        let new: Settings = toml::from_str(&own.security_settings().join("\n")).expect("valid settings");
+        assert_eq!(
+            (new.grpc_clients, new.check_targets, new.audit_log, new.audit_reads),
+            (own.grpc_clients, own.check_targets, own.audit_log, own.audit_reads)
+        );
+    }
 }
