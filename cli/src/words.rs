@@ -15,6 +15,8 @@ use serde::de::IgnoredAny;
 pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;
+    // Whether the current word starts with an unquoted bracket, so that quotes in it are part of the value.
+    let mut is_structured = false;
     let mut characters = line.chars();
     let peek = |characters: &Chars<'_>| characters.clone().next();
     loop {
@@ -27,6 +29,9 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
             continue;
         }
         let Some(c) = characters.next() else { break };
+        if word.is_none() {
+            is_structured = matches!(c, '{' | '[' | '<');
+        }
         match c {
             c if c.is_whitespace() => words.extend(word.take()),
             '#' if word.is_none() => {
@@ -38,11 +43,14 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
                 }
                 break;
             }
-            '"' if word.as_ref().is_some_and(|word| word.starts_with(['{', '[', '<'])) => {
+            '"' if is_structured => {
                 return Err(
                     "the value is not valid JSON and would lose its double quotes: put it in single quotes"
                         .into(),
                 );
+            }
+            '\'' if is_structured => {
+                return Err("the value would lose its single quotes: put it in double quotes".into());
             }
             '\\' if peek(&characters).is_some_and(char::is_alphanumeric) => {
                 word.get_or_insert_default().push(c)
@@ -119,6 +127,7 @@ mod tests {
             (r"set /a one\ word", &["set", "/a", "one word"]),
             ("set /a ''", &["set", "/a", ""]),
             ("set /a pre'fix and 'rest", &["set", "/a", "prefix and rest"]),
+            (r"set /a '<b>it'\''s</b>'", &["set", "/a", "<b>it's</b>"]),
             ("get /a # look", &["get", "/a"]),
             ("get /a#b", &["get", "/a#b"]),
             ("# all of it", &[]),
@@ -151,6 +160,7 @@ mod tests {
             ("config put colour #f00", "'#f00'"),
             (r#"set /a {"a":1,}"#, "single quotes"),
             (r#"set /a <a="b"/>"#, "single quotes"),
+            ("set /a {'a':1}", "double quotes"),
         ] {
             assert!(split(line).expect_err(line).contains(mentions), "{line}");
         }
