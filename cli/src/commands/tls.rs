@@ -8,6 +8,7 @@ use serde::Serialize;
 
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
+use crate::home::expand_home;
 use crate::output::table::{Cell, Table};
 use crate::values::read_text;
 
@@ -37,7 +38,7 @@ struct CreateCaArguments {
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     /// Output directory.
-    #[arg(long, default_value = ".")]
+    #[arg(long, default_value = ".", value_parser = directory)]
     dir: PathBuf,
 }
 
@@ -50,7 +51,7 @@ struct CreateCertArguments {
     #[arg(long, global = true, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     /// Directory that contains ca.pem and ca-key.pem, and receives the new files.
-    #[arg(long, global = true, default_value = ".")]
+    #[arg(long, global = true, default_value = ".", value_parser = directory)]
     dir: PathBuf,
 }
 
@@ -66,7 +67,7 @@ struct RevokeArguments {
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     /// Directory that contains ca.pem and ca-key.pem.
-    #[arg(long, default_value = ".")]
+    #[arg(long, default_value = ".", value_parser = directory)]
     dir: PathBuf,
 }
 
@@ -175,6 +176,10 @@ fn revoke(arguments: RevokeArguments, context: &Context) -> Outcome {
     })
 }
 
+fn directory(text: &str) -> Result<PathBuf, String> {
+    expand_home(Path::new(text)).map_err(|failure| failure.to_string())
+}
+
 fn load_ca(directory: &Path) -> Outcome<CertificateAuthority> {
     let ca = files(directory, "ca");
     CertificateAuthority::load(&Pair { certificate: read(&ca.certificate)?, key: read(&ca.key)? })
@@ -197,4 +202,19 @@ fn read(path: &Path) -> Outcome<String> {
 
 fn failure(error: CaError) -> Failure {
     Failure::usage(error.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use crate::arguments::Arguments;
+
+    #[test]
+    fn an_unexpanded_home_never_becomes_a_directory() {
+        let parse = |option| Arguments::try_parse_from(["quorate", "tls", "create-ca", option]);
+        assert!(parse("--dir=ca").is_ok());
+        let error = parse("--dir=~ann/ca").expect_err("only a shell knows other users' homes");
+        assert!(error.to_string().contains("cannot expand"), "{error}");
+    }
 }
