@@ -23,6 +23,9 @@ helm template other quorate --set zookeeper=true --set 'members={1,4,3}' --set s
 test "$(grep --count 'join = true' "$work/other.yaml")" = 1
 # The members, the backup and three restore jobs.
 test "$(grep --count 'name: "registry"' "$work/other.yaml")" = 5
+# Members trust another CA for clients only after a restart.
+settings_hash() { helm template quorate quorate --set tlsSecret=certificates "$@" | grep quorate/settings; }
+test "$(settings_hash)" != "$(settings_hash --set tlsClientCa=clients-ca.pem)"
 
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check kubernetes-validate==1.35.0

@@ -26,7 +26,7 @@ spec:
       annotations:
         # Changing the settings triggers a rolling restart. Changing the member list does not, because restarting one member
         # while another is being replaced would lose the quorum.
-        quorate/settings: {{ list .Values.settings .Values.zookeeper .Values.clusterDomain | toJson | sha256sum }}
+        quorate/settings: {{ list .Values.settings .Values.zookeeper .Values.clusterDomain .Values.tlsClientCa | toJson | sha256sum }}
         {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       terminationGracePeriodSeconds: 30
