@@ -96,6 +96,16 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
         let has_nodes = |listed: &Value| listed.to_string().contains("west");
         wait(&east, "ls /quorate/registry/default/large/imports", |listed| !has_nodes(listed)).await?;
 
+        // Imports that cannot be updated become stale, although the linked cluster responds.
+        run_json(&east, "quota set /quorate/registry/default --bytes 1").await?;
+        register(&west, "more").await?;
+        wait(&east, "link show west", |link| link["stale_services"] == 1 && link["state"] == "refused")
+            .await?;
+        run_json(&east, "quota set /quorate/registry/default --bytes none").await?;
+        wait(&east, "link show west", |link| link["stale_services"] == 0 && link["state"] == "connected")
+            .await?;
+        wait(&east, "service show orders", |service| ids(service) == ["more.west", "small.west"]).await?;
+
         for (command, printed) in [
             (format!("link create west --endpoints {there} --as east"), "--replace"),
             ("link create north --endpoints nowhere --as east".into(), "HOST:PORT"),

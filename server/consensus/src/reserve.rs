@@ -1,7 +1,7 @@
 //! Rejects writes that grow the tree while the leader is low on disk space or memory.
 //!
 //! Changes of an instance's status are still accepted, because rejecting them would keep traffic on instances that
-//! have failed or are about to stop.
+//! have failed or are about to stop. So are the markers that make imported instances stale.
 
 use std::sync::Arc;
 
@@ -42,10 +42,25 @@ pub(super) async fn enforce(local: &Arc<LocalState>, groups: &mut [Group], capac
 
 fn reject_if_growing(local: &LocalState, encoded: &mut Bytes, why: &'static str) {
     let Ok(mut command) = Command::decode(encoded) else { return };
-    if command.operation.grows() && !local.with_state(|state| changes_only_status(state, &command)) {
+    if command.operation.grows()
+        && !marks_imports_stale(&command)
+        && !local.with_state(|state| changes_only_status(state, &command))
+    {
         command.operation = Operation::Rejected(Error::new(ErrorKind::Overloaded, why));
         *encoded = command.encoded();
     }
+}
+
+/// Returns whether the command is the superuser's, and only creates the stale markers of imports.
+fn marks_imports_stale(command: &Command) -> bool {
+    let Operation::Multi(operations) = &command.operation else { return false };
+    let is_marker = |operation: &MultiOperation| match operation {
+        MultiOperation::Create(Create { path, data: None, .. }) => {
+            matches!(classify(path), RegistryPath::Stale(..))
+        }
+        _ => false,
+    };
+    command.identities.contains(&Identity::superuser()) && operations.iter().all(is_marker)
 }
 
 /// Returns whether the command is authorized, and writes only the status of one instance and its maintenance node.
@@ -71,4 +86,31 @@ fn changes_only_status(state: &State, command: &Command) -> bool {
     further.iter().all(is_marker)
         && state.authorize_write(&command.operation, &command.identities).is_ok()
         && is_status_change(path, &old, new)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_core::acl::AclEntry;
+    use quorate_core::command::Origin;
+    use quorate_core::id::MemberId;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_cluster_can_mark_imports_stale_while_memory_is_low() {
+        let local = LocalState::new(MemberId(1), State::new(), 1);
+        let is_accepted = |node: &str, identities: Vec<Identity>| {
+            let path = format!("/quorate/registry/shop/web/imports/{node}");
+            let create = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
+            let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+            let operation = Operation::Multi(vec![MultiOperation::Create(create)]);
+            let original = Command { origin, identities, operation }.encoded();
+            let mut encoded = original.clone();
+            reject_if_growing(&local, &mut encoded, LOW_MEMORY);
+            encoded == original
+        };
+        assert!(is_accepted("west/stale", vec![Identity::superuser()]));
+        assert!(!is_accepted("west/stale", Vec::new()));
+        assert!(!is_accepted("west", vec![Identity::superuser()]));
+    }
 }

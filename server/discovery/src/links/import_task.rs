@@ -37,8 +37,10 @@ pub struct ImportTask {
     link: Link,
     status: StoredStatus,
     acceptance: Acceptance,
-    /// When the last message from the linked cluster arrived.
+    /// When the last message from the linked cluster arrived. It does not advance while `is_behind` is set.
     last_contact: watch::Sender<Instant>,
+    /// Whether a message could not be stored, and no sync has completed since.
+    is_behind: bool,
 }
 
 impl ImportTask {
@@ -66,7 +68,8 @@ impl ImportTask {
                 .link_lags()
                 .reached(&link.name, reached.unwrap_or_else(Instant::now));
         }
-        ImportTask { links, connector, link, status, acceptance: Acceptance::default(), last_contact }
+        let acceptance = Acceptance::default();
+        ImportTask { links, connector, link, status, acceptance, last_contact, is_behind: false }
     }
 
     /// Imports from the linked cluster until the future is dropped.
@@ -137,7 +140,12 @@ impl ImportTask {
             let mut message = stream.next().await?;
             self.verify_cluster(&message)?;
             let last_contact = Instant::now();
-            self.last_contact.send_replace(last_contact);
+            // If a write below fails, the flag stays set. The imports then become stale, as if the linked cluster
+            // were unreachable.
+            let was_behind = std::mem::replace(&mut self.is_behind, true);
+            if !was_behind {
+                self.last_contact.send_replace(last_contact);
+            }
             let cluster = message.cluster_id.clone();
             let ahead = message.time_ms.abs_diff(self.links.coordinator().cluster_time().0);
             let state = if message.denied { State::Refused } else { State::Connected };
@@ -151,6 +159,13 @@ impl ImportTask {
             let mirrored = values.apply_message(&self.links, &self.link, &mut message).await;
             let problem = mirrored.map_err(write_error)?;
             self.apply_message(message, &mut synced, &mut incomplete).await?;
+            if was_behind {
+                if synced.is_some() {
+                    continue;
+                }
+                self.last_contact.send_replace(Instant::now());
+            }
+            self.is_behind = false;
             // Update the lag only after the initial sync, because imported data may be stale until then.
             if synced.is_none() {
                 self.links.coordinator().replica().link_lags().reached(&self.link.name, last_contact);
@@ -231,7 +246,6 @@ impl ImportTask {
                 synced.insert(name.clone());
             }
             if exported.unchanged {
-                changes.insert(name, Change::Unmark);
                 continue;
             }
             let mut instances = Vec::new();
@@ -258,7 +272,7 @@ impl ImportTask {
             changes.extend(gone.map(|name| (name.clone(), Change::Remove)));
         }
         if synced.is_none() {
-            // Clear stale marks that were set while this message was in flight.
+            // Clear all stale marks, including any that were set while this message was in flight.
             let marked = known.iter().filter(|(_, state)| state.stale_since.is_some());
             for (name, _) in marked {
                 changes.entry(name.clone()).or_insert(Change::Unmark);
@@ -329,7 +343,7 @@ fn version(name: &ServiceName, version: u64) -> v1::ServiceVersion {
     v1::ServiceVersion { namespace: name.namespace().into(), service: name.service().into(), version }
 }
 
-/// Marks a link's imported instances as stale whenever the linked cluster has been unreachable for [`STALE_AFTER`].
+/// Marks a link's imported instances as stale whenever they could not be updated for [`STALE_AFTER`].
 async fn mark_stale_when_unreachable(links: Links, link: String, mut last_contact: watch::Receiver<Instant>) {
     loop {
         let last = *last_contact.borrow_and_update();
@@ -346,7 +360,11 @@ async fn mark_stale_when_unreachable(links: Links, link: String, mut last_contac
         let services = changes.len();
         match links.import(&link, changes).await {
             Ok(_) => {
-                tracing::warn!(link, services, "linked cluster is unreachable; marked its instances stale");
+                tracing::warn!(
+                    link,
+                    services,
+                    "cannot import from linked cluster; marked its instances stale"
+                );
                 if last_contact.changed().await.is_err() {
                     return;
                 }
