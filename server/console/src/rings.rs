@@ -1,5 +1,7 @@
 //! The API for a service's hash ring. It draws the ring, finds the owner of a key, and estimates how many
 //! keys a weight change would move. The caller must be allowed to read all instances of the service.
+//!
+//! The largest rings take seconds to build, so every use of a ring is [`long_work`].
 
 use std::sync::Arc;
 
@@ -11,6 +13,7 @@ use quorate_core::request::Consistency;
 use quorate_core::ring::movement::movement;
 use quorate_core::ring::picture::svg;
 use quorate_core::ring::{Member, Placement, hash_key};
+use quorate_runtime::threads::long_work;
 use serde::{Deserialize, Serialize};
 
 use crate::request::{ApiError, JsonResult, Principal};
@@ -70,16 +73,16 @@ pub async fn picture(
     query: RingQuery,
 ) -> Result<([(HeaderName, &'static str); 1], String), ApiError> {
     let service = readable_service(&principal, &query.namespace, &query.service).await?;
-    let picture = svg(&service.ring().ring, &service.name().to_string());
+    let picture = long_work(|| svg(&service.ring().ring, &service.name().to_string())).await;
     Ok(([(header::CONTENT_TYPE, "image/svg+xml")], picture))
 }
 
 /// Returns a key's owner and fallbacks.
 pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJson> {
     let service = readable_service(&principal, &query.namespace, &query.service).await?;
-    let ring = service.ring();
+    let (ring, handing_over) =
+        long_work(|| (service.ring(), service.handing_over(hash_key(&query.key)))).await;
     let owners = ring.locate(query.key.as_bytes(), 1 + FALLBACKS);
-    let handing_over = service.handing_over(hash_key(&query.key));
     Ok(Json(OwnerJson {
         owners: owners.into_iter().map(|entry| entry.instance.id.clone()).collect(),
         handing_over: handing_over.map(|entry| entry.instance.id.clone()),
@@ -89,6 +92,10 @@ pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJ
 /// Estimates which keys move if an instance's weight changes or the instance is removed.
 pub async fn moves(principal: Principal, query: MovesQuery) -> JsonResult<MovesJson> {
     let service = readable_service(&principal, &query.namespace, &query.service).await?;
+    Ok(Json(long_work(|| estimate_moves(&service, &query)).await))
+}
+
+fn estimate_moves(service: &Service, query: &MovesQuery) -> MovesJson {
     let now = service.ring().ring.clone();
     let changed =
         now.members().iter().filter_map(|member| match (*member.id == *query.instance, query.weight) {
@@ -104,10 +111,10 @@ pub async fn moves(principal: Principal, query: MovesQuery) -> JsonResult<MovesJ
     for ((_, owner), keys) in &moved.flows {
         *to.entry(owner.clone()).or_default() += keys;
     }
-    Ok(Json(MovesJson {
+    MovesJson {
         moved: permille(moved.moved),
         to: to.into_iter().map(|(owner, keys)| (owner, permille(keys))).collect(),
-    }))
+    }
 }
 
 async fn readable_service(
