@@ -81,6 +81,10 @@ impl Listeners {
             let acceptor = acceptors.for_port(Port::Consul, tls.clients);
             listeners.consul = Some(Listener::new(listener, acceptor, listeners.limits.clients.clone()));
         }
+        // The ZooKeeper ports and the admin socket have no `Listener` that labels their rejections.
+        let limits = &mut listeners.limits;
+        limits.clients = limits.clients.clone().counted_as("zookeeper", acceptors.rejections.clone());
+        limits.admin = limits.admin.clone().counted_as("admin", acceptors.rejections.clone());
         Ok(listeners)
     }
 }

@@ -26,7 +26,7 @@ pub fn validate(instance: &Instance) -> Result<(), Error> {
     instance.validate()
 }
 
-/// Checks that the cluster can store `instance`. `is_extended` tells whether the cluster version
+/// Checks that the cluster can store `instance`. `is_extended` is whether the cluster version
 /// [supports](crate::cluster_version::ClusterVersion::supports_extended_registry) extensions.
 ///
 /// # Errors
@@ -125,7 +125,7 @@ pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> R
 }
 
 /// Like [`change`], but also creates or deletes the instance's [maintenance node](ServiceName::maintenance_path)
-/// as its mode requires. `has_marker` tells whether that node exists.
+/// as its mode requires. `has_marker` is whether that node exists.
 ///
 /// # Errors
 /// Any error of [`validate`].

@@ -56,7 +56,7 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     let is_current = coordinator.serving() == Serving::Current;
     let (age, mode) = match consistency {
         Consistency::Linearizable => (Duration::ZERO, "consistent"),
-        // A member that has not been current since it started cannot tell how old its data is.
+        // A member that has not been current since it started does not know the age of its data.
         _ => {
             (coordinator.data_age().unwrap_or(Duration::from_millis(i32::MAX.unsigned_abs().into())), "stale")
         }

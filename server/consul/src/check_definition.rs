@@ -122,7 +122,7 @@ fn http_request(fields: &mut Fields) -> Result<HttpProbe, Failure> {
     Ok(request)
 }
 
-/// Returns the port of `target`, whose host must be the instance's `address` or stand for the instance's own host.
+/// Returns the port of `target`, whose host must be the instance's `address` or refer to the instance's own host.
 fn port_of(fields: &Fields, name: &str, target: &str, address: &str) -> Result<u16, Failure> {
     let parts = target.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let Some((host, port @ 1..)) = parts else {

@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use crate::node;
 
-/// The prefix of the id of the check that stands for maintenance.
+/// The prefix of the id of the check that represents maintenance.
 pub const MAINTENANCE_PREFIX: &str = "_service_maintenance:";
 
 /// Parses the status of a check.
@@ -204,7 +204,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Returns the instance's checks, including those that stand for its reported health and for its mode.
+    /// Returns the instance's checks, including those that represent its reported health and for its mode.
     pub fn checks(&self) -> Vec<CheckJson<'_>> {
         let (instance, id) = (&self.entry.instance, &self.alias.id);
         let own = if self.is_native { Vec::new() } else { instance.checks() };

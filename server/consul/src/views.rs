@@ -3,7 +3,7 @@
 //! Invariants:
 //! - A result's index is a zxid at which the query had that result, so it means the same on every member.
 //! - The index stays the same while the result does, unless a client presents a later index. That index comes from
-//!   another member, and may stand for a result that this member skipped.
+//!   another member, and may identify a result that this member skipped.
 //! - Permissions only add to what an anonymous caller may read. So each caller is checked only against the
 //!   *restricted* instances, which such a caller may not read.
 //! - A service is examined again only if it, an ACL or the roles have changed.

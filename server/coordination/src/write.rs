@@ -140,7 +140,7 @@ impl Coordinator {
             };
         }
         let queued = match self.shared.replica.try_propose(command.clone()) {
-            // Sessions wait for room in the queue, so they can keep it full. An admin's write waits with them.
+            // Sessions wait for space in the queue, so they can keep it full. An admin's write waits with them.
             Err(full) if self.shared.local.with_state(|state| state.has_role(&identities, Role::Admin)) => {
                 let queued = Box::pin(timeout(CALL_TIMEOUT, self.shared.replica.propose(vec![command])));
                 queued.await.unwrap_or(Err(full))

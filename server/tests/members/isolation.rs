@@ -46,7 +46,7 @@ async fn entries_commit_while_reads_hold_the_state_on_every_member() {
     }
 
     while members.iter().any(|member| member.replica.committed_index() <= member.local.progress_now().index) {
-        coordinator.propose_without_waiting(divergent_state::create("/n")).expect("the queue has room");
+        coordinator.propose_without_waiting(divergent_state::create("/n")).expect("the queue is not full");
         sleep(Duration::from_millis(50)).await;
     }
     while members[1].replica.touch(Vec::new()).await.is_err() {

@@ -446,7 +446,7 @@ impl<'a> Archiver<'a> {
         let Object::Snapshot { index, zxid, time_ms } = object else { return Ok(()) };
         self.snapshot = LastSnapshot { last_ms: now_ms(), bytes, log_bytes: 0, is_own: true };
         self.needs_snapshot = false;
-        // With the log up to this snapshot, the previous snapshot can stand in for it.
+        // With the log up to this snapshot, the previous snapshot can replace it.
         self.target_index = self.target_index.max(index);
         self.coverage = self.coverage.max(Some(Coverage { time_ms, zxid }));
         self.bar.suspend(|| {

@@ -79,10 +79,7 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
         return context.output.show(&document, |_| format!("wrote {}", file.display()));
     }
     let Some(data_dir) = data_dir else { return Ok(()) };
-    // Write the temporary snapshot next to the data directory. That file system must have room for the
-    // restored data, so it is likely to have room for the snapshot too.
-    let file = data_dir.with_extension(format!("{}.qsnap", std::process::id()));
-    let mut partial = PartialFile::create(&file)?;
+    let (file, mut partial) = temporary_snapshot(&data_dir)?;
     snapshot_file::write(&state, &mut partial)?;
     partial.finish(&file)?;
     drop(state);
@@ -92,7 +89,30 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     restored
 }
 
+/// Creates the temporary snapshot next to the data directory, where there is likely to be room for it. Falls back
+/// to `TMPDIR`, because the parent directory may be missing, or writable only by root.
+fn temporary_snapshot(data_dir: &std::path::Path) -> Outcome<(PathBuf, PartialFile)> {
+    let create = |base: &std::path::Path| {
+        let file = base.with_extension(format!("{}.qsnap", std::process::id()));
+        PartialFile::create(&file).map(|partial| (file, partial))
+    };
+    create(data_dir).or_else(|_| create(&std::env::temp_dir().join("quorate")))
+}
+
 fn is_non_empty(directory: &std::path::Path) -> bool {
     let is_content = |entry: std::fs::DirEntry| IGNORED.iter().all(|name| entry.file_name() != *name);
     std::fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_content))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restore_needs_no_writable_parent_directory() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let place = |data_dir: &str| temporary_snapshot(&directory.path().join(data_dir)).expect(data_dir).0;
+        assert!(place("data").starts_with(directory.path()));
+        assert!(!place("missing/data").starts_with(directory.path()));
+    }
 }

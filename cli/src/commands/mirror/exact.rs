@@ -79,7 +79,7 @@ pub(super) fn rejections(loader: &Loader, plan: &Plan) -> Vec<Error> {
 }
 
 /// Lists the nodes that cannot be copied, and fails if there are any.
-pub(super) fn refuse(output: &Output, problems: &[Error], hint: &str) -> Outcome {
+pub(super) fn reject(output: &Output, problems: &[Error], hint: &str) -> Outcome {
     let Some(first) = problems.first() else { return Ok(()) };
     let details: Vec<String> = problems.iter().map(|problem| problem.detail.clone()).collect();
     report::list(output, "these nodes cannot be copied", &details);

@@ -251,7 +251,7 @@ impl Import<'_> {
 fn check_copyable(progress: &Progress<'_>, source: &Source, rejections: Vec<Error>) -> Outcome {
     let problems = [source.problems.clone(), rejections].concat();
     let hint = "change or delete these nodes in ZooKeeper, or raise the cluster's limits";
-    let checked = progress.bar.suspend(|| exact::refuse(&progress.output, &problems, hint));
+    let checked = progress.bar.suspend(|| exact::reject(&progress.output, &problems, hint));
     // The exit code for a missing permission is reserved for the cluster's own errors.
     checked.map_err(|failure| match source.problems.is_empty() {
         true => failure,

@@ -38,7 +38,7 @@ pub(super) async fn run(
         let rejections =
             preflight.rejections(&client, if is_old { ClusterVersion(2) } else { NEWEST_VERSION }).await?;
         let hint = "nothing was written; an admin of a cluster at version 3 can copy nodes with any ACL";
-        bar.suspend(|| exact::refuse(&output, &rejections, hint))?;
+        bar.suspend(|| exact::reject(&output, &rejections, hint))?;
     }
     let is_numbered = |path: &&String| path.bytes().rev().take_while(u8::is_ascii_digit).count() >= 10;
     let mut queues: Vec<String> =

@@ -45,7 +45,7 @@ pub(super) async fn run(
 
     for round in 0..REPAIR_ROUNDS_MAX {
         let plan = planner(&scope, options, &source, &target).plan().await;
-        exact::refuse(
+        exact::reject(
             &output,
             &exact::rejections(&loader, &plan),
             "raise the limit, or run this as an admin",

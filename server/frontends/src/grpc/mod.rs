@@ -77,7 +77,7 @@ use crate::linkerd::LinkerdService;
 use crate::scaler::ScalerService;
 use crate::xds::XdsService;
 
-/// Maximum size of a session's frame in bytes: the highest allowed `request_bytes` (64 MiB) plus room for
+/// Maximum size of a session's frame in bytes: the highest allowed `request_bytes` (64 MiB) plus
 /// encoding overhead. `decoding` applies a lower limit to each request.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// Interval and timeout of HTTP/2 keepalive pings.

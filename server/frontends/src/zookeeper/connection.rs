@@ -243,7 +243,7 @@ impl<R: AsyncRead + Unpin> Frames<R> {
     }
 
     /// Returns the next frame, or `None` at the end of the stream, on invalid framing, or if the request budget
-    /// has no room for the frame.
+    /// has no capacity for the frame.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         self.charge.release();
         while self.buffer.len() < 4 {

@@ -143,6 +143,7 @@ impl LocalState {
         let Origin::Session { session, epoch, number, acknowledged } = write.origin else { return false };
         let is_reply_cache_full = self.state().is_reply_cache_full(session, acknowledged);
         let mut inner = self.lock();
+        let admitted = inner.owners.check_write(session, number, acknowledged);
         let attached = inner.attached.get_mut(&session).filter(|attached| attached.epoch == epoch);
         let Some(attached) = attached else { return false };
         if is_reply_cache_full {
@@ -151,6 +152,10 @@ impl LocalState {
             let detail =
                 format!("acknowledged: too many unacknowledged replies after write {}", acknowledged.0);
             attached.outbox.close(Error::new(ErrorKind::Overloaded, detail));
+            return false;
+        }
+        if let Err(error) = admitted {
+            attached.outbox.close(error);
             return false;
         }
         let operations = match &write.operation {

@@ -23,6 +23,7 @@ use super::certificates::Certificates;
 use super::metrics::{RejectedConnections, RejectionReason};
 use super::socket::Socket;
 use super::trust::{Remote, Trust};
+use crate::connection_limit::ConnectionLimit;
 
 /// The timeout for a client's first byte. The client then has the same time to complete its TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
@@ -106,6 +107,11 @@ impl Acceptor {
     /// Makes the acceptor reject every connection if `is_closed`.
     pub fn closed_if(self, is_closed: bool) -> Acceptor {
         Acceptor { is_closed, ..self }
+    }
+
+    /// Returns `limit`, with its rejections counted for this port.
+    pub(crate) fn counting(&self, limit: ConnectionLimit) -> ConnectionLimit {
+        limit.counted_as(self.port.name(), self.rejections.clone())
     }
 
     /// Performs the TLS handshake if needed. Returns `None` if the connection is rejected or closed.

@@ -75,7 +75,7 @@ pub(super) struct LimitRequests {
 impl LimitRequests {
     pub(super) fn new(coordinator: &Coordinator) -> LimitRequests {
         let limits = coordinator.limits();
-        // Requests that never reach the log, such as xDS subscriptions, need room even if `request_bytes` is small.
+        // Requests that never reach the log, such as xDS subscriptions, must fit even if `request_bytes` is small.
         let bytes = (limits.request_bytes.max(4 << 20) / 4 * 5).min(super::MESSAGE_BYTES_MAX);
         let schema = Schema::new(limits.transaction_operations, bytes);
         let limits = RequestLimits { bytes, configured_bytes: limits.request_bytes, schema };
