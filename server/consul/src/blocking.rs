@@ -67,7 +67,8 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
         ("x-consul-lastcontact", age.as_millis().to_string()),
         ("x-consul-effective-consistency", mode.to_owned()),
     ];
-    Ok(([(header::CONTENT_TYPE, "application/json")], headers, result.body).into_response())
+    let body = coordinator.backlog().hold_shared(result.body, &result.charge)?;
+    Ok(([(header::CONTENT_TYPE, "application/json")], headers, body).into_response())
 }
 
 /// Waits until the result differs from the one at `index`, `wait` has passed, the caller's roles change or this

@@ -14,6 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_coordination::client_memory::SharedCharge;
 use quorate_core::access::Access;
 use quorate_core::acl::Identity;
 use quorate_core::id::Zxid;
@@ -84,6 +85,8 @@ pub struct Encoded {
     /// Equal for two results that have the same content.
     pub digest: u128,
     pub body: Bytes,
+    /// Counts `body` towards the member's backlog while it is being sent.
+    pub charge: SharedCharge,
     /// The version of the data that was encoded.
     version: u64,
 }
@@ -164,6 +167,7 @@ impl View {
                     index,
                     digest,
                     body: body.into_bytes().into_boxed_slice().into(),
+                    charge: SharedCharge::default(),
                     version: *version,
                 }
             }

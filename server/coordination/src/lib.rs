@@ -116,6 +116,11 @@ impl Coordinator {
         self.shared.local.request_budget()
     }
 
+    /// Returns the count of the bytes that wait in queues and send buffers.
+    pub fn backlog(&self) -> &client_memory::Backlog {
+        self.shared.local.backlog()
+    }
+
     /// Returns the replica. For discovery and administration; frontends do not use it.
     pub fn replica(&self) -> &Replica {
         &self.shared.replica

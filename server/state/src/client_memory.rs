@@ -5,7 +5,7 @@
 //! | part | counts | when it is used up |
 //! |---|---|---|
 //! | [`RequestBudget`] | open calls, and requests that are being received or decoded | requests are rejected |
-//! | [`Backlog`] | the sessions' queues of requests, responses and events | each queue is kept short |
+//! | [`Backlog`] | the sessions' queues, and large unsent responses | queues are kept short, then large reads are rejected |
 //! | watches | registered watches, counted in `quorate_core::watches` | new watches are rejected |
 //!
 //! The setting also determines the limits on sessions, which are part of the replicated state.
@@ -16,8 +16,9 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use bytes::Bytes;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 
@@ -139,6 +140,27 @@ pub struct BacklogShare {
     bytes: usize,
 }
 
+/// The charge for data that several connections send. It exists while any of them has not finished. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct SharedCharge(Arc<Mutex<Weak<BacklogShare>>>);
+
+/// Data that keeps its charge while it waits in a connection's send buffer.
+struct Charged<C> {
+    data: Bytes,
+    _charge: C,
+}
+
+impl<C> AsRef<[u8]> for Charged<C> {
+    fn as_ref(&self) -> &[u8] {
+        &self.data
+    }
+}
+
+/// Returns `data`, which keeps `charge` until its last clone is dropped.
+pub fn with_charge(data: Bytes, charge: impl Send + 'static) -> Bytes {
+    Bytes::from_owner(Charged { data, _charge: charge })
+}
+
 impl Backlog {
     /// Creates a backlog that is full beyond `bytes_max`.
     pub fn new(bytes_max: usize) -> Backlog {
@@ -150,6 +172,47 @@ impl Backlog {
         self.bytes_max.is_some_and(|max| self.bytes.load(Ordering::Relaxed) > max)
     }
 
+    /// Checks that a new response of `bytes` may be queued. A small one always may.
+    ///
+    /// # Errors
+    /// `Overloaded` if the backlog is a quarter above its limit. The margin lets clients that do read their
+    /// responses be slowed down by short queues instead.
+    pub fn admit(&self, bytes: usize) -> Result<(), Error> {
+        let is_exceeded = |max: usize| self.bytes.load(Ordering::Relaxed) > max.saturating_add(max / 4);
+        if bytes >= SHORT_QUEUE_BYTES && self.bytes_max.is_some_and(is_exceeded) {
+            let detail = "too many large responses are waiting to be sent on this member; \
+                          retry with backoff or raise client_memory_mb";
+            return Err(Error::new(ErrorKind::Overloaded, detail));
+        }
+        Ok(())
+    }
+
+    /// Counts `data`, if it is large, until the last clone of the result is dropped.
+    pub fn hold(&self, data: Bytes) -> Bytes {
+        match data.len() {
+            ..SHORT_QUEUE_BYTES => data,
+            bytes => with_charge(data, self.share(bytes)),
+        }
+    }
+
+    /// Like [`Backlog::hold`], but counts `data` once for all callers that pass the same `charge`.
+    ///
+    /// # Errors
+    /// Those of [`Backlog::admit`], unless the data is counted already.
+    pub fn hold_shared(&self, data: Bytes, charge: &SharedCharge) -> Result<Bytes, Error> {
+        if data.len() < SHORT_QUEUE_BYTES {
+            return Ok(data);
+        }
+        let mut current = charge.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(share) = current.upgrade() {
+            return Ok(with_charge(data, share));
+        }
+        self.admit(data.len())?;
+        let share = Arc::new(self.share(data.len()));
+        *current = Arc::downgrade(&share);
+        Ok(with_charge(data, share))
+    }
+
     /// Adds `bytes` to the backlog until the result is dropped.
     pub fn share(&self, bytes: usize) -> BacklogShare {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -158,6 +221,11 @@ impl Backlog {
 }
 
 impl BacklogShare {
+    /// Returns the backlog of which this is a part.
+    pub(crate) fn backlog(&self) -> &Backlog {
+        &self.backlog
+    }
+
     /// Records that the queue now holds `bytes`.
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes - bytes % SHORT_QUEUE_BYTES;
@@ -178,6 +246,21 @@ impl Drop for BacklogShare {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn unsent_responses_are_charged_once_and_block_only_new_large_ones() {
+        let (backlog, body) = (Backlog::new(1 << 20), Bytes::from(vec![0; 900_000]));
+        let (popular, other) = (SharedCharge::default(), SharedCharge::default());
+        let send = |charge| backlog.hold_shared(body.clone(), charge);
+        let unsent: Vec<Bytes> = (0..500).map(|_| send(&popular).expect("one charge for all")).collect();
+        assert!(!backlog.is_full());
+        let own = backlog.hold(body.clone());
+        assert_eq!(send(&other).err().map(|error| error.kind), Some(ErrorKind::Overloaded));
+        send(&popular).expect("it takes no more memory");
+        backlog.admit(1000).expect("small responses continue");
+        drop((unsent, own));
+        assert_eq!(backlog.bytes.load(Ordering::Relaxed), 0);
+    }
 
     #[test]
     fn one_client_cannot_use_up_the_request_budget() {

@@ -13,6 +13,7 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use http_body::Frame;
 use prost::Message;
+use quorate_coordination::client_memory::Backlog;
 use quorate_runtime::threads::long_work;
 use tonic::body::Body;
 use tonic::{Response, Status};
@@ -43,12 +44,16 @@ enum Large {
 }
 
 /// A slot that passes one large message from a message stream to its HTTP body, bypassing tonic's codec.
-#[derive(Clone, Debug, Default)]
-struct BypassSlot(Arc<Mutex<Option<Large>>>);
+#[derive(Clone, Debug)]
+struct BypassSlot {
+    message: Arc<Mutex<Option<Large>>>,
+    /// Counts the large messages until they are sent.
+    backlog: Backlog,
+}
 
 impl BypassSlot {
     fn lock(&self) -> MutexGuard<'_, Option<Large>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.message.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -62,21 +67,23 @@ pub(super) fn prefix(is_compressed: bool, length: usize) -> [u8; PREFIX_BYTES] {
 pub fn streaming<M: Message + 'static>(
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response<Streamed<M>> {
-    streaming_replies(messages.map(|message| message.map(Reply::Message)))
+    streaming_replies(messages.map(|message| message.map(Reply::Message)), Backlog::default())
 }
 
 /// Like [`streaming`], for messages that may be encoded already. Each part is sent as an HTTP frame of its own.
+/// What is encoded or compressed here counts towards `backlog` until it is sent.
 pub(super) fn streaming_replies<M: Message + 'static>(
     replies: impl Stream<Item = Result<Reply<M>, Status>> + Send + 'static,
+    backlog: Backlog,
 ) -> Response<Streamed<M>> {
-    let slot = BypassSlot::default();
+    let slot = BypassSlot { message: Arc::default(), backlog };
     let (mut replies, bypass) = (Box::pin(replies), slot.clone());
     let small = stream::poll_fn(move |context| {
         let large = match ready!(replies.poll_next_unpin(context)?) {
             None => return Poll::Ready(None),
             Some(Reply::Parts(parts)) => Large::Parts(parts),
             Some(Reply::Message(message)) => match framed_if_large(&message) {
-                Some(framed) => Large::Framed(framed),
+                Some(framed) => Large::Framed(bypass.backlog.hold(framed)),
                 None => return Poll::Ready(Some(Ok(message))),
             },
         };
@@ -106,9 +113,14 @@ pub fn enable_bypass(response: http::Response<Body>) -> http::Response<Body> {
 }
 
 impl Large {
-    /// Returns the HTTP frames that carry the message.
-    fn into_frames(self, compression: Option<Compression>) -> BoxStream<'static, Result<Bytes, Status>> {
-        let (compression, parts) = match (compression, self) {
+    /// Returns the HTTP frames that carry the message. Compression makes a copy for each stream, so it is skipped
+    /// while the backlog is full.
+    fn into_frames(
+        self,
+        compression: Option<Compression>,
+        backlog: &Backlog,
+    ) -> BoxStream<'static, Result<Bytes, Status>> {
+        let (compression, parts) = match (compression.filter(|_| !backlog.is_full()), self) {
             (None, Large::Framed(framed)) => return stream::iter([Ok(framed)]).boxed(),
             (None, Large::Parts(parts)) => {
                 let head = Bytes::copy_from_slice(&prefix(false, parts.iter().map(Bytes::len).sum()));
@@ -117,13 +129,15 @@ impl Large {
             (Some(compression), Large::Framed(framed)) => (compression, vec![framed.slice(PREFIX_BYTES..)]),
             (Some(compression), Large::Parts(parts)) => (compression, parts),
         };
+        let (reserved, backlog) = (backlog.share(parts.iter().map(Bytes::len).sum()), backlog.clone());
         let compressed = long_work(move || {
             let mut framed = vec![0; PREFIX_BYTES];
             let failed = |error| Status::internal(format!("cannot compress the response: {error}"));
             compression.compress(&parts, &mut framed).map_err(failed)?;
             let head = prefix(true, framed.len() - PREFIX_BYTES);
             framed[..PREFIX_BYTES].copy_from_slice(&head);
-            Ok(Bytes::from(framed))
+            drop(reserved);
+            Ok(backlog.hold(framed.into()))
         });
         stream::once(compressed).boxed()
     }
@@ -160,7 +174,7 @@ impl http_body::Body for InterleavedBody {
                 return Poll::Ready(small);
             }
             let Some(large) = self.slot.lock().take() else { return Poll::Pending };
-            self.large = Some(large.into_frames(self.compression));
+            self.large = Some(large.into_frames(self.compression, &self.slot.backlog));
         }
     }
 

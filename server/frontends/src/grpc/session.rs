@@ -12,6 +12,7 @@ use prometheus::Histogram;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use quorate_coordination::auth::merge_identities;
+use quorate_coordination::client_memory::Backlog;
 use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
 use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{Encoding, Outbox, OutboxReader, Outgoing, SharedRead};
@@ -115,6 +116,7 @@ impl v1::session_server::Session for SessionService {
             closer: connection.closer,
         };
         connection.outbox.accept_shared_reads();
+        let backlog = connection.outbox.backlog().clone();
         let writer = Writer {
             greeting: Some(v1::server_frame::Greeting::Connected(accepted)),
             outbox: connection.outbox,
@@ -131,7 +133,7 @@ impl v1::session_server::Session for SessionService {
                 Err(reason) => Some((Err(to_status(reason)), None)),
             }
         });
-        Ok(streaming_replies(frames))
+        Ok(streaming_replies(frames, backlog))
     }
 }
 
@@ -277,13 +279,13 @@ impl Writer {
         }
         let _timer = self.delivery.start_timer();
         taken.iter().for_each(|outgoing| self.responses.record(outgoing));
-        Ok(Some(frame_of(taken)))
+        Ok(Some(frame_of(taken, self.outbox.backlog())))
     }
 }
 
 /// Builds the frame that carries `taken`. If there are shared reads, the frame is encoded in parts, which is
 /// possible because the concatenation of encoded frames is a frame with all their messages.
-fn frame_of(taken: Vec<Outgoing>) -> Reply<v1::ServerFrame> {
+fn frame_of(taken: Vec<Outgoing>, backlog: &Backlog) -> Reply<v1::ServerFrame> {
     let mut frame = v1::ServerFrame { greeting: None, messages: Vec::with_capacity(taken.len()) };
     let mut parts: Vec<Bytes> = Vec::new();
     for outgoing in taken {
@@ -303,7 +305,7 @@ fn frame_of(taken: Vec<Outgoing>) -> Reply<v1::ServerFrame> {
                 let mut reply = Vec::new();
                 put_field_header(&mut reply, REPLY_FIELD, head.len() + result.len());
                 put_field_header(&mut own, MESSAGES_FIELD, reply.len() + head.len() + result.len());
-                parts.extend([[own, reply, head].concat().into(), result]);
+                parts.extend([backlog.hold([own, reply, head].concat().into()), result]);
                 continue;
             }
         });
@@ -312,7 +314,7 @@ fn frame_of(taken: Vec<Outgoing>) -> Reply<v1::ServerFrame> {
         return Reply::Message(frame);
     }
     if !frame.messages.is_empty() {
-        parts.push(frame.encode_to_vec().into());
+        parts.push(backlog.hold(frame.encode_to_vec().into()));
     }
     Reply::Parts(parts)
 }

@@ -473,7 +473,7 @@ fn records(messages: &[u8], is_encrypted: bool) -> impl Iterator<Item = &[u8]> {
 
 impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
     async fn run(mut self) {
-        let mut out = BytesMut::new();
+        let (mut out, mut unsent) = (BytesMut::new(), self.outbox.backlog().share(0));
         // Once the outbox has closed, allow only `CLOSE_TIMEOUT` for the remaining writes. Otherwise a client
         // that stops reading would block this task forever.
         let signal = self.outbox.signal();
@@ -498,6 +498,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
                     break;
                 }
             }
+            unsent.set(out.len() + earlier.iter().map(|(own, _)| own.len()).sum::<usize>());
             self.counters[1].record_response(self.zxid);
             let (writer, outbox) = (&mut self.writer, &self.outbox);
             let write = async {
@@ -527,6 +528,7 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
                 out = BytesMut::new();
             }
             out.clear();
+            unsent.set(0);
         }
         // The client may have disconnected already.
         let _ = timeout(CLOSE_TIMEOUT, self.writer.shutdown()).await;

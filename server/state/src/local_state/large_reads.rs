@@ -10,12 +10,14 @@ use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
 use quorate_core::acl::Identity;
+use quorate_core::error::Error;
 use quorate_core::reply::{ReadReply, ReadResult};
 use quorate_core::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 use quorate_core::znode::Stat;
 
 use super::LocalState;
+use crate::client_memory::BacklogShare;
 use crate::sessions::outbox::weight_of_read;
 
 /// A list of at least this many children is large.
@@ -48,12 +50,17 @@ pub struct SharedRead {
     /// The result's estimated size in bytes.
     pub weight: usize,
     encodings: [OnceLock<Bytes>; 3],
+    /// Counts `weight` once, however many connections queue the result.
+    share: BacklogShare,
 }
 
 impl SharedRead {
-    /// Returns the result in `encoding`. Only the first call for an encoding runs `encode`.
+    /// Returns the result in `encoding`. Only the first call for an encoding runs `encode`. The encoding
+    /// counts towards the backlog until its last clone is dropped.
     pub fn encoded(&self, encoding: Encoding, encode: impl FnOnce(&ReadReply) -> Bytes) -> Bytes {
-        self.encodings[encoding as usize].get_or_init(|| encode(&self.reply)).clone()
+        self.encodings[encoding as usize]
+            .get_or_init(|| self.share.backlog().hold(encode(&self.reply)))
+            .clone()
     }
 }
 
@@ -131,13 +138,25 @@ impl LocalState {
         }
     }
 
+    /// Checks that the backlog has capacity for a new response of `bytes`, if necessary by freeing the cache.
+    pub(super) fn admit_response(&self, bytes: usize) -> Result<(), Error> {
+        self.backlog.admit(bytes).or_else(|_| {
+            self.clear_shared_reads();
+            self.backlog.admit(bytes)
+        })
+    }
+
     fn cached(&self, key: Key, read: impl FnOnce() -> ReadReply) -> Found {
         if let Some((_, shared)) = self.cache().iter().find(|(known, _)| *known == key) {
             return Found::Shared(shared.clone());
         }
         let reply = read();
         let Ok(weight) = reply.result.as_ref().map(weight_of_read) else { return Found::Own(reply) };
-        let shared = Arc::new(SharedRead { reply, weight, encodings: Default::default() });
+        if let Err(error) = self.admit_response(weight) {
+            return Found::Own(ReadReply { zxid: reply.zxid, result: Err(error) });
+        }
+        let share = self.backlog.share(weight);
+        let shared = Arc::new(SharedRead { reply, weight, encodings: Default::default(), share });
         let mut cache = self.cache();
         cache.retain(|((request, _), _)| *request != key.0);
         let bytes = |cache: &Cache| cache.iter().map(|(_, shared)| shared.weight).sum::<usize>();

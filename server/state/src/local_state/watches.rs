@@ -19,7 +19,7 @@ use quorate_core::znode::Stat;
 use super::large_reads::Found;
 use super::subscribers::{DeferredRead, Wake};
 use super::{Inner, LocalState};
-use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
+use crate::sessions::outbox::{Outbox, Outgoing, Pushed, weight_of_read};
 
 /// The placeholder id of all watches that [`LocalState::rearm_for_session`] restores. ZooKeeper's protocol
 /// has no watch ids.
@@ -142,6 +142,11 @@ impl LocalState {
         } else {
             Found::Own(ReadReply { zxid, result: state.read(request, &reader.caller()) })
         };
+        if let Found::Own(ReadReply { result: Ok(result), .. }) = &found
+            && let Err(error) = self.admit_response(weight_of_read(result))
+        {
+            found = Found::Own(ReadReply { zxid, result: Err(error) });
+        }
         let result = &found.reply().result;
         if (is_watch_request(request) || watch_to_register(request, result).is_some())
             && let Err(error) = update_watches(result)

@@ -130,6 +130,8 @@ struct Shared {
 struct Queue {
     messages: VecDeque<Outgoing>,
     bytes: usize,
+    /// The part of `bytes` that is in shared reads, which count towards the backlog by themselves.
+    shared_bytes: usize,
     share: BacklogShare,
     /// A caller of [`Outbox::push_quietly`] still has to wake the reader.
     wake_is_due: bool,
@@ -138,7 +140,7 @@ struct Queue {
 
 impl Queue {
     fn clear(&mut self) {
-        (self.messages, self.bytes) = (VecDeque::new(), 0);
+        (self.messages, self.bytes, self.shared_bytes) = (VecDeque::new(), 0, 0);
         self.share.set(0);
     }
 }
@@ -194,10 +196,12 @@ impl Outbox {
         let is_first = queue.messages.is_empty() && !queue.wake_is_due;
         queue.wake_is_due |= is_first && quietly;
         queue.bytes += weight(&message);
+        queue.shared_bytes += shared_weight(&message);
         let is_event = matches!(message, Outgoing::Event(_));
         queue.messages.push_back(message);
         let (messages, bytes) = (queue.messages.len(), queue.bytes);
-        queue.share.set(bytes);
+        let own_bytes = bytes - queue.shared_bytes;
+        queue.share.set(own_bytes);
         let excess = if messages > MESSAGES_MAX || bytes > BYTES_MAX {
             Some(format!("over {MESSAGES_MAX} messages or {BYTES_MAX} bytes are queued"))
         } else if is_event && messages > SHORT_MESSAGES_MAX && self.shared.backlog.is_full() {
@@ -291,6 +295,11 @@ impl Outbox {
 }
 
 impl OutboxReader {
+    /// Returns the backlog towards which the messages count. Once they are taken, the caller must count them.
+    pub fn backlog(&self) -> &Backlog {
+        &self.shared.backlog
+    }
+
     /// Requests that large results are queued as [`Outgoing::SharedRead`].
     pub fn accept_shared_reads(&self) {
         self.shared.accepts_shared_reads.store(true, Ordering::Relaxed);
@@ -386,7 +395,10 @@ impl Shared {
             let count = fitting.count();
             let taken: Vec<Outgoing> = queue.messages.drain(..count).collect();
             queue.bytes -= taken.iter().map(weight).sum::<usize>();
-            let bytes = queue.bytes;
+            if queue.shared_bytes > 0 {
+                queue.shared_bytes -= taken.iter().map(shared_weight).sum::<usize>();
+            }
+            let bytes = queue.bytes - queue.shared_bytes;
             queue.share.set(bytes);
             if queue.messages.is_empty() {
                 queue.messages.shrink_to(SHORT_MESSAGES_MAX);
@@ -423,6 +435,10 @@ fn weight(message: &Outgoing) -> usize {
     }
 }
 
+fn shared_weight(message: &Outgoing) -> usize {
+    if let Outgoing::SharedRead { shared, .. } = message { shared.weight } else { 0 }
+}
+
 /// Estimates an error's size in bytes. Errors are counted because their detail text can contain a long path.
 fn weight_of_error(error: &Error) -> usize {
     error.detail.len()
@@ -445,7 +461,9 @@ pub fn weight_of_read(result: &ReadResult) -> usize {
                 |child: &Child| 64 + child.name.len() + child.data.as_ref().map_or(0, |data| data.len());
             children.iter().map(of_child).sum()
         }
-        ReadResult::Multi(results) => results.iter().flatten().map(weight_of_read).sum(),
+        ReadResult::Multi(results) => {
+            results.iter().map(|part| 64 + part.as_ref().map_or_else(weight_of_error, weight_of_read)).sum()
+        }
         ReadResult::Ephemerals(paths) => paths.iter().map(String::len).sum(),
         ReadResult::Synced(path) => path.len(),
         ReadResult::Acl { acl, .. } => acl.iter().map(|entry| 64 + entry.scheme.len() + entry.id.len()).sum(),

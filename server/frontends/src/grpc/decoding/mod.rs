@@ -24,7 +24,7 @@ use futures_util::stream::{self, BoxStream, StreamExt};
 use http::{Request, Response};
 use http_body::{Frame, SizeHint};
 use quorate_coordination::Coordinator;
-use quorate_coordination::client_memory::{Charge, RequestBudget};
+use quorate_coordination::client_memory::{Charge, RequestBudget, with_charge};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_transport::security::socket::Caller;
 use tonic::Status;
@@ -211,18 +211,6 @@ struct ChargedBody {
     charge: Option<ResponseCharge>,
 }
 
-/// Response data that keeps its charge while it waits in the connection's send buffer.
-struct ChargedData {
-    data: Bytes,
-    _charge: ResponseCharge,
-}
-
-impl AsRef<[u8]> for ChargedData {
-    fn as_ref(&self) -> &[u8] {
-        &self.data
-    }
-}
-
 impl http_body::Body for ChargedBody {
     type Data = Bytes;
     type Error = Status;
@@ -233,9 +221,7 @@ impl http_body::Body for ChargedBody {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
         let Some(charge) = &self.charge else { return polled };
-        polled.map_ok(|frame| {
-            frame.map_data(|data| Bytes::from_owner(ChargedData { data, _charge: charge.clone() }))
-        })
+        polled.map_ok(|frame| frame.map_data(|data| with_charge(data, charge.clone())))
     }
 
     fn is_end_stream(&self) -> bool {
