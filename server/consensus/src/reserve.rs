@@ -42,10 +42,8 @@ pub(super) async fn enforce(local: &Arc<LocalState>, groups: &mut [Group], capac
 
 fn reject_if_growing(local: &LocalState, encoded: &mut Bytes, why: &'static str) {
     let Ok(mut command) = Command::decode(encoded) else { return };
-    if command.operation.grows()
-        && !marks_imports_stale(&command)
-        && !local.with_state(|state| changes_only_status(state, &command))
-    {
+    let is_exempt = |state: &State| state.is_admin_repair(&command) || changes_only_status(state, &command);
+    if command.operation.grows() && !marks_imports_stale(&command) && !local.with_state(is_exempt) {
         command.operation = Operation::Rejected(Error::new(ErrorKind::Overloaded, why));
         *encoded = command.encoded();
     }
