@@ -2,11 +2,15 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::Path;
 use std::sync::Arc;
 
 use super::{File, Files};
+
+/// The number of bytes of a deleted file that are freed at a time. A file system that discards freed blocks blocks
+/// syncs of the Raft log meanwhile, for about a millisecond per MiB.
+const FREE_STEP: u64 = 4 << 20;
 
 /// The real file system. `File::sync` calls fdatasync, which on Linux also persists an increased file length.
 #[derive(Clone, Copy, Debug, Default)]
@@ -35,12 +39,12 @@ impl Files for DiskFiles {
 
     fn create(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = fs::OpenOptions::new().read(true).write(true).create_new(true).open(path)?;
-        Ok(Arc::new(DiskFile(file)))
+        Ok(Arc::new(DiskFile::new(file)))
     }
 
     fn open(&self, path: &Path) -> io::Result<Arc<dyn File>> {
         let file = fs::OpenOptions::new().read(true).write(true).open(path)?;
-        Ok(Arc::new(DiskFile(file)))
+        Ok(Arc::new(DiskFile::new(file)))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -63,7 +67,33 @@ impl Files for DiskFiles {
     }
 }
 
+/// An open file. If it has been deleted, the last handle frees its space gradually when it is dropped.
 struct DiskFile(fs::File);
+
+impl DiskFile {
+    fn new(file: fs::File) -> DiskFile {
+        // The lock shows other handles that the file is in use. Without support for locks, their check fails too.
+        let _ = file.try_lock_shared();
+        DiskFile(file)
+    }
+
+    fn free_if_deleted(&self) -> io::Result<()> {
+        let metadata = self.0.metadata()?;
+        if metadata.nlink() == 0 && self.0.try_lock().is_ok() {
+            (1..metadata.len().div_ceil(FREE_STEP))
+                .rev()
+                .try_for_each(|steps| self.0.set_len(steps * FREE_STEP))?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for DiskFile {
+    fn drop(&mut self) {
+        // Closing the file frees whatever is left.
+        let _ = self.free_if_deleted();
+    }
+}
 
 impl File for DiskFile {
     fn length(&self) -> io::Result<u64> {
@@ -89,5 +119,29 @@ impl File for DiskFile {
 
     fn sync(&self) -> io::Result<()> {
         self.0.sync_data()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deleted_file_shrinks_only_when_its_last_handle_is_dropped() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let path = directory.path().join("file");
+        DiskFiles
+            .create(&path)
+            .and_then(|file| file.write_at(3 * FREE_STEP, b"end"))
+            .expect("the write succeeds");
+        let [first, last] = [(); 2].map(|()| DiskFiles.open(&path).expect("the file exists"));
+        let observer = fs::File::open(&path).expect("the file exists");
+        let length = || observer.metadata().expect("the file is open").len();
+
+        DiskFiles.remove(&path).expect("the file exists");
+        drop(first);
+        assert_eq!(length(), 3 * FREE_STEP + 3);
+        drop(last);
+        assert_eq!(length(), FREE_STEP);
     }
 }

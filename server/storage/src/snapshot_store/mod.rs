@@ -147,6 +147,8 @@ impl SnapshotStore {
         for name in self.names()?.iter().filter(|name| name.ends_with(ENDING)) {
             let path = self.directory.join(name);
             if except != Some(path.as_path()) {
+                // An open handle frees the file's space gradually.
+                let _handle = self.files.open(&path);
                 self.remove(&path)?;
             }
         }
@@ -194,7 +196,10 @@ impl SnapshotStore {
             if !self.has_free(needed) {
                 return Err(CheckpointError::LowDisk { free_min });
             }
-            file.write_at(offset, bytes).map_err(CheckpointError::io("write", path))?;
+            // Syncing the whole file at once would delay syncs of the Raft log on the same disk.
+            file.write_at(offset, bytes)
+                .and_then(|()| file.sync())
+                .map_err(CheckpointError::io("write", path))?;
             offset += bytes.len() as u64;
             Ok::<(), CheckpointError>(())
         };
@@ -206,8 +211,7 @@ impl SnapshotStore {
         })?;
         let (last, footer) = writer.finish();
         last.map_or(Ok(()), |chunk| put(&chunk))?;
-        put(&footer)?;
-        file.sync().map_err(CheckpointError::io("write", path))
+        put(&footer)
     }
 
     fn names(&self) -> Result<Vec<String>, CheckpointError> {
