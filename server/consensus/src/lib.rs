@@ -40,6 +40,7 @@ pub mod network;
 mod peer_client;
 pub mod peer_service;
 pub mod peer_table;
+mod proposal_queue;
 mod proposals;
 pub mod proposer;
 pub mod quorum_check;
@@ -61,6 +62,7 @@ mod status;
 pub mod suspension;
 mod throttle;
 mod watchdog;
+mod window;
 
 pub use digests::MemberDigest;
 pub use leadership::Leadership;

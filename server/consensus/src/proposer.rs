@@ -1,8 +1,8 @@
 //! The proposer: batches commands into log entries on the leader, or forwards them to the leader.
 //!
 //! One task serves one queue. On the leader it batches the waiting commands, bounded by bytes and count, adds
-//! a header with time and entropy, and submits them to Raft as one entry. Two entries are in flight at once,
-//! so that the next batch forms while the previous one is synced. A follower forwards commands to the leader
+//! a header with time and entropy, and submits them to Raft as one entry. The [window](crate::window) limits the
+//! entries in flight. A follower forwards commands to the leader
 //! in order, on one stream.
 //!
 //! Callers get their results when the entry is applied, not from Raft's response. When commands may have been
@@ -11,7 +11,6 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::stream::FuturesOrdered;
@@ -22,51 +21,31 @@ use openraft::impls::ProgressResponder;
 use openraft::raft::ClientWriteResult;
 use quorate_core::batch::BatchBuilder;
 use quorate_core::command::EntryHeader;
-use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use quorate_core::tenants::Tenants;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig};
 use quorate_transport::peer::{PeerError, PeerTransport, StreamKind};
 use quorate_transport::rejection::Rejection;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
 use crate::cluster_clock::ClusterClock;
-use crate::fair_queue::{FairQueue, is_large};
 use crate::messages::{Envelope, encode};
 use crate::peer_table::PeerTable;
+use crate::proposal_queue::{LeaderCommand, ProposalReceiver};
 use crate::reserve;
 use crate::throttle::Throttle;
+use crate::window::{APPLY_WAIT, Window};
 use crate::{Leadership, QuorateRaft};
 
-/// The maximum number of command groups in the proposal queue. When it is full, session writes wait and
-/// writes without a session are rejected.
-const QUEUE_GROUPS: usize = 8192;
-/// The maximum total size of the proposal queue, in bytes. When it is full, session writes wait and writes
-/// without a session are rejected.
-const QUEUE_BYTES: usize = 64 << 20;
-/// The maximum number of queued leader-only commands. Beyond this, the caller retries later.
-const QUEUE_LEADER_ONLY: usize = 8192;
-/// The maximum number of command groups dequeued at once.
-const TAKE_GROUPS: usize = 1024;
-/// The number of command groups dequeued between two checks of the batch size.
-const TAKE_STEP: usize = 16;
 /// The maximum number of leader-only commands dequeued at once. Each may delete a session with all its
 /// ephemeral nodes.
 const TAKE_LEADER_ONLY: usize = 256;
 /// The maximum size of the commands batched into one log entry, in bytes. A larger command gets an entry of
 /// its own.
-const ENTRY_BYTES: usize = 512 << 10;
-/// The maximum number of log entries in flight: one being synced and one being sent, while new commands
-/// accumulate. A higher limit would produce more and smaller entries, and each entry has a fixed cost on
-/// every member.
-const ENTRIES_IN_FLIGHT: usize = 2;
-/// The maximum number of bytes dequeued at once. Further commands stay in the queue, where they count towards
-/// its size limit.
-const TAKE_BYTES: usize = ENTRIES_IN_FLIGHT * ENTRY_BYTES;
+pub(super) const ENTRY_BYTES: usize = 512 << 10;
 /// The number of messages buffered for the leader before forwarding blocks.
 const FORWARD_DEPTH: usize = 16;
 /// The pause before retrying after the leader rejected proposals or was unreachable.
@@ -91,166 +70,6 @@ pub enum Capacity {
     DiskFull,
 }
 
-/// The queue's sending end.
-#[derive(Clone, Debug)]
-pub struct ProposalQueue {
-    sender: mpsc::Sender<Group>,
-    /// The number of commands that have moved from the channel to the fair queues.
-    in_fair_queue: Arc<AtomicUsize>,
-    permits: Arc<Semaphore>,
-    leader_only: mpsc::Sender<LeaderCommand>,
-}
-
-/// The queue's receiving end.
-pub struct ProposalReceiver {
-    groups: mpsc::Receiver<Group>,
-    /// Per-tenant queues, used only while quotas exist or large commands are waiting.
-    queues: FairQueue,
-    /// Queue bytes held by commands waiting in the per-tenant queues.
-    held: usize,
-    in_fair_queue: Arc<AtomicUsize>,
-    tenants: watch::Receiver<Arc<Tenants>>,
-    /// The free capacity of the proposal queue, as one permit per byte. Dequeuing commands releases their
-    /// permits.
-    permits: Arc<Semaphore>,
-    leader_only: mpsc::Receiver<LeaderCommand>,
-}
-
-/// A leader-only command, fenced by the term in which the leader decided on it.
-pub struct LeaderCommand {
-    term: u64,
-    command: Bytes,
-}
-
-impl ProposalQueue {
-    /// Queues a group, waiting while the queue is full.
-    pub async fn push(&self, group: Group) -> Result<(), Error> {
-        let permits = tokio::select! {
-            biased;
-            permits = self.permits.acquire_many(queue_bytes(&group)) => permits.map_err(|_| stopped())?,
-            () = self.sender.closed() => return Err(stopped()),
-        };
-        self.sender.send(group).await.map_err(|_| stopped())?;
-        permits.forget();
-        Ok(())
-    }
-
-    /// Queues a group without waiting.
-    ///
-    /// # Errors
-    /// `Overloaded` if the queue is full. Retry with backoff.
-    pub fn try_push(&self, group: Group) -> Result<(), Error> {
-        let Ok(permits) = self.permits.try_acquire_many(queue_bytes(&group)) else {
-            return Err(Error::new(
-                ErrorKind::Overloaded,
-                format!("proposal queue is full ({} MiB); retry with backoff", QUEUE_BYTES >> 20),
-            ));
-        };
-        self.sender.try_send(group).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => Error::new(
-                ErrorKind::Overloaded,
-                format!("proposal queue is full ({QUEUE_GROUPS} command groups); retry with backoff"),
-            ),
-            mpsc::error::TrySendError::Closed(_) => stopped(),
-        })?;
-        permits.forget();
-        Ok(())
-    }
-
-    /// Queues a leader-only command for `term` without waiting.
-    ///
-    /// # Errors
-    /// `Overloaded` if the queue is full. The caller should decide again later.
-    pub fn try_push_as_leader(&self, term: u64, command: Bytes) -> Result<(), Error> {
-        self.leader_only.try_send(LeaderCommand { term, command }).map_err(|error| match error {
-            mpsc::error::TrySendError::Full(_) => Error::new(
-                ErrorKind::Overloaded,
-                format!("proposal queue is full ({QUEUE_LEADER_ONLY} leader-only commands)"),
-            ),
-            mpsc::error::TrySendError::Closed(_) => stopped(),
-        })
-    }
-
-    /// Returns the number of waiting groups, plus the commands in the fair queues.
-    pub fn depth(&self) -> usize {
-        self.sender.max_capacity() - self.sender.capacity() + self.in_fair_queue.load(Ordering::Relaxed)
-    }
-}
-
-impl ProposalReceiver {
-    /// Dequeues more command groups into `taken`, up to the batch limits. Releases the queue capacity of
-    /// every group in `taken`.
-    fn take_more(&mut self, taken: &mut Vec<Group>) {
-        let tenants = self.tenants.borrow_and_update().clone();
-        if !tenants.is_empty() || self.queues.count() > 0 {
-            return self.take_fairly(&tenants, taken);
-        }
-        let (mut bytes, mut counted) = (0, 0);
-        loop {
-            if taken[counted..].iter().flatten().any(is_large) {
-                return self.take_fairly(&tenants, taken);
-            }
-            bytes += taken[counted..].iter().map(|group| queue_bytes(group) as usize).sum::<usize>();
-            counted = taken.len();
-            if bytes >= TAKE_BYTES
-                || counted >= TAKE_GROUPS
-                || self.groups.recv_many(taken, TAKE_STEP).now_or_never().is_none_or(|count| count == 0)
-            {
-                break;
-            }
-        }
-        self.permits.add_permits(bytes);
-    }
-
-    /// Dequeues in round-robin order. First moves all waiting commands to the fair queues, to avoid
-    /// head-of-line blocking.
-    fn take_fairly(&mut self, tenants: &Tenants, taken: &mut Vec<Group>) {
-        loop {
-            for group in taken.drain(..) {
-                self.held += queue_bytes(&group) as usize;
-                group.into_iter().for_each(|command| self.queues.push(tenants, command));
-            }
-            if self.groups.recv_many(taken, TAKE_STEP).now_or_never().is_none_or(|count| count == 0) {
-                break;
-            }
-        }
-        let batch = self.queues.take(TAKE_BYTES);
-        let back = match self.queues.count() {
-            0 => self.held,
-            _ => self.held.min(batch.iter().map(Bytes::len).sum()),
-        };
-        self.held -= back;
-        self.permits.add_permits(back);
-        self.in_fair_queue.store(self.queues.count(), Ordering::Relaxed);
-        taken.push(batch);
-    }
-}
-
-/// Waits for groups, unless the fair queues already hold commands. Returns 0 if the channel is closed.
-///
-/// # Cancel safety
-/// Cancel safe: no group is lost.
-async fn next(
-    groups: &mut mpsc::Receiver<Group>,
-    in_fair_queue: &AtomicUsize,
-    taken: &mut Vec<Group>,
-) -> usize {
-    match in_fair_queue.load(Ordering::Relaxed) {
-        0 => groups.recv_many(taken, TAKE_STEP).await,
-        waiting => waiting,
-    }
-}
-
-/// Returns how many bytes of queue capacity a command group needs. The result is capped at the total
-/// capacity, so that any group fits an empty queue.
-fn queue_bytes(group: &[Bytes]) -> u32 {
-    group.iter().map(Bytes::len).sum::<usize>().min(QUEUE_BYTES) as u32
-}
-
-fn stopped() -> Error {
-    Error::new(ErrorKind::Unavailable, "this member is stopping")
-}
-
 /// The task that serves the proposal queue.
 pub struct Proposer {
     pub(super) raft: QuorateRaft,
@@ -267,24 +86,6 @@ pub struct Proposer {
     pub(super) write_rejection: watch::Sender<Option<String>>,
     pub(super) queue: ProposalReceiver,
     pub(super) throttle: Throttle,
-}
-
-/// Creates the proposal queue. Its receiving end goes to the [`Proposer`].
-pub fn proposal_queue(tenants: watch::Receiver<Arc<Tenants>>) -> (ProposalQueue, ProposalReceiver) {
-    let (sender, groups) = mpsc::channel(QUEUE_GROUPS);
-    let (leader_only, leader_only_receiver) = mpsc::channel(QUEUE_LEADER_ONLY);
-    let permits = Arc::new(Semaphore::new(QUEUE_BYTES));
-    let in_fair_queue = Arc::new(AtomicUsize::new(0));
-    let queued = ProposalReceiver {
-        groups,
-        queues: FairQueue::default(),
-        held: 0,
-        in_fair_queue: in_fair_queue.clone(),
-        tenants,
-        permits: permits.clone(),
-        leader_only: leader_only_receiver,
-    };
-    (ProposalQueue { sender, in_fair_queue, permits, leader_only }, queued)
 }
 
 /// Why leading or forwarding ended.
@@ -353,11 +154,18 @@ impl Proposer {
         self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect()
     }
 
+    fn is_log_committed(&self) -> bool {
+        let metrics = self.raft.data_metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.local_committed >= metrics.last_log
+    }
+
     async fn lead(&mut self, leadership: Leadership) -> Exit {
         self.clock.settle(&self.voters()).await;
         let mut in_flight: FuturesOrdered<InFlight> = FuturesOrdered::new();
         let mut taken: Vec<Group> = Vec::new();
         let mut leader_only: Vec<LeaderCommand> = Vec::new();
+        let mut window = Window::default();
         loop {
             let capacity = *self.capacity.borrow_and_update();
             self.set_write_rejection(
@@ -384,8 +192,13 @@ impl Proposer {
                     }
                 }
                 Ok(()) = self.capacity.changed() => {}
+                () = sleep(APPLY_WAIT), if window.can_grow(in_flight.len()) => {
+                    if self.is_log_committed() {
+                        window.grow(in_flight.len());
+                    }
+                }
                 count = self.queue.leader_only.recv_many(&mut leader_only, TAKE_LEADER_ONLY),
-                    if in_flight.len() < ENTRIES_IN_FLIGHT && capacity != Capacity::DiskFull => {
+                    if window.has_slot(in_flight.len()) && capacity != Capacity::DiskFull => {
                     if count == 0 {
                         return Exit::Stopped;
                     }
@@ -399,19 +212,19 @@ impl Proposer {
                     // stay current.
                     let limited = &mut taken[usize::from(capacity == Capacity::LowDisk)..];
                     reserve::enforce(self.throttle.local(), limited, capacity).await;
-                    if self.propose_all(leadership.term, taken.drain(..).flatten(), &mut in_flight).await.is_none() {
+                    if self.propose_all(leadership.term, &mut taken, &mut in_flight, &mut window).await.is_none() {
                         return Exit::Stopped;
                     }
                 }
-                count = next(&mut self.queue.groups, &self.queue.in_fair_queue, &mut taken),
-                    if in_flight.len() < ENTRIES_IN_FLIGHT && capacity != Capacity::DiskFull => {
-                    if count == 0 {
+                is_open = self.queue.groups.next(&mut taken),
+                    if window.has_slot(in_flight.len()) && capacity != Capacity::DiskFull => {
+                    if !is_open {
                         return Exit::Stopped;
                     }
                     self.queue.take_more(&mut taken);
                     self.throttle.admit_on_state_thread(&mut taken).await;
                     reserve::enforce(self.throttle.local(), &mut taken, capacity).await;
-                    if self.propose_all(leadership.term, taken.drain(..).flatten(), &mut in_flight).await.is_none() {
+                    if self.propose_all(leadership.term, &mut taken, &mut in_flight, &mut window).await.is_none() {
                         return Exit::Stopped;
                     }
                 }
@@ -448,10 +261,13 @@ impl Proposer {
     async fn propose_all(
         &self,
         term: u64,
-        commands: impl Iterator<Item = Bytes>,
+        groups: &mut Vec<Group>,
         in_flight: &mut FuturesOrdered<InFlight>,
+        window: &mut Window,
     ) -> Option<()> {
-        for payload in self.build_entries(term, commands) {
+        let payloads = self.build_entries(term, groups.drain(..).flatten());
+        window.proposed(in_flight.len(), payloads.iter().map(|payload| payload.0.len()).sum());
+        for payload in payloads {
             in_flight.push_back(self.propose(term, payload).await?);
         }
         Some(())
@@ -530,8 +346,8 @@ impl Proposer {
                     break;
                 }
                 () = sleep_until(accepted_at), if self.write_rejection.borrow().is_some() => self.set_write_rejection(None),
-                count = next(&mut self.queue.groups, &self.queue.in_fair_queue, &mut taken) => {
-                    if count == 0 {
+                is_open = self.queue.groups.next(&mut taken) => {
+                    if !is_open {
                         return Exit::Stopped;
                     }
                     self.queue.take_more(&mut taken);
@@ -606,88 +422,4 @@ fn parts(commands: Group) -> Vec<Group> {
 /// Returns whether Raft rejected the entry without appending it, so that it is safe to propose again.
 fn is_rejected(result: &Option<ClientWriteResult<TypeConfig>>) -> bool {
     matches!(result, Some(Err(ClientWriteError::ForwardToLeader(_))))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn no_tenants() -> watch::Receiver<Arc<Tenants>> {
-        watch::channel(Arc::default()).1
-    }
-
-    fn group(bytes: usize) -> Group {
-        vec![Bytes::from(vec![0; bytes])]
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn full_queue_blocks_senders_and_resumes_in_order() {
-        const PIECE: usize = 64 << 10;
-        let (queue, mut queued) = proposal_queue(no_tenants());
-        for _ in 0..QUEUE_BYTES / PIECE {
-            queue.push(group(PIECE)).await.expect("the queue has capacity");
-        }
-        let rejected = queue.try_push(group(1)).map_err(|error| error.kind);
-        assert_eq!(rejected, Err(ErrorKind::Overloaded));
-        let mut next = std::pin::pin!(queue.push(group(7)));
-        assert!(tokio::time::timeout(Duration::from_secs(60), &mut next).await.is_err());
-        let mut taken = Vec::new();
-        queued.take_more(&mut taken);
-        assert_eq!(taken.len(), TAKE_BYTES / PIECE, "dequeuing stops at the in-flight limit");
-        next.await.expect("capacity was released");
-        queue.try_push(group(8)).expect("capacity remains for other senders");
-        while taken.len() < QUEUE_BYTES / PIECE + 2 {
-            let mut more = Vec::new();
-            queued.take_more(&mut more);
-            taken.append(&mut more);
-        }
-        assert_eq!(taken[taken.len() - 2..], [group(7), group(8)]);
-        assert_eq!(queue.permits.available_permits(), QUEUE_BYTES);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn fair_queue_commands_hold_capacity_until_dequeued() {
-        let tenants = Arc::new(Tenants::from([("/a".into(), Default::default())]));
-        let (queue, mut queued) = proposal_queue(watch::channel(tenants).1);
-        for _ in 0..QUEUE_BYTES / ENTRY_BYTES {
-            queue.push(group(ENTRY_BYTES)).await.expect("the queue has capacity");
-        }
-        let (mut taken, mut count) = (Vec::new(), 0);
-        queued.take_more(&mut taken);
-        assert!(
-            queue.try_push(group(TAKE_BYTES + ENTRY_BYTES)).is_err(),
-            "most commands still hold queue capacity"
-        );
-        while queue.depth() > 0 {
-            count += taken.drain(..).flatten().count();
-            queued.take_more(&mut taken);
-            tokio::task::yield_now().await;
-        }
-        count += taken.drain(..).flatten().count();
-        assert_eq!((count, queue.permits.available_permits()), (QUEUE_BYTES / ENTRY_BYTES, QUEUE_BYTES));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn cancelled_push_leaks_no_capacity() {
-        let (queue, mut queued) = proposal_queue(no_tenants());
-        for _ in 0..QUEUE_GROUPS {
-            queue.try_push(group(1)).expect("the queue has capacity");
-        }
-        assert!(tokio::time::timeout(Duration::from_secs(1), queue.push(group(1))).await.is_err());
-        queue.try_push(group(1)).expect_err("the group limit is reached");
-        while queue.depth() > 0 {
-            queued.take_more(&mut Vec::new());
-            tokio::task::yield_now().await;
-        }
-        assert_eq!(queue.permits.available_permits(), QUEUE_BYTES);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn blocked_push_fails_when_the_queue_closes() {
-        let (queue, queued) = proposal_queue(no_tenants());
-        queue.push(group(QUEUE_BYTES + 1)).await.expect("an empty queue accepts a group of any size");
-        let waits = queue.push(group(1));
-        let ends = async { drop(queued) };
-        assert_eq!(tokio::join!(waits, ends).0.map_err(|error| error.kind), Err(ErrorKind::Unavailable));
-    }
 }

@@ -11,6 +11,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::cluster::Boot;
 use quorate_core::id::{MemberId, Timestamp};
 use quorate_runtime::environment::Environment;
+use quorate_runtime::handoff::Handoff;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::Executor;
@@ -30,7 +31,8 @@ use crate::link_lags::LinkLags;
 use crate::messages::Envelope;
 use crate::peer_service::PeerService;
 use crate::peer_table::PeerTable;
-use crate::proposer::{Capacity, ProposalQueue, Proposer, proposal_queue};
+use crate::proposal_queue::{ProposalQueue, proposal_queue};
+use crate::proposer::{Capacity, Proposer};
 use crate::raft_ticker::RaftTicker;
 use crate::read_barrier::Barrier;
 use crate::reconfiguration::Steps;
@@ -158,7 +160,8 @@ impl Replica {
     /// Builds the replica and spawns its background tasks. Dropping the guards stops them.
     pub fn start(wiring: Wiring) -> (Replica, Vec<TaskGuard>) {
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
-        let (queue, queued) = proposal_queue(wiring.local.tenants());
+        let handoff = Arc::new(Handoff::new(wiring.workers.clone()));
+        let (queue, queued) = proposal_queue(wiring.local.tenants(), handoff.clone());
         let (steps, pending) = reconfiguration::steps();
         let lost = watch::Sender::new(0);
         let capacity = watch::Sender::new(Capacity::Sufficient);
@@ -218,6 +221,7 @@ impl Replica {
         let tasks = vec![
             TaskGuard::spawn("leadership", follow_leadership(wiring.raft, leadership_sender)),
             TaskGuard::spawn("proposer", proposer.run()),
+            inner.workers.spawn("proposal handoff", handoff.run()),
             TaskGuard::spawn("read barrier", read_barrier::run(inner.clone(), leadership)),
             TaskGuard::spawn("reconfiguration", reconfiguration::run(inner.clone(), pending)),
             TaskGuard::spawn("fast failover", fast_failover::run(inner.clone())),

@@ -1,7 +1,7 @@
 //! Applies committed entries to the local state, in log order.
 //!
 //! openraft calls the state machine from one task, so applying entries and freezing a checkpoint never race.
-//! That task is on the consensus thread, and passes all work on the state to the state thread.
+//! That task is on the consensus thread, and passes all work on the state, except small entries, to the state thread.
 //! After a restart, the state machine reports the durable checkpoint's index as applied, and later entries
 //! are replayed from the log.
 
@@ -17,12 +17,16 @@ use quorate_core::batch::{Batch, BatchError};
 use quorate_runtime::log_throttle::SlowLog;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::LocalState;
-use quorate_storage::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
+use quorate_storage::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
 use crate::snapshots::{Snapshot, SnapshotHandle, Snapshots};
 
 /// Entries that are ready are passed to the state thread together, until they have this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
+/// A larger entry is not even decoded on the consensus thread.
+const SMALL_ENTRY_BYTES: usize = 4 << 10;
+/// The maximum number of entries that the consensus thread applies in a row.
+const SMALL_ENTRIES_MAX: usize = 2;
 
 /// The state machine that openraft drives, as an adapter for [`LocalState`].
 #[derive(Debug)]
@@ -51,12 +55,37 @@ impl StateMachine {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
 
-    /// Applies entries on the state thread.
-    async fn apply_batch(&mut self, batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
+    /// Applies an entry on this thread if that takes only microseconds. Returns whether it did.
+    fn try_apply_small(&self, entry: &Entry) -> bool {
+        let EntryPayload::Normal(payload) = &entry.payload else { return false };
+        if payload.0.len() > SMALL_ENTRY_BYTES {
+            return false;
+        }
+        let Ok((header, commands)) = Batch::decode_all(&payload.0) else { return false };
+        let timer = self.metrics.apply.start_timer();
+        let is_applied = self.local.try_apply_small(entry.log_id().index(), &header, &commands);
+        if !is_applied {
+            timer.stop_and_discard();
+        }
+        is_applied
+    }
+
+    /// Applies entries, on the state thread unless they are few and small.
+    async fn apply_batch(&mut self, mut batch: Vec<EntryResponder<TypeConfig>>) -> io::Result<()> {
         for (entry, _) in &batch {
             self.applied = Some(entry.log_id());
             if let EntryPayload::Membership(membership) = &entry.payload {
                 self.membership = StoredMembership::new(self.applied, membership.clone());
+            }
+        }
+        if batch.len() <= SMALL_ENTRIES_MAX {
+            let applied = batch.iter().take_while(|(entry, _)| self.try_apply_small(entry)).count();
+            batch
+                .drain(..applied)
+                .filter_map(|(_, responder)| responder)
+                .for_each(|responder| responder.send(()));
+            if batch.is_empty() {
+                return Ok(());
             }
         }
         let durations = self.metrics.apply.clone();

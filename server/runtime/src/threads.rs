@@ -2,7 +2,7 @@
 //!
 //! | thread | runs | may wait for |
 //! |---|---|---|
-//! | consensus | Raft and peer traffic | nothing: no state lock and no file |
+//! | consensus | Raft, peer traffic and the apply of small entries | nothing: no state lock and no file |
 //! | state | apply, session heartbeats and expiry | the state lock |
 //! | workers | client connections, discovery and administration | the state lock |
 //!
@@ -37,6 +37,11 @@ thread_local! {
 pub struct Executor(Option<Handle>);
 
 impl Executor {
+    /// Returns false for the default executor.
+    pub fn has_threads(&self) -> bool {
+        self.0.is_some()
+    }
+
     /// Returns whether the caller is running on this executor.
     pub fn is_current(&self) -> bool {
         self.0.as_ref().is_none_or(|own| Handle::try_current().is_ok_and(|current| current.id() == own.id()))

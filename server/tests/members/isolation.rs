@@ -45,7 +45,11 @@ async fn entries_commit_while_reads_hold_the_state_on_every_member() {
         reads.push((end, read));
     }
 
-    while members.iter().any(|member| member.replica.committed_index() <= member.local.progress_now().index) {
+    // More entries than the leader usually has in flight.
+    while members
+        .iter()
+        .any(|member| member.replica.committed_index() < member.local.progress_now().index + 5)
+    {
         coordinator.propose_without_waiting(divergent_state::create("/n")).expect("the queue is not full");
         sleep(Duration::from_millis(50)).await;
     }

@@ -3,6 +3,7 @@
 use prometheus::IntGaugeVec;
 use quorate_core::cluster_version;
 use quorate_discovery::links::record::State;
+use quorate_runtime::open_files;
 use rustix::process::{Resource, getrlimit};
 
 use super::Monitor;
@@ -56,8 +57,8 @@ impl Monitor {
     /// Updates the gauges for open file descriptors and their limit.
     pub fn refresh_file_gauges(&self) {
         let [open, open_max] = &self.coordinator().metrics().gauges.open_files;
-        if let Ok(files) = std::fs::read_dir("/proc/self/fd") {
-            open.set(files.count() as i64);
+        if let Some(count) = open_files::count() {
+            open.set(count as i64);
         }
         open_max.set(getrlimit(Resource::Nofile).current.map_or(i64::MAX, |limit| limit as i64));
     }

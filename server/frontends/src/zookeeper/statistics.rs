@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::atomic::Ordering;
 
 use quorate_coordination::serving::Serving;
+use quorate_runtime::open_files;
 use rustix::process::{Resource, getrlimit};
 use serde_json::{Value, json};
 
@@ -58,10 +59,7 @@ impl ZooKeeperFrontend {
             ("approximate_data_size", json!(sizes.state.data_bytes)),
             ("global_sessions", json!(sizes.state.sessions)),
             ("local_sessions", json!(0)),
-            (
-                "open_file_descriptor_count",
-                json!(std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count)),
-            ),
+            ("open_file_descriptor_count", json!(open_files::count().unwrap_or(0))),
             ("max_file_descriptor_count", json!(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))),
             ("uptime", json!(self.uptime_ms())),
             ("auth_failed_count", json!(self.failed_authentications.load(Ordering::Relaxed))),

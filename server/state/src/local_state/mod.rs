@@ -7,11 +7,12 @@
 //! the event for a change that it reflects. This module never waits for a client.
 //!
 //! Invariants:
-//! - the state changes only in [`LocalState::apply`], only by committed commands, in log order;
+//! - the state changes only by applying committed commands, in log order;
 //! - a session is attached to this member from the time its Attach command is applied until the session ends
 //!   or attaches to another connection;
 //! - the state is locked before the clients, and no lock is held across an await;
-//! - the consensus thread takes neither lock: it reads the [`summary`], or runs its work on the state thread.
+//! - the consensus thread waits for neither lock: it reads the [`summary`], applies [`small_entries`] if the locks
+//!   are free, and runs all other work on the state thread.
 //!
 //! [`subscribers`] tracks waiting clients, and [`watches`] serves reads and fires watches.
 //! [`large_reads`] shares large results between sessions. [`session_owners`] limits the sessions of each client.
@@ -20,6 +21,7 @@
 mod large_reads;
 mod revocation;
 mod session_owners;
+mod small_entries;
 mod subscribers;
 mod summary;
 mod watches;
@@ -282,7 +284,17 @@ impl LocalState {
 
     /// Applies one log entry's commands.
     pub fn apply(&self, index: u64, header: &EntryHeader, commands: &[Command]) {
-        let (mut state, mut inner) = (self.state_mut(), self.lock());
+        self.apply_locked(self.state_mut(), self.lock(), index, header, commands);
+    }
+
+    fn apply_locked(
+        &self,
+        mut state: RwLockWriteGuard<'_, State>,
+        mut inner: MutexGuard<'_, Inner>,
+        index: u64,
+        header: &EntryHeader,
+        commands: &[Command],
+    ) {
         state.prefetch(commands);
         let mut header = *header;
         if is_injected(InjectedBug::TimeByMember) {

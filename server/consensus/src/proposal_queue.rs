@@ -1,0 +1,316 @@
+//! The bounded queue of commands that wait for the [proposer](crate::proposer).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use bytes::Bytes;
+use futures_util::FutureExt;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::tenants::Tenants;
+use quorate_runtime::handoff::Handoff;
+use tokio::sync::mpsc::error::TryRecvError;
+use tokio::sync::{Semaphore, mpsc, watch};
+
+use crate::fair_queue::{FairQueue, is_large};
+use crate::proposer::{ENTRY_BYTES, Group};
+use crate::window::ENTRIES_IN_FLIGHT;
+
+/// The maximum number of command groups in the proposal queue. When it is full, session writes wait and
+/// writes without a session are rejected.
+const QUEUE_GROUPS: usize = 8192;
+/// The maximum total size of the proposal queue, in bytes. When it is full, session writes wait and writes
+/// without a session are rejected.
+const QUEUE_BYTES: usize = 64 << 20;
+/// The maximum number of queued leader-only commands. Beyond this, the caller retries later.
+const QUEUE_LEADER_ONLY: usize = 8192;
+/// The maximum number of command groups dequeued at once.
+const TAKE_GROUPS: usize = 1024;
+/// The number of command groups dequeued between two checks of the batch size.
+const TAKE_STEP: usize = 16;
+/// The maximum number of bytes dequeued at once. Further commands stay in the queue, where they count towards
+/// its size limit.
+const TAKE_BYTES: usize = ENTRIES_IN_FLIGHT * ENTRY_BYTES;
+
+/// The queue's sending end.
+#[derive(Clone, Debug)]
+pub struct ProposalQueue {
+    sender: mpsc::Sender<Group>,
+    /// The number of commands that have moved from the channel to the fair queues.
+    in_fair_queue: Arc<AtomicUsize>,
+    permits: Arc<Semaphore>,
+    leader_only: mpsc::Sender<LeaderCommand>,
+    handoff: Arc<Handoff>,
+}
+
+/// The queue's receiving end.
+pub struct ProposalReceiver {
+    pub(super) groups: Groups,
+    /// Per-tenant queues, used only while quotas exist or large commands are waiting.
+    queues: FairQueue,
+    /// Queue bytes held by commands waiting in the per-tenant queues.
+    held: usize,
+    tenants: watch::Receiver<Arc<Tenants>>,
+    /// The free capacity of the proposal queue, as one permit per byte. Dequeuing commands releases their
+    /// permits.
+    permits: Arc<Semaphore>,
+    pub(super) leader_only: mpsc::Receiver<LeaderCommand>,
+}
+
+/// The channel of command groups. Its receiver is woken through a [`Handoff`], so that the writes of all sessions
+/// that a worker has just served share a log entry.
+pub(super) struct Groups {
+    channel: mpsc::Receiver<Group>,
+    handoff: Arc<Handoff>,
+    in_fair_queue: Arc<AtomicUsize>,
+}
+
+/// A leader-only command, fenced by the term in which the leader decided on it.
+pub struct LeaderCommand {
+    pub(super) term: u64,
+    pub(super) command: Bytes,
+}
+
+impl ProposalQueue {
+    /// Queues a group, waiting while the queue is full.
+    pub async fn push(&self, group: Group) -> Result<(), Error> {
+        let permits = tokio::select! {
+            biased;
+            permits = self.permits.acquire_many(queue_bytes(&group)) => permits.map_err(|_| stopped())?,
+            () = self.sender.closed() => return Err(stopped()),
+        };
+        self.sender.send(group).await.map_err(|_| stopped())?;
+        permits.forget();
+        self.handoff.notify();
+        Ok(())
+    }
+
+    /// Queues a group without waiting.
+    ///
+    /// # Errors
+    /// `Overloaded` if the queue is full. Retry with backoff.
+    pub fn try_push(&self, group: Group) -> Result<(), Error> {
+        let Ok(permits) = self.permits.try_acquire_many(queue_bytes(&group)) else {
+            return Err(Error::new(
+                ErrorKind::Overloaded,
+                format!("proposal queue is full ({} MiB); retry with backoff", QUEUE_BYTES >> 20),
+            ));
+        };
+        self.sender.try_send(group).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => Error::new(
+                ErrorKind::Overloaded,
+                format!("proposal queue is full ({QUEUE_GROUPS} command groups); retry with backoff"),
+            ),
+            mpsc::error::TrySendError::Closed(_) => stopped(),
+        })?;
+        permits.forget();
+        self.handoff.notify();
+        Ok(())
+    }
+
+    /// Queues a leader-only command for `term` without waiting.
+    ///
+    /// # Errors
+    /// `Overloaded` if the queue is full. The caller should decide again later.
+    pub fn try_push_as_leader(&self, term: u64, command: Bytes) -> Result<(), Error> {
+        self.leader_only.try_send(LeaderCommand { term, command }).map_err(|error| match error {
+            mpsc::error::TrySendError::Full(_) => Error::new(
+                ErrorKind::Overloaded,
+                format!("proposal queue is full ({QUEUE_LEADER_ONLY} leader-only commands)"),
+            ),
+            mpsc::error::TrySendError::Closed(_) => stopped(),
+        })
+    }
+
+    /// Returns the number of waiting groups, plus the commands in the fair queues.
+    pub fn depth(&self) -> usize {
+        self.sender.max_capacity() - self.sender.capacity() + self.in_fair_queue.load(Ordering::Relaxed)
+    }
+}
+
+impl ProposalReceiver {
+    /// Dequeues more command groups into `taken`, up to the batch limits. Releases the queue capacity of
+    /// every group in `taken`.
+    pub(super) fn take_more(&mut self, taken: &mut Vec<Group>) {
+        let tenants = self.tenants.borrow_and_update().clone();
+        if !tenants.is_empty() || self.queues.count() > 0 {
+            return self.take_fairly(&tenants, taken);
+        }
+        let (mut bytes, mut counted) = (0, 0);
+        loop {
+            if taken[counted..].iter().flatten().any(is_large) {
+                return self.take_fairly(&tenants, taken);
+            }
+            bytes += taken[counted..].iter().map(|group| queue_bytes(group) as usize).sum::<usize>();
+            counted = taken.len();
+            if bytes >= TAKE_BYTES || counted >= TAKE_GROUPS || !self.groups.take_ready(taken) {
+                break;
+            }
+        }
+        self.permits.add_permits(bytes);
+    }
+
+    /// Dequeues in round-robin order. First moves all waiting commands to the fair queues, to avoid
+    /// head-of-line blocking.
+    fn take_fairly(&mut self, tenants: &Tenants, taken: &mut Vec<Group>) {
+        loop {
+            for group in taken.drain(..) {
+                self.held += queue_bytes(&group) as usize;
+                group.into_iter().for_each(|command| self.queues.push(tenants, command));
+            }
+            if !self.groups.take_ready(taken) {
+                break;
+            }
+        }
+        let batch = self.queues.take(TAKE_BYTES);
+        let back = match self.queues.count() {
+            0 => self.held,
+            _ => self.held.min(batch.iter().map(Bytes::len).sum()),
+        };
+        self.held -= back;
+        self.permits.add_permits(back);
+        self.groups.in_fair_queue.store(self.queues.count(), Ordering::Relaxed);
+        taken.push(batch);
+    }
+}
+
+impl Groups {
+    /// Waits for a group and adds it to `taken`, unless the fair queues already hold commands. Returns false if the
+    /// channel is closed.
+    ///
+    /// # Cancel safety
+    /// Cancel safe: no group is lost.
+    pub(super) async fn next(&mut self, taken: &mut Vec<Group>) -> bool {
+        while self.in_fair_queue.load(Ordering::Relaxed) == 0 {
+            match self.channel.try_recv() {
+                Ok(group) => {
+                    taken.push(group);
+                    break;
+                }
+                Err(TryRecvError::Empty) => self.handoff.notified().await,
+                Err(TryRecvError::Disconnected) => return false,
+            }
+        }
+        true
+    }
+
+    /// Adds a few more groups to `taken` without waiting. Returns false if there are none.
+    fn take_ready(&mut self, taken: &mut Vec<Group>) -> bool {
+        self.channel.recv_many(taken, TAKE_STEP).now_or_never().is_some_and(|count| count > 0)
+    }
+}
+
+/// Returns how many bytes of queue capacity a command group needs. The result is capped at the total
+/// capacity, so that any group fits an empty queue.
+fn queue_bytes(group: &[Bytes]) -> u32 {
+    group.iter().map(Bytes::len).sum::<usize>().min(QUEUE_BYTES) as u32
+}
+
+fn stopped() -> Error {
+    Error::new(ErrorKind::Unavailable, "this member is stopping")
+}
+
+/// Creates the proposal queue. Its receiving end goes to the proposer.
+pub fn proposal_queue(
+    tenants: watch::Receiver<Arc<Tenants>>,
+    handoff: Arc<Handoff>,
+) -> (ProposalQueue, ProposalReceiver) {
+    let (sender, channel) = mpsc::channel(QUEUE_GROUPS);
+    let (leader_only, leader_only_receiver) = mpsc::channel(QUEUE_LEADER_ONLY);
+    let permits = Arc::new(Semaphore::new(QUEUE_BYTES));
+    let in_fair_queue = Arc::new(AtomicUsize::new(0));
+    let queued = ProposalReceiver {
+        groups: Groups { channel, handoff: handoff.clone(), in_fair_queue: in_fair_queue.clone() },
+        queues: FairQueue::default(),
+        held: 0,
+        tenants,
+        permits: permits.clone(),
+        leader_only: leader_only_receiver,
+    };
+    (ProposalQueue { sender, in_fair_queue, permits, leader_only, handoff }, queued)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    fn no_tenants() -> watch::Receiver<Arc<Tenants>> {
+        watch::channel(Arc::default()).1
+    }
+
+    fn group(bytes: usize) -> Group {
+        vec![Bytes::from(vec![0; bytes])]
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn full_queue_blocks_senders_and_resumes_in_order() {
+        const PIECE: usize = 64 << 10;
+        let (queue, mut queued) = proposal_queue(no_tenants(), Arc::default());
+        for _ in 0..QUEUE_BYTES / PIECE {
+            queue.push(group(PIECE)).await.expect("the queue has capacity");
+        }
+        let rejected = queue.try_push(group(1)).map_err(|error| error.kind);
+        assert_eq!(rejected, Err(ErrorKind::Overloaded));
+        let mut next = std::pin::pin!(queue.push(group(7)));
+        assert!(tokio::time::timeout(Duration::from_secs(60), &mut next).await.is_err());
+        let mut taken = Vec::new();
+        queued.take_more(&mut taken);
+        assert_eq!(taken.len(), TAKE_BYTES / PIECE, "dequeuing stops at the in-flight limit");
+        next.await.expect("capacity was released");
+        queue.try_push(group(8)).expect("capacity remains for other senders");
+        while taken.len() < QUEUE_BYTES / PIECE + 2 {
+            let mut more = Vec::new();
+            queued.take_more(&mut more);
+            taken.append(&mut more);
+        }
+        assert_eq!(taken[taken.len() - 2..], [group(7), group(8)]);
+        assert_eq!(queue.permits.available_permits(), QUEUE_BYTES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn fair_queue_commands_hold_capacity_until_dequeued() {
+        let tenants = Arc::new(Tenants::from([("/a".into(), Default::default())]));
+        let (queue, mut queued) = proposal_queue(watch::channel(tenants).1, Arc::default());
+        for _ in 0..QUEUE_BYTES / ENTRY_BYTES {
+            queue.push(group(ENTRY_BYTES)).await.expect("the queue has capacity");
+        }
+        let (mut taken, mut count) = (Vec::new(), 0);
+        queued.take_more(&mut taken);
+        assert!(
+            queue.try_push(group(TAKE_BYTES + ENTRY_BYTES)).is_err(),
+            "most commands still hold queue capacity"
+        );
+        while queue.depth() > 0 {
+            count += taken.drain(..).flatten().count();
+            queued.take_more(&mut taken);
+            tokio::task::yield_now().await;
+        }
+        count += taken.drain(..).flatten().count();
+        assert_eq!((count, queue.permits.available_permits()), (QUEUE_BYTES / ENTRY_BYTES, QUEUE_BYTES));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn cancelled_push_leaks_no_capacity() {
+        let (queue, mut queued) = proposal_queue(no_tenants(), Arc::default());
+        for _ in 0..QUEUE_GROUPS {
+            queue.try_push(group(1)).expect("the queue has capacity");
+        }
+        assert!(tokio::time::timeout(Duration::from_secs(1), queue.push(group(1))).await.is_err());
+        queue.try_push(group(1)).expect_err("the group limit is reached");
+        while queue.depth() > 0 {
+            queued.take_more(&mut Vec::new());
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(queue.permits.available_permits(), QUEUE_BYTES);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn blocked_push_fails_when_the_queue_closes() {
+        let (queue, queued) = proposal_queue(no_tenants(), Arc::default());
+        queue.push(group(QUEUE_BYTES + 1)).await.expect("an empty queue accepts a group of any size");
+        let waits = queue.push(group(1));
+        let ends = async { drop(queued) };
+        assert_eq!(tokio::join!(waits, ends).0.map_err(|error| error.kind), Err(ErrorKind::Unavailable));
+    }
+}

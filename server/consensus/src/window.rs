@@ -1,0 +1,79 @@
+//! Limits the leader's log entries that are proposed but not yet applied.
+//!
+//! An entry normally keeps its slot until the leader has applied it, which makes batches larger. But one entry can
+//! take long to apply on the leader alone, for example because its clients have many watches. Small entries then get
+//! extra slots, so that the clients of other members can still write.
+
+use std::time::Duration;
+
+/// The usual number of entries in flight: one being synced and one being sent, while new commands accumulate. A
+/// higher limit would produce more and smaller entries, and each entry has a fixed cost on every member.
+pub(super) const ENTRIES_IN_FLIGHT: usize = 2;
+/// How long the window must be full of committed entries before it gains a slot.
+pub(super) const APPLY_WAIT: Duration = Duration::from_millis(10);
+/// The maximum number of slots.
+const SLOTS_MAX: usize = 512;
+/// The window gains no slot once this many bytes have been proposed since it was last below its usual size. A
+/// backlog belongs in the proposal queue, which is fair to clients.
+const EXTRA_BYTES_MAX: usize = 512 << 10;
+
+/// The number of entries that may be in flight.
+#[derive(Debug)]
+pub(super) struct Window {
+    slots: usize,
+    bytes: usize,
+}
+
+impl Default for Window {
+    fn default() -> Window {
+        Window { slots: ENTRIES_IN_FLIGHT, bytes: 0 }
+    }
+}
+
+impl Window {
+    pub fn has_slot(&self, in_flight: usize) -> bool {
+        in_flight < self.slots
+    }
+
+    /// Returns whether the window is full, and may gain a slot.
+    pub fn can_grow(&self, in_flight: usize) -> bool {
+        (self.slots..SLOTS_MAX).contains(&in_flight) && self.bytes < EXTRA_BYTES_MAX
+    }
+
+    pub fn grow(&mut self, in_flight: usize) {
+        self.slots = in_flight + 1;
+    }
+
+    /// Records that `bytes` were proposed while `in_flight` earlier entries were in flight.
+    pub fn proposed(&mut self, in_flight: usize, bytes: usize) {
+        let earlier = if in_flight < ENTRIES_IN_FLIGHT { 0 } else { self.bytes };
+        *self = Window { slots: ENTRIES_IN_FLIGHT, bytes: earlier + bytes };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns how many entries of `bytes` can be in flight while none is applied.
+    fn entries_without_apply(bytes: usize) -> usize {
+        let (mut window, mut in_flight) = (Window::default(), 0);
+        loop {
+            if window.can_grow(in_flight) {
+                window.grow(in_flight);
+            }
+            if !window.has_slot(in_flight) {
+                return in_flight;
+            }
+            window.proposed(in_flight, bytes);
+            in_flight += 1;
+        }
+    }
+
+    #[test]
+    fn a_slow_apply_admits_many_small_entries_but_no_more_large_ones() {
+        assert_eq!(entries_without_apply(100), SLOTS_MAX);
+        assert_eq!(entries_without_apply(EXTRA_BYTES_MAX / 4), 5);
+        assert_eq!(entries_without_apply(EXTRA_BYTES_MAX), ENTRIES_IN_FLIGHT);
+    }
+}

@@ -1,0 +1,76 @@
+//! Wakes a task on another thread once for a batch of work, instead of once for each item.
+
+use std::sync::Arc;
+
+use tokio::sync::Notify;
+
+use crate::threads::Executor;
+
+/// A notification that a worker delivers only after it has run its other ready tasks.
+///
+/// If the receiver woke at once, it would take the first item alone while the worker is still decoding the
+/// rest. Notifications from other threads are delivered at once.
+#[derive(Debug, Default)]
+pub struct Handoff {
+    workers: Executor,
+    deferred: Notify,
+    ready: Notify,
+}
+
+impl Handoff {
+    /// Creates a handoff. [`Handoff::run`] must be spawned on `workers`.
+    pub fn new(workers: Executor) -> Handoff {
+        Handoff { workers, ..Handoff::default() }
+    }
+
+    /// Notifies the receiver. The notification is stored if the receiver is not waiting.
+    pub fn notify(&self) {
+        let is_on_worker = self.workers.has_threads() && self.workers.is_current();
+        if is_on_worker { self.deferred.notify_one() } else { self.ready.notify_one() }
+    }
+
+    /// Waits for a notification. Only one task may wait.
+    ///
+    /// # Cancel safety
+    /// This method is cancel safe.
+    pub async fn notified(&self) {
+        self.ready.notified().await;
+    }
+
+    /// Delivers the workers' notifications, until it is dropped.
+    pub async fn run(self: Arc<Self>) {
+        loop {
+            self.deferred.notified().await;
+            tokio::task::yield_now().await;
+            self.ready.notify_one();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+    use crate::threads::ThreadPool;
+
+    #[tokio::test]
+    async fn a_worker_notifies_only_after_its_task_has_yielded() {
+        let pool = ThreadPool::start(1).expect("the threads start");
+        let workers = &pool.threads().workers;
+        let handoff = Arc::new(Handoff::new(workers.clone()));
+        let _delivery = workers.spawn("handoff", handoff.clone().run());
+
+        let on_worker = handoff.clone();
+        let at_once = workers.run(async move {
+            on_worker.notify();
+            on_worker.notified().now_or_never()
+        });
+        assert_eq!(at_once.await, None);
+        handoff.notified().await;
+
+        handoff.notify();
+        assert_eq!(handoff.notified().now_or_never(), Some(()), "other threads notify at once");
+        pool.stop().await;
+    }
+}
