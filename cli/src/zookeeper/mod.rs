@@ -27,6 +27,7 @@ use quorate_core::tenants::QUOTA_ROOT;
 use quorate_proto::zookeeper::jute::Reader;
 use quorate_proto::zookeeper::records::{read_acl, read_stat};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinHandle;
 
 use address::ConnectString;
 pub use error::Error;
@@ -52,6 +53,7 @@ pub struct Client {
     last_zxid: Arc<AtomicI64>,
     /// The chroot that is prepended to every path, or empty if there is none.
     root: String,
+    task: Option<JoinHandle<()>>,
 }
 
 impl Client {
@@ -66,8 +68,14 @@ impl Client {
         let connection = session.open().await?;
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let (ended, last_zxid) = (session.ended(), session.last_zxid());
-        tokio::spawn(session.run(connection, queue));
-        Ok(Client { requests, ended, last_zxid, root })
+        let task = Some(tokio::spawn(session.run(connection, queue)));
+        Ok(Client { requests, ended, last_zxid, root, task })
+    }
+
+    /// Takes the task that closes the session after the client is dropped. If the process exits before the task
+    /// ends, the session stays open until it expires.
+    pub fn take_task(&mut self) -> Option<JoinHandle<()>> {
+        self.task.take()
     }
 
     /// Waits until the server has caught up with its leader. Returns the last zxid that the session has seen.

@@ -270,9 +270,13 @@ impl Session {
                         in_flight.push_back((connection.send(&request), watch, respond));
                     }
                     None => {
-                        connection.send(&Request::bare(opcode::CLOSE_SESSION));
+                        let xid = connection.send(&Request::bare(opcode::CLOSE_SESSION));
                         // Wait for the reply or for the server to close the connection.
-                        let _ = timeout(self.read_timeout(), connection.receive()).await;
+                        while let Ok(Ok(message)) = timeout(self.read_timeout(), connection.receive()).await {
+                            if matches!(message, Message::Reply(header, _) if header.xid == xid) {
+                                break;
+                            }
+                        }
                         return Ok(());
                     }
                 },

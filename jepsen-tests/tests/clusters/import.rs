@@ -35,6 +35,14 @@ pub fn foreign_acl() -> Vec<AclEntry> {
     [vec![owner], AclEntry::readable()].concat()
 }
 
+/// Returns the line of `mntr` that counts the sessions.
+fn session_count(address: &str) -> std::io::Result<String> {
+    let mut stream = std::net::TcpStream::connect(address)?;
+    std::io::Write::write_all(&mut stream, b"mntr")?;
+    let text = std::io::read_to_string(stream)?;
+    Ok(text.lines().find(|line| line.starts_with("zk_global_sessions")).expect(&text).to_owned())
+}
+
 #[test]
 fn a_tree_moves_from_one_cluster_to_another_and_back() -> Result<(), Failure> {
     run_local(async {
@@ -46,6 +54,15 @@ fn a_tree_moves_from_one_cluster_to_another_and_back() -> Result<(), Failure> {
             client.create(&format!("/moved/{index}"), format!("number {index}")).await?;
         }
         let frontend = source.zookeeper_endpoints().join(",");
+        let sessions = session_count(&frontend)?;
+
+        client.create("/zookeeper/mine", "").await?;
+        let import = printed(&quorate(&target, &["import", "zookeeper", "--from", &frontend, "--dry-run"])?);
+        assert_eq!(session_count(&frontend)?, sessions, "the import closes its session");
+        let export = printed(&quorate(&source, &["export", "zookeeper", "--to", &frontend, "--dry-run"])?);
+        for text in [import, export] {
+            assert!(text.contains("/zookeeper/mine") && !text.contains("/zookeeper/config"), "{text}");
+        }
 
         let imported = quorate(&target, &["import", "zookeeper", "--from", &frontend, "--path", "/moved"])?;
         let printed = String::from_utf8_lossy(&imported.stdout);

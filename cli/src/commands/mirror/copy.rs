@@ -17,7 +17,7 @@ const CONCURRENCY: usize = 64;
 /// The maximum number of attempts to copy a node whose parents are being deleted and recreated.
 const ATTEMPTS_MAX: usize = 5;
 /// The system subtree, which is never copied.
-const SYSTEM_ROOT: &str = "/zookeeper";
+pub(super) const SYSTEM_ROOT: &str = "/zookeeper";
 
 /// Counts of the nodes that a copy created, changed, deleted or skipped as ephemeral.
 #[derive(Clone, Copy, Debug, Default, Serialize)]

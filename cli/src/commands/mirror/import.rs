@@ -7,11 +7,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_core::bulk::{BulkOperation, IMPORTS_MAX};
-use quorate_core::error::Error;
+use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::path::{is_within, parent};
 
-use super::copy::is_user_path;
+use super::copy::{SYSTEM_ROOT, is_user_path};
 use super::exact::{self, Target};
 use super::follow::{self, PendingChanges};
 use super::plan::{Origin, Plan, Planner};
@@ -19,11 +19,11 @@ use super::report;
 use super::scope::Scope;
 use super::tree_handle::{AUTH_HINT, zookeeper_failure};
 use super::zookeeper_source::{KEEPER_ROOT, Source};
-use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX};
+use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, system_nodes};
 use crate::bulk::Loader;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
-use crate::zookeeper::Client;
+use crate::zookeeper::{self, Client};
 
 /// An import in progress.
 struct Import<'a> {
@@ -83,6 +83,7 @@ impl Import<'_> {
         };
         let (trees, plan) = self.compare(progress).await?;
         progress.bar.suspend(|| announce(&output, &trees.source, &plan));
+        self.warn_of_system_nodes(progress).await;
         if options.dry_run {
             return report::dry_run(&output, &top, &plan.changes);
         }
@@ -96,6 +97,7 @@ impl Import<'_> {
                 Ok(format!("following: {}", progress.copied.summary()))
             };
             follow::drive(async || changes.changed().await, stopped, bar, pass).await?;
+            self.warn_of_system_nodes(progress).await;
         }
         let (mut trees, mut plan) = self.compare(progress).await?;
         for _ in 0..REPAIR_ROUNDS_MAX {
@@ -121,6 +123,17 @@ impl Import<'_> {
             false => "stop all writes to the source, then run the command again",
         };
         report.finish(&output, hint)
+    }
+
+    async fn warn_of_system_nodes(&self, progress: &Progress<'_>) {
+        let children = async {
+            match self.zookeeper.children(SYSTEM_ROOT).await {
+                // A chroot has no such node.
+                Err(zookeeper::Error::Rejected(ErrorKind::NoNode)) => Some(Vec::new()),
+                children => children.ok(),
+            }
+        };
+        system_nodes::warn(progress, &self.scope.top, children).await;
     }
 
     fn planner<'a>(&'a self, trees: &'a Trees) -> Planner<'a> {

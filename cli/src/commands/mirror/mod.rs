@@ -6,6 +6,7 @@
 //! - A [`plain`] copy uses ordinary writes, and keeps only data and ACLs. [`tree_handle`] abstracts over its two
 //!   trees, [`preflight`] checks permissions, [`copy`] writes, and [`compare`](mod@compare) verifies.
 //! - [`follow`] keeps copying while the source changes, and [`report`] prints the results.
+//! - [`system_nodes`] lists what an import or export leaves out of `/zookeeper`.
 
 mod backup_tree;
 mod compare;
@@ -21,10 +22,12 @@ mod preflight;
 mod report;
 mod restore;
 mod scope;
+mod system_nodes;
 mod tree_handle;
 mod zookeeper_source;
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
@@ -32,6 +35,7 @@ use quorate_core::error::ErrorKind;
 use quorate_core::state::State;
 use quorate_proto::v1;
 use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
 
 use crate::api::Call;
 use crate::bulk::Loader;
@@ -47,6 +51,8 @@ use tree_handle::TreeHandle;
 
 /// The maximum number of compare-and-repair rounds while the source keeps changing.
 const REPAIR_ROUNDS_MAX: usize = 5;
+/// How long a command waits for ZooKeeper to close its session. After that, the session is left to expire.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Import a tree from ZooKeeper.
 #[derive(Args, Debug)]
@@ -176,8 +182,10 @@ pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcom
     };
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
     let options = CopyOptions { follow, ..CopyOptions::new("--path", path, delete, dry_run)? };
-    interruptible(context.output, async |progress| {
-        let source = connect(&from, &security).await?;
+    let mut session_task = None;
+    let outcome = interruptible(context.output, async |progress| {
+        let mut source = connect(&from, &security).await?;
+        session_task = source.take_task();
         match exact::connect(context).await? {
             Ok(loader) => import::run(&source, loader, &options, progress).await,
             Err(reason) => {
@@ -187,7 +195,9 @@ pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcom
             }
         }
     })
-    .await
+    .await;
+    wait_for_close(session_task).await;
+    outcome
 }
 
 pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcome {
@@ -197,12 +207,17 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
     }
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
     let options = CopyOptions::new("--path", path, delete, dry_run)?;
-    interruptible(context.output, async |progress| {
+    let mut session_task = None;
+    let outcome = interruptible(context.output, async |progress| {
         let source = TreeHandle::quorate(context.session().await?);
-        let target = TreeHandle::zookeeper(connect(&to, &security).await?);
+        let mut target = connect(&to, &security).await?;
+        session_task = target.take_task();
+        let target = TreeHandle::zookeeper(target);
         plain::run((&source, &target), None, &options, progress).await
     })
-    .await
+    .await;
+    wait_for_close(session_task).await;
+    outcome
 }
 
 /// Copies the subtree at `path` from a restored state of the cluster `origin` into the cluster, except ephemeral
@@ -270,6 +285,13 @@ async fn connect(servers: &str, security: &SecurityArguments) -> Outcome<zookeep
     let connected = zookeeper::Client::connect(servers, security.load()?).await;
     connected
         .map_err(|error| Failure::unavailable(format!("cannot connect to ZooKeeper at {servers}: {error}")))
+}
+
+/// Waits until the task of a dropped ZooKeeper client has closed its session.
+async fn wait_for_close(session_task: Option<JoinHandle<()>>) {
+    if let Some(task) = session_task {
+        let _ = tokio::time::timeout(CLOSE_TIMEOUT, task).await; // an unclosed session expires
+    }
 }
 
 /// Runs a copy, and shows its progress.

@@ -8,7 +8,7 @@ use super::exact::{self, Unsupported};
 use super::preflight::Preflight;
 use super::report::{self, Report};
 use super::tree_handle::TreeHandle;
-use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, compare, copy, follow};
+use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, compare, copy, follow, system_nodes};
 use crate::failure::Outcome;
 
 /// What ordinary writes cannot preserve.
@@ -52,6 +52,7 @@ pub(super) async fn run(
             &queues,
         )
     });
+    system_nodes::warn(progress, path, source.children(copy::SYSTEM_ROOT)).await;
     if options.dry_run {
         return report::dry_run(&output, path, &preflight.changes);
     }
@@ -79,6 +80,7 @@ pub(super) async fn run(
             bar,
         )
         .await?;
+        system_nodes::warn(progress, path, source.children(copy::SYSTEM_ROOT)).await;
     }
     progress.begin("comparing");
     let mut comparison = compare::compare(source, target, path).await?;

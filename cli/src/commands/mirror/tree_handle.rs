@@ -115,6 +115,11 @@ impl TreeHandle {
         Ok(node)
     }
 
+    /// Returns the names of a node's children, or `None` if reading fails. Does not record the node as seen.
+    pub async fn children(&self, path: &str) -> Option<Vec<String>> {
+        Some(self.fetch(path).await.ok()?.map(|node| node.children).unwrap_or_default())
+    }
+
     /// Reads a node as [`read`](TreeHandle::read) does. Fails if the digests of its ACL are masked, because such
     /// a node can be neither copied nor compared.
     pub async fn read_unmasked(&self, path: &str) -> Outcome<Option<Node>> {
