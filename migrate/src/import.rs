@@ -52,6 +52,14 @@ pub async fn import_files<C: Cluster>(
     }
     let replica =
         if options.snapshot_only { files.load_snapshot(report)? } else { files.load(None, report)?.0 };
+    // Not an error, because an idle server leaves the same files.
+    if !options.snapshot_only && !files.has_newer_log() {
+        report.warn(&format!(
+            "no log starts after the newest snapshot, so the newest log may be missing; check that {:#x} is the \
+             last zxid that ZooKeeper's `srvr` reported",
+            replica.zxid
+        ));
+    }
     if !options.ignore_digest {
         replica.check_digest()?;
     }

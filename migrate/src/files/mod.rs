@@ -8,11 +8,13 @@ pub(crate) mod snapshot;
 
 use std::fs::{self, File};
 use std::io::ErrorKind::NotFound;
+use std::io::Seek;
 use std::path::{Path, PathBuf};
 
 use self::log::{LogEntry, LogReader};
 use self::snapshot::Compression;
 use crate::error::Error;
+use crate::input::Input;
 use crate::replica::{Position, Replica, is_transaction};
 use crate::transaction::Transaction;
 use crate::tree::Tree;
@@ -86,6 +88,11 @@ impl ServerFiles {
     /// Returns the zxid in the name of the newest snapshot, or 0.
     pub(crate) fn snapshot_zxid(&self) -> u64 {
         self.snapshots.last().map_or(0, |snapshot| snapshot.zxid)
+    }
+
+    /// Returns whether a log starts after the newest snapshot. ZooKeeper starts one with the first write after it.
+    pub(crate) fn has_newer_log(&self) -> bool {
+        self.logs.last().is_some_and(|log| log.zxid > self.snapshot_zxid())
     }
 
     /// Returns the zxid of the last logged transaction, or 0.
@@ -251,13 +258,14 @@ fn read_log(
     path: &Path,
     mut accept: impl FnMut(Transaction) -> Result<(), Error>,
 ) -> Result<LogEntry, Error> {
-    let file = File::open(path).map_err(|error| Error::in_file(path, error))?;
+    let mut file = File::open(path).map_err(|error| Error::in_file(path, error))?;
     // Only the operator can distinguish a crash from a failed copy, which would lose transactions.
-    if file.metadata().is_ok_and(|metadata| metadata.len() == 0) {
-        let hint = "ZooKeeper leaves an empty last log if it stops while creating it: delete the file if it is empty on \
-                    the server too, and otherwise copy it again";
-        return Err(Error::in_file(path, "the file is empty").with_hint(hint));
+    if matches!(Input::new(&file).skip_zeros(), Ok(true)) {
+        let hint = "ZooKeeper leaves an empty last log if it stops while creating it: delete the file if it is the same \
+                    on the server, and otherwise copy it again";
+        return Err(Error::in_file(path, "the file is empty or contains only zeros").with_hint(hint));
     }
+    file.rewind().map_err(|error| Error::in_file(path, error))?;
     let unreadable =
         |error| Error::in_file(path, error).with_hint("copy the file again, or use another server's files");
     let mut reader = LogReader::new(file).map_err(unreadable)?;

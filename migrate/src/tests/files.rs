@@ -107,7 +107,8 @@ async fn sessions_kinds_and_counters_carry_on() {
 #[tokio::test]
 async fn damaged_files_are_rejected_before_the_first_write() {
     type Damage = fn(&Fixture);
-    let cases: [(Damage, &str); 10] = [
+    let cases: [(Damage, &str); 11] = [
+        (|files| files.edit("log.34", |log| log.fill(0)), "log.34: the file is empty or contains only zeros"),
         (|files| files.write("log.ffff", ""), "log.ffff: the file is empty"),
         (|files| files.edit("log.34", |log| log.truncate(200)), "log.34: truncated at byte 200"),
         (|files| files.edit("log.34", |log| log[40] ^= 1), "the checksum of a record does not match"),
@@ -169,6 +170,9 @@ async fn what_a_crash_leaves_behind_is_imported_with_a_warning() {
     });
     let (summary, warnings) = import(&mut Memory::new(), &fixture).await.expect("the import succeeds");
     assert!(summary.zxid == 0x3a && warnings.contains("partly written"), "{summary:?} {warnings}");
+    fixture.remove(&["log.34"]);
+    let (_, warnings) = import(&mut Memory::new(), &fixture).await.expect("the import succeeds");
+    assert!(warnings.contains("the newest log may be missing; check that 0x33 "), "{warnings}");
 }
 
 #[tokio::test]
