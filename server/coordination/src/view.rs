@@ -68,6 +68,11 @@ impl Coordinator {
         self.shared.local.watchers_of(path)
     }
 
+    /// Returns the number of watches that sessions have at this member.
+    pub fn session_watch_count(&self) -> usize {
+        self.shared.local.session_watch_count()
+    }
+
     /// Returns the paths that each session watches at this member.
     pub fn watches_by_session(&self) -> Vec<(SessionId, Vec<Arc<str>>)> {
         self.shared.local.watches_by_session()

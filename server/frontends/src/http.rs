@@ -50,7 +50,8 @@ pub async fn serve(listener: Listener, hosts: AllowedHosts, frontend: HttpFronte
         .route("/readyz", get(ready))
         .route("/commands/ruok", get(zookeeper_ruok))
         .route("/commands", get(admin_server::list))
-        .route("/commands/{name}", get(admin_server::run))
+        .route("/commands/", get(admin_server::list))
+        .route("/commands/{*name}", get(admin_server::run))
         .route("/v1/prometheus/targets", get(targets::targets))
         .with_state(frontend)
         .layer(middleware::from_fn_with_state(hosts, hosts::guard));

@@ -127,13 +127,14 @@ const CONSUL_ROUTES: [(&str, &str, &str, &str, u16); 23] = [
 ];
 
 /// The routes of the HTTP port, which authenticates no caller.
-const HTTP_ROUTES: [&str; 7] = [
+const HTTP_ROUTES: [&str; 8] = [
     "/metrics",
     "/healthz",
     "/readyz",
     "/commands/ruok",
     "/commands",
-    "/commands/{name}",
+    "/commands/",
+    "/commands/{*name}",
     "/v1/prometheus/targets",
 ];
 
@@ -220,7 +221,7 @@ async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
         }
     }
     for route in HTTP_ROUTES {
-        let response = cluster.page(&route.replace("{name}", "stat"));
+        let response = cluster.page(&route.replace("{*name}", "stat"));
         if !response.starts_with("HTTP/1.1 200") || response.contains(SECRET) {
             leaks.push(format!("{route}: {response}"));
         }

@@ -5,9 +5,10 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde_json::Value;
 
-use crate::support::{Member, create};
+use crate::support::{Member, create, read};
 
 const CREATE: i32 = 1;
+const EXISTS: i32 = 3;
 
 fn now_ms() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("a time").as_millis()
@@ -59,7 +60,13 @@ fn the_admin_server_and_conf_describe_an_ensemble() {
             && first["is_leader"] != second["is_leader"]
     });
     let member = &members[0];
-    let (_wire, _) = member.session();
+    let (mut wire, _) = member.session();
+    wire.send_request(1, EXISTS, &read("/watched", true));
+    wire.receive().expect("a response");
+    assert_eq!(member.four_letter_word("wchs"), "1 connections watching 1 paths\nTotal watches:1\n");
+    assert_eq!(command(member, "mntr")["watch_count"], 1, "the member's own watches do not count");
+    assert!(member.page("/commands/").contains("href=\"/commands/ruok\""));
+    assert!(command(member, "ruok/")["error"].is_string());
     assert!(member.page("/commands/lead").contains("\"leader_ip\" : \"127.0.0.1\""));
     let monitor = command(member, "mntr");
     assert_eq!((&monitor["command"], &monitor["quorum_size"]), (&"monitor".into(), &2.into()), "{monitor}");

@@ -245,7 +245,7 @@ fn watch_summary(frontend: &ZooKeeperFrontend) -> String {
         "{} connections watching {} paths\nTotal watches:{}\n",
         by_session.len(),
         paths.len(),
-        frontend.coordinator.sizes().watches.watches
+        frontend.coordinator.session_watch_count()
     )
 }
 

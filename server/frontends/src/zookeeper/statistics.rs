@@ -54,7 +54,7 @@ impl ZooKeeperFrontend {
             ("num_alive_connections", json!(self.connections.all().len())),
             ("outstanding_requests", json!(sizes.in_flight)),
             ("znode_count", json!(sizes.state.znodes)),
-            ("watch_count", json!(sizes.watches.watches)),
+            ("watch_count", json!(self.coordinator.session_watch_count())),
             ("ephemerals_count", json!(sizes.state.ephemerals)),
             ("approximate_data_size", json!(sizes.state.data_bytes)),
             ("global_sessions", json!(sizes.state.sessions)),

@@ -276,6 +276,12 @@ impl LocalState {
         inner.watchers.remove(&watcher);
     }
 
+    /// Returns the number of watches of the sessions attached to this member, which excludes its own watches.
+    pub fn session_watch_count(&self) -> usize {
+        let inner = self.lock();
+        inner.attached.values().map(|attached| inner.watches.count_of(attached.watcher)).sum()
+    }
+
     /// Returns the watched paths of each session attached to this member.
     pub fn watches_by_session(&self) -> Vec<(SessionId, Vec<Arc<str>>)> {
         let inner = self.lock();

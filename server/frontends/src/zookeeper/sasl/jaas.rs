@@ -126,22 +126,36 @@ impl Parser<'_> {
     fn quoted(&mut self, quote: char) -> Result<String, &'static str> {
         let mut text = String::new();
         loop {
-            let mut next =
-                || self.rest.next().filter(|next| *next != '\n').ok_or("a quoted value has no end");
-            text.push(match next()? {
-                '\\' => match next()? {
-                    'n' => '\n',
-                    'r' => '\r',
-                    't' => '\t',
-                    'a' | 'b' | 'f' | 'v' | '0'..='7' => {
-                        return Err("unsupported escape; write a backslash as \\\\");
-                    }
-                    other => other,
-                },
+            text.push(match self.quoted_character()? {
+                '\\' => self.escape()?,
                 end if end == quote => return Ok(text),
                 other => other,
             });
         }
+    }
+
+    /// Reads what follows a backslash, as `java.io.StreamTokenizer` does.
+    fn escape(&mut self) -> Result<char, &'static str> {
+        Ok(match self.quoted_character()? {
+            'a' => '\x07',
+            'b' => '\x08',
+            'f' => '\x0c',
+            'n' => '\n',
+            'r' => '\r',
+            't' => '\t',
+            'v' => '\x0b',
+            // Up to three octal digits, while the value fits in a byte.
+            first @ '0'..='7' => {
+                let digits = std::iter::from_fn(|| self.rest.next_if(|next| next.is_digit(8)));
+                let digits = digits.take(if first <= '3' { 2 } else { 1 });
+                char::from(digits.fold(first as u8 - b'0', |code, digit| code * 8 + (digit as u8 - b'0')))
+            }
+            other => other,
+        })
+    }
+
+    fn quoted_character(&mut self) -> Result<char, &'static str> {
+        self.rest.next().filter(|next| *next != '\n').ok_or("a quoted value has no end")
     }
 
     fn character(&mut self) -> Option<char> {
@@ -163,6 +177,13 @@ mod tests {
         let expected = [("debug".into(), "true".into()), ("user_app-1".into(), "a;b//\"c".into())];
         assert_eq!(modules[0].options, expected.into());
         assert!(server_modules("").expect("an empty file").is_empty());
+    }
+
+    #[test]
+    fn escapes_mean_what_they_mean_in_java() {
+        let text = r#"Server { a.B required user_a="\a\b\f\n\r\t\v \1011 \377 \477 \18 \q\\"; };"#;
+        let modules = server_modules(text).expect("a valid file");
+        assert_eq!(modules[0].options["user_a"], "\x07\x08\x0c\n\r\t\x0b A1 \u{ff} '7 \u{1}8 q\\");
     }
 
     #[test]
