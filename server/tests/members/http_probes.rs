@@ -77,9 +77,9 @@ async fn a_bootstrapping_member_is_healthy_but_not_ready() {
     let client_side = async {
         let mut stream = connect(port).await;
         assert_eq!(get(&mut stream, "/healthz").await, (200, "ok\n".into()));
+        assert_eq!(get(&mut stream, "/metrics").await.0, 200);
         let (status, page) = get(&mut stream, "/readyz").await;
         assert!(status == 503 && page.contains("not part of its cluster yet"), "{status} {page}");
-        assert_eq!(get(&mut stream, "/metrics").await.0, 200);
     };
     tokio::select! {
         outcome = serve(config, Environment::system(), std::future::pending(), ready) => panic!("{outcome:?}"),
