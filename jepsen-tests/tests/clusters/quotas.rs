@@ -49,7 +49,8 @@ fn denied_watches_and_registrations_are_not_charged() -> Result<(), Failure> {
 
         let register =
             ["service", "register", "web", "one", "--address", "10.0.0.1", "--port", "80", "--persistent"];
-        for _ in 0..21 {
+        // An instance may register 20 times in ten seconds. If these counted, the owner would be throttled.
+        for _ in 0..20 {
             let denied = quorate(&cluster, &register)?;
             assert_eq!(denied.status.code(), Some(6), "{}", printed(&denied));
         }

@@ -108,18 +108,21 @@ fn a_large_write_on_slow_links_is_replicated_once() -> Result<(), Failure> {
 fn a_promotion_waits_for_a_learner_on_a_slow_link() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(1).with_fault_injection()).await?;
-        write(&connect(&cluster, &[1]).await?, "/large", 900_000).await?;
         let learner = cluster.add_slot(2, true)?;
         let (peer, client) = (learner.peer.clone(), learner.client.clone());
+        cluster.launch(2)?;
+        let added = cluster.quorate(&["cluster", "add", "2", "--peer", &peer, "--client", &client]).await?;
+        assert!(added.status.success(), "{added:?}");
+        // A promotion waits much longer for a learner that has no entries yet.
+        eventually("the learner has entries", async || {
+            admin::status(&client).await.is_ok_and(|status| status.last_log_index > 0)
+        })
+        .await;
         // The one large entry takes seven seconds, during which the learner's log does not advance.
         cluster.limit_bandwidth(&[2], 1_000_000)?;
-        cluster.launch(2)?;
-        for command in
-            [&["cluster", "add", "2", "--peer", &peer, "--client", &client][..], &["cluster", "promote", "2"]]
-        {
-            let output = cluster.quorate(command).await?;
-            assert!(output.status.success(), "{output:?}");
-        }
+        write(&connect(&cluster, &[1]).await?, "/large", 900_000).await?;
+        let promoted = cluster.quorate(&["cluster", "promote", "2"]).await?;
+        assert!(promoted.status.success(), "{promoted:?}");
         Ok(())
     })
 }

@@ -6,7 +6,7 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use quorate_runtime::threads::ThreadPool;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::divergent_state;
 use crate::support::{Member, WAIT_TIMEOUT, Wire, create, has, read, request, set};
@@ -45,17 +45,24 @@ async fn entries_commit_while_reads_hold_the_state_on_every_member() {
         reads.push((end, read));
     }
 
-    // More entries than the leader usually has in flight.
-    while members
-        .iter()
-        .any(|member| member.replica.committed_index() < member.local.progress_now().index + 5)
-    {
-        coordinator.propose_without_waiting(divergent_state::create("/n")).expect("the queue is not full");
-        sleep(Duration::from_millis(50)).await;
-    }
-    while members[1].replica.touch(Vec::new()).await.is_err() {
-        sleep(Duration::from_millis(50)).await;
-    }
+    let progress = async {
+        // More entries than the leader usually has in flight.
+        while members
+            .iter()
+            .any(|member| member.replica.committed_index() < member.local.progress_now().index + 5)
+        {
+            coordinator
+                .propose_without_waiting(divergent_state::create("/n"))
+                .expect("the queue is not full");
+            sleep(Duration::from_millis(50)).await;
+        }
+        while members[1].replica.touch(Vec::new()).await.is_err() {
+            sleep(Duration::from_millis(50)).await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, progress)
+        .await
+        .expect("entries commit and calls reach the leader during the reads");
 
     for (end, read) in reads {
         end.send(()).expect("consensus waited until the read timed out");

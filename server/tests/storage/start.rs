@@ -6,8 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use quorate_consensus::restore::restore;
+use quorate_consensus::restore::{begin, restore};
 use quorate_consensus::startup::{self, Disk, Opened, SegmentSizes, StorageError};
+use quorate_core::state::State;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_server::config::{Config, Settings};
@@ -182,6 +183,20 @@ fn a_first_startup_rejects_an_emptied_first_segment() {
         files.overwrite(&segment, bytes);
         assert!(start(&disk(files.clone()), directory, true).is_err());
     }
+}
+
+#[test]
+fn a_restore_that_fails_after_its_checkpoint_can_be_repeated() {
+    let scratch = tempfile::tempdir().expect("the directory is created");
+    let home = scratch.path().join("home");
+    let (replica, environment) = (config(&home).replica, Environment::system());
+    // A file takes the place of the log's directory, which is created after the checkpoint.
+    let obstructed = || {
+        std::fs::write(home.join("log"), "").expect("written");
+        Ok(State::new())
+    };
+    begin(&replica, &environment, obstructed, 7).expect_err("the log cannot be created");
+    begin(&replica, &environment, || Ok(State::new()), 7).expect("the failed restore has left nothing");
 }
 
 #[test]
