@@ -4,14 +4,20 @@
 //! passwords.
 
 use std::fs::{File, OpenOptions};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use crate::failure::{Failure, Outcome};
+
+/// A large file is synced whenever this many bytes have been appended. Syncing much more at once would stall a
+/// member that uses the same disk.
+const UNSYNCED_BYTES_MAX: usize = 4 << 20;
 
 /// A temporary file that is removed on drop unless it was finished.
 pub struct PartialFile {
     pub file: File,
     path: PathBuf,
+    unsynced_bytes: usize,
     is_done: bool,
 }
 
@@ -32,7 +38,7 @@ impl PartialFile {
         #[cfg(unix)]
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         match options.open(&path) {
-            Ok(file) => Ok(PartialFile { file, path, is_done: false }),
+            Ok(file) => Ok(PartialFile { file, path, unsynced_bytes: 0, is_done: false }),
             Err(error) => Err(Failure::usage(format!("cannot write {}: {error}", path.display()))),
         }
     }
@@ -46,6 +52,17 @@ impl PartialFile {
     /// Returns the path of the temporary file.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// Writes `bytes` at the file's current position.
+    pub fn append(&mut self, bytes: &[u8]) -> Outcome {
+        self.file.write_all(bytes).map_err(|error| self.failed(&error))?;
+        self.unsynced_bytes += bytes.len();
+        if self.unsynced_bytes >= UNSYNCED_BYTES_MAX {
+            self.unsynced_bytes = 0;
+            self.file.sync_data().map_err(|error| self.failed(&error))?;
+        }
+        Ok(())
     }
 
     /// Syncs the file and renames it to `target`, replacing any existing file.
@@ -97,8 +114,6 @@ fn sync_parent_directory(file: &Path) {
 
 #[cfg(test)]
 mod tests {
-    use std::io::Write;
-
     use super::*;
 
     #[test]

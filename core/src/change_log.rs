@@ -59,6 +59,19 @@ impl Block {
         &self.acls
     }
 
+    /// Returns the encoding of each change, oldest first.
+    pub fn encodings(&self) -> impl Iterator<Item = &[u8]> {
+        let mut reader = Reader::new(&self.bytes, "change");
+        std::iter::from_fn(move || {
+            let before = reader.rest();
+            if before.is_empty() {
+                return None;
+            }
+            decode(&mut reader).expect("the change log contains only validly encoded changes");
+            Some(&before[..before.len() - reader.rest().len()])
+        })
+    }
+
     fn add(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [SizedAcl; 2]) {
         self.bytes.extend_from_slice(encoded);
         self.hash = self.hash.wrapping_add(hash);
@@ -237,21 +250,6 @@ impl ChangeLog {
         self.count += u64::from(block.count);
         self.blocks.push_back(block);
         Ok(())
-    }
-
-    /// Returns the encoding of each change, oldest first.
-    pub fn encodings(&self) -> impl Iterator<Item = &[u8]> {
-        self.blocks.iter().flat_map(|block| {
-            let mut reader = Reader::new(&block.bytes, "change");
-            std::iter::from_fn(move || {
-                let before = reader.rest();
-                if before.is_empty() {
-                    return None;
-                }
-                decode(&mut reader).expect("the change log contains only validly encoded changes");
-                Some(&before[..before.len() - reader.rest().len()])
-            })
-        })
     }
 }
 

@@ -1,13 +1,20 @@
 //! Recomputes the digest in steps, between which commands may be applied.
 //!
 //! The scan sums the hashes of the nodes in slot order. When a command changes a node that the scan has
-//! passed, the journal corrects the sum in the same way as it corrects the digest. The other records are
-//! bounded in size, and are hashed in the last step. A scan is local to a member and does not affect apply.
+//! passed, the journal corrects the sum in the same way as it corrects the digest. The scan then hashes the
+//! full blocks of the change log, which never change. The other records are bounded in size, and are hashed in
+//! the last step. A scan is local to a member and does not affect apply.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
 
 use super::records::encode_node;
 use super::{Digest, State};
 use crate::record::{RecordId, element_hash};
 use crate::tree::node::Slot;
+
+/// Hashing a block of the change log takes about as long as hashing this many nodes.
+const NODES_PER_BLOCK: u32 = 128;
 
 /// The progress of a scan.
 #[derive(Debug, Default)]
@@ -15,6 +22,9 @@ pub(super) struct DigestScan {
     next: Slot,
     /// The sum of the current hashes of the nodes below `next`.
     sum: u128,
+    /// The numbers of the blocks that are still to be hashed. Set when the scan first reaches the last node.
+    pending_blocks: Option<Range<u64>>,
+    block_hashes: BTreeMap<u64, u128>,
 }
 
 impl DigestScan {
@@ -32,10 +42,11 @@ impl State {
         self.journal.scan = DigestScan::default();
     }
 
-    /// Hashes up to `nodes` more nodes. After the last node, returns what [`State::recompute_digest`] would
-    /// return now, and resets the scan.
+    /// Hashes up to `nodes` more nodes, or as much of the change log. At the end, returns what
+    /// [`State::recompute_digest`] would return now, and resets the scan.
     pub fn scan_digest(&mut self, nodes: u32) -> Option<Digest> {
-        let DigestScan { next, mut sum } = std::mem::take(&mut self.journal.scan);
+        let DigestScan { next, mut sum, mut pending_blocks, mut block_hashes } =
+            std::mem::take(&mut self.journal.scan);
         let end = next.saturating_add(nodes).min(self.tree.slots());
         let mut scratch = Vec::new();
         for slot in next..end {
@@ -45,11 +56,20 @@ impl State {
                 sum = sum.wrapping_add(element_hash(&scratch));
             }
         }
-        if end < self.tree.slots() {
-            self.journal.scan = DigestScan { next: end, sum };
+        if end == self.tree.slots() {
+            // The newest block can still grow.
+            let all = self.changes.numbers();
+            let pending = pending_blocks.get_or_insert(all.start..all.end.saturating_sub(1));
+            let step = pending.take(nodes.div_ceil(NODES_PER_BLOCK) as usize);
+            block_hashes.extend(step.map(|number| (number, self.recompute_block_hash(number))));
+        }
+        if end < self.tree.slots() || pending_blocks.as_ref().is_some_and(|pending| !pending.is_empty()) {
+            self.journal.scan = DigestScan { next: end, sum, pending_blocks, block_hashes };
             return None;
         }
-        Some(Digest(sum.wrapping_add(self.recompute_digest_with(std::iter::empty()).0)))
+        let block_hash =
+            |number| block_hashes.get(&number).copied().unwrap_or_else(|| self.recompute_block_hash(number));
+        Some(Digest(sum.wrapping_add(self.recompute_digest_with(std::iter::empty(), block_hash).0)))
     }
 }
 
@@ -84,5 +104,27 @@ mod tests {
         }
         state.tree.node_mut(50).version += 1;
         assert_ne!(state.scan_digest(u32::MAX), Some(state.digest()));
+    }
+
+    #[test]
+    fn the_change_log_is_scanned_in_steps_while_it_grows() {
+        let mut state = State::new();
+        let change = |state: &mut State| {
+            apply(state, create("/n".into()));
+            apply(state, Operation::Delete { path: "/n".into(), version: -1 });
+        };
+        while state.changes.numbers().count() < 10 {
+            change(&mut state);
+        }
+        let mut steps = 1;
+        let digest = loop {
+            let Some(digest) = state.scan_digest(NODES_PER_BLOCK) else {
+                (0..100).for_each(|_| change(&mut state));
+                steps += 1;
+                continue;
+            };
+            break digest;
+        };
+        assert_eq!((digest, steps), (state.digest(), 9));
     }
 }

@@ -128,11 +128,27 @@ impl State {
 
     /// Computes the digest from scratch, from the contents of all records.
     pub fn recompute_digest(&self) -> Digest {
-        self.recompute_digest_with(self.tree.occupied())
+        self.recompute_digest_with(self.tree.occupied(), |number| self.recompute_block_hash(number))
     }
 
-    /// Sums the hashes of `nodes` and of all records that are not nodes.
-    pub(super) fn recompute_digest_with(&self, nodes: impl Iterator<Item = Slot>) -> Digest {
+    /// Sums the hashes of the changes in a block of the change log. Returns 0 if the block has been evicted.
+    pub(super) fn recompute_block_hash(&self, number: u64) -> u128 {
+        let mut scratch = vec![ELEMENT_CHANGE];
+        let changes = self.changes.block(number).into_iter().flat_map(|block| block.encodings());
+        changes.fold(0, |sum, change| {
+            scratch.truncate(1);
+            scratch.extend_from_slice(change);
+            sum.wrapping_add(element_hash(&scratch))
+        })
+    }
+
+    /// Sums the hashes of `nodes` and of all records that are not nodes. `block_hash` returns the hash of a block
+    /// of the change log.
+    pub(super) fn recompute_digest_with(
+        &self,
+        nodes: impl Iterator<Item = Slot>,
+        block_hash: impl Fn(u64) -> u128,
+    ) -> Digest {
         let mut digest = 0u128;
         let mut scratch = Vec::new();
         let mut add = |hash: u128| digest = digest.wrapping_add(hash);
@@ -161,12 +177,7 @@ impl State {
         for (id, entry) in self.requests.iter() {
             add(request_element(id, &entry.reply, &mut scratch));
         }
-        for change in self.changes.encodings() {
-            scratch.clear();
-            scratch.push(ELEMENT_CHANGE);
-            scratch.extend_from_slice(change);
-            add(element_hash(&scratch));
-        }
+        self.changes.numbers().map(block_hash).for_each(add);
         Digest(digest)
     }
 

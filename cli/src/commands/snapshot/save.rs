@@ -2,7 +2,7 @@
 //!
 //! The member first confirms a quorum, so the snapshot has everything that was committed when the command started.
 
-use std::io::{Seek, Write};
+use std::io::Seek;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -177,7 +177,7 @@ async fn receive(
         if crc32fast::hash(&part.data) != part.crc32 {
             return Err(Failure::other("checksum mismatch in the snapshot stream; nothing was saved"));
         }
-        partial.file.write_all(&part.data).map_err(|error| partial.failed(&error))?;
+        partial.append(&part.data)?;
         document.bytes += part.data.len() as u64;
         (document.applied_index, document.zxid) = (part.applied_index, part.zxid);
         if !part.digest.is_empty() {

@@ -56,7 +56,7 @@ use crate::client_memory::{Backlog, RequestBudget, client_share};
 use crate::sessions::outbox::Outbox;
 
 /// The number of nodes that are hashed at a time when the digest is recomputed.
-const DIGEST_STEP_NODES: u32 = 4096;
+const DIGEST_STEP_NODES: u32 = 2048;
 
 /// A hook for the simulator's invariant checks. It is called for every applied command, while the state is
 /// locked and before any client is notified. It must not change anything.
