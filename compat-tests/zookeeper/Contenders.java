@@ -1,3 +1,4 @@
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.TimeUnit;
 import java.util.concurrent.atomic.AtomicInteger;
 import org.apache.curator.framework.CuratorFramework;
@@ -7,8 +8,8 @@ import org.apache.curator.framework.state.ConnectionState;
 import org.apache.curator.retry.RetryForever;
 
 /**
- * Two Curator clients take turns holding a lock until the process is killed. Prints "held" for each turn, and exits if
- * both hold the lock or a session is lost. The argument is the connect string.
+ * Two Curator clients connect, and then take turns holding a lock until the process is killed. Prints "held" for each
+ * turn, and exits if both hold the lock or a session is lost. The argument is the connect string.
  */
 public class Contenders {
     private static void fail(String reason) {
@@ -18,6 +19,7 @@ public class Contenders {
 
     public static void main(String[] arguments) {
         AtomicInteger holders = new AtomicInteger();
+        CountDownLatch connected = new CountDownLatch(2);
         for (int index = 0; index < 2; index++) {
             CuratorFramework client = CuratorFrameworkFactory.builder().connectString(arguments[0]).sessionTimeoutMs(15000)
                     .retryPolicy(new RetryForever(100)).ensembleTracker(false).build();
@@ -30,6 +32,9 @@ public class Contenders {
             new Thread(() -> {
                 InterProcessMutex mutex = new InterProcessMutex(client, "/load/curator");
                 try {
+                    client.blockUntilConnected();
+                    connected.countDown();
+                    connected.await();
                     while (mutex.acquire(1, TimeUnit.HOURS)) {
                         if (holders.incrementAndGet() != 1) {
                             fail("the lock has two holders");
