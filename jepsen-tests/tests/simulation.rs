@@ -10,7 +10,7 @@ use jepsen_tests::simulation::runner::{Batch, Summary, run};
 /// new seed.
 const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("forgets_new_leader", 0),
-    ("no_peer_idle_timeout", 0),
+    ("no_peer_idle_timeout", 1),
     ("restarted_leader_keeps_term", 15),
     ("unfenced_leader_writes", 5),
 ];
