@@ -13,7 +13,8 @@ use crate::workloads::{Params, TargetCluster, Workload, get};
 
 /// The name of a member's worker threads.
 const WORKER: &str = "quorate-worker";
-/// The number of cores for which the speed-up is estimated. A member runs one worker fewer by default.
+/// The core count of the hypothetical machine for which the report estimates the speed-up over one core. The
+/// estimate assumes the default number of worker threads, which is one less than the core count.
 const CORES: f64 = 8.0;
 
 /// Options of `quorate-bench threads`.

@@ -22,7 +22,8 @@ const PROTOCOLS: [(Protocol, Duration); 3] = [
 ];
 /// Number of nodes that members write to a checkpoint and load again on restart.
 const NODES: u64 = 100_000;
-/// Number of subscribed clients, and number of instances in the service.
+/// The size of the service discovery load: the number of clients that subscribe to one service, and the
+/// number of instances of that service.
 const FOLLOWING: (usize, usize) = (100, 200);
 
 /// Runs the training load over each protocol.

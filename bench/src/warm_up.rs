@@ -14,9 +14,10 @@ use crate::workloads::{Params, TargetCluster, Workload, run_steady};
 const WINDOW: usize = 3;
 /// Throughput is steady if the averages of two consecutive windows differ by at most this fraction.
 const TOLERANCE: f64 = 0.05;
-/// Number of samples in the minimum warm-up time.
+/// Number of throughput samples into which the minimum warm-up time is divided.
 const SAMPLES: u32 = 20;
-/// The warm-up with sets gives up after this multiple of the minimum time.
+/// A cluster's initial warm-up stops after this multiple of the minimum warm-up time, even if throughput is
+/// not yet steady.
 const LIMIT_FACTOR: u32 = 3;
 
 /// The warm-up option of the commands that compare servers.
@@ -50,14 +51,15 @@ impl WarmUp {
         }
     }
 
-    /// Runs sets for the minimum time, and then until their rate is steady. Returns `None` if warm-up is
-    /// disabled.
+    /// Warms up a cluster by running the `Set` workload for the minimum warm-up time, and then until
+    /// throughput is steady. Returns `None` if warm-up is disabled.
     pub async fn cluster(self, cluster: &Cluster) -> Outcome<Option<Warmed>> {
         let params = Params::of(Workload::Set, self.minimum() / SAMPLES);
         repeat(cluster, Workload::Set, &params, self.minimum(), self.minimum() * LIMIT_FACTOR).await
     }
 
-    /// Runs `workload` on a warm cluster until its rate is steady, for at most the minimum time.
+    /// Warms up `workload` on a cluster that has had its initial warm-up. Runs until throughput is steady,
+    /// but no longer than the configured minimum warm-up time.
     pub async fn workload(
         self,
         cluster: &Cluster,
@@ -106,7 +108,7 @@ async fn repeat(
     Ok((!rates.is_empty()).then(|| Warmed { target, workload, is_steady: is_steady(&rates), rates }))
 }
 
-/// Returns the samples of the last two windows.
+/// Returns the last `2 * WINDOW` throughput samples, which decide whether throughput is steady.
 fn last(rates: &[f64]) -> &[f64] {
     &rates[rates.len().saturating_sub(2 * WINDOW)..]
 }

@@ -283,8 +283,9 @@ impl Api {
         self.headers(|_| true)
     }
 
-    /// Returns an interceptor for calls whose requests have a credentials field. Passwords of accounts are
-    /// accepted only in a header, and a token in a header also works on a member that has not applied it yet.
+    /// Returns an interceptor that sends only the `user` and `token` credentials as headers. It is used even
+    /// for requests that have a credentials field, because members accept user passwords only in a header. A
+    /// token in a header also works on a member that has not yet applied the token's creation.
     fn accounts(&self) -> Authorization {
         self.headers(|scheme| matches!(scheme, "user" | "token"))
     }

@@ -43,7 +43,7 @@ impl PartialFile {
         }
     }
 
-    /// Returns the name of the target, if `name` is that of a temporary file.
+    /// If `name` is the name of a temporary file, returns the final file name that it was created for.
     pub fn target_name(name: &str) -> Option<&str> {
         let (target, pid) = name.strip_suffix(".partial")?.rsplit_once('.')?;
         pid.parse::<u32>().is_ok().then_some(target)

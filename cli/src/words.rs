@@ -100,7 +100,8 @@ fn leading_json(text: &str) -> Option<&str> {
     rest.chars().next().is_none_or(char::is_whitespace).then_some(json)
 }
 
-/// Returns whether `words` are a command that stores a value, up to but without that value.
+/// Returns whether `words` form a command that takes a value, such as `set PATH`, with the value still
+/// missing.
 fn lacks_value(words: &[String]) -> bool {
     let is_option_value =
         |index: usize| index > 0 && ["--ttl", "--acl", "--version"].contains(&words[index - 1].as_str());

@@ -14,7 +14,8 @@ use crate::failure::Outcome;
 /// fan-out workload opens more than 60 connections from one address.
 pub(super) const ZOOKEEPER_SETTINGS: &str = "zookeeper_listen, zookeeper_connections = 100000; ";
 
-/// The defaults of `election_min_ms` and `election_max_ms`.
+/// Quorate's default election timeout (`election_min_ms` to `election_max_ms`), as shown in reports. It
+/// starts only after the leader lease has expired.
 pub(super) const ELECTION_TIMEOUTS: &str = "150 to 250 ms, after a lease of 250 ms";
 
 pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup) -> Vec<Plan> {
@@ -69,8 +70,8 @@ pub(super) async fn status(endpoint: &str) -> Outcome<StatusResponse> {
     Ok(ClusterClient::new(channel).status(StatusRequest {}).await?.into_inner())
 }
 
-/// Returns the version and path of `quorated` and a summary of its settings. `set` lists any non-default settings and
-/// starts the summary.
+/// Returns two strings for reports: the version and path of `quorated`, and a summary of its settings. The
+/// summary begins with `set`, which lists any non-default settings.
 pub(super) fn description(quorated: &Path, set: &str) -> (String, String) {
     let result = Command::new(quorated).arg("--version").output();
     let version = match result {

@@ -40,7 +40,8 @@ pub(super) fn with_certificates(mut plans: Vec<Plan>, dir: &Path) -> Outcome<Vec
     Ok(plans)
 }
 
-/// Returns a client builder for `endpoints`, with TLS files if an endpoint names a certificate directory.
+/// Returns a client builder for `endpoints`. An endpoint of the form `ADDRESS#DIR` enables TLS with the
+/// certificates in the directory `DIR`.
 pub fn client(endpoints: &[String]) -> ClientBuilder {
     let addresses =
         endpoints.iter().map(|endpoint| endpoint.split('#').next().unwrap_or_default().to_owned());

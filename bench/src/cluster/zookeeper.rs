@@ -15,7 +15,8 @@ use crate::failure::Outcome;
 /// quarter of the RAM.
 const HEAP: &str = "-Xmx1000m";
 
-/// `tickTime` × `syncLimit`. A killed leader's connections close, so the followers do not wait that long.
+/// ZooKeeper's election timeout as shown in reports: `tickTime` × `syncLimit`. Followers detect a killed
+/// leader sooner, because its connections close.
 pub(super) const ELECTION_TIMEOUTS: &str = "10,000 ms, or at once if the leader's connection closes";
 
 pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile) -> Outcome<Vec<Plan>> {

@@ -20,12 +20,12 @@ use crate::followers::{self, Envoy};
 use crate::targets::{Connection, Freshness, Protocol, ResponseFuture};
 use crate::workloads::{Params, Workload, ensure, tree, unique};
 
-/// The node that the loads use. ZooKeeper logs the paths of a closing session's ephemeral nodes in one record
-/// of at most 1 MB, so the name is short.
+/// The path of the node under which the loads keep their data. It is short because ZooKeeper logs the paths
+/// of all ephemeral nodes of a closing session in one record, which is limited to 1 MB.
 const ROOT: &str = "/i";
 /// Maximum number of connection attempts or writes in flight during preparation.
 const PREPARE_CONCURRENCY: usize = 64;
-/// Size of each value in the compressed list.
+/// Size in bytes of each node's value in the `Gzip` load.
 const GZIP_VALUE_BYTES: usize = 10_000;
 /// Number of instances of each service that is subscribed to over xDS.
 const INSTANCES: usize = 20;
@@ -39,9 +39,9 @@ pub(super) enum Load {
     Read,
     /// One transaction creates 5,000 nodes below 500 recursive watchers.
     Watch,
-    /// One client lists 25 MB with gzip. Quorate only.
+    /// One client lists children with 25 MB of data, compressed with gzip. Quorate only.
     Gzip,
-    /// A session with 90,000 ephemeral nodes ends; with 60,000 on ZooKeeper.
+    /// A session that owns 90,000 ephemeral nodes (60,000 on ZooKeeper) is closed.
     Ephemerals,
     /// Verify the digest of 500,000 nodes and download a snapshot. Quorate only.
     Digest,
@@ -64,7 +64,7 @@ impl Load {
     }
 }
 
-/// The measured part of a load. It starts at the first poll.
+/// A future that performs the measured part of a load. The work starts when the future is first polled.
 pub(super) type Burst<'a> = LocalBoxFuture<'a, Outcome<()>>;
 
 /// The sessions of one round. They are closed after the measurement.
@@ -80,7 +80,7 @@ pub(super) struct Scenario {
 }
 
 impl Scenario {
-    /// Multiplies the load's number of clients and its size by `scale`.
+    /// Creates a scenario for `load`, with the default number of clients and data size multiplied by `scale`.
     pub(super) fn new(load: Load, protocol: Protocol, scale: f64) -> Scenario {
         let scaled = |full: u32| ((f64::from(full) * scale).round() as usize).max(1);
         let (clients, size) = match load {

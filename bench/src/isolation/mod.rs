@@ -24,7 +24,8 @@ use crate::workloads::TargetCluster;
 use bystander::Bystander;
 use loads::{Load, Scenario};
 
-/// The longest session timeout that both servers grant by default, so that sessions survive a stall.
+/// The session timeout to request. It is the longest that Quorate and ZooKeeper grant by default, so that
+/// sessions survive a server stall.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(40);
 /// A burst that takes longer than this fails.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(180);

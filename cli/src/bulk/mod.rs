@@ -23,7 +23,7 @@ const BATCH_OPERATIONS_MAX: usize = 1_000;
 const BATCH_BYTES: usize = 512 << 10;
 /// An upper bound in bytes on the encoded size of an operation, without its path, data and ACL.
 const OPERATION_BYTES: usize = 128;
-/// The part of the request size limit that is left for the caller's identities and the request id.
+/// The number of bytes reserved in each request for the caller's identities and the request id.
 const ENVELOPE_BYTES: usize = 2 << 10;
 /// The shortest timeout of a request. It lets a long copy outlast a leader election.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
@@ -37,7 +37,7 @@ pub struct Loader {
     batch_bytes: usize,
     zxid_floor: Zxid,
     skipped: Vec<String>,
-    /// The first operation of every request.
+    /// An optional precondition that is sent as the first operation of every request.
     guard: Option<BulkOperation>,
 }
 
@@ -59,8 +59,8 @@ impl Scan {
 
 impl Loader {
     /// Connects to the cluster. Fails with `Unimplemented` if the cluster does not support bulk writes, and
-    /// with `NoAuth` if the caller may not make them. Also fails during a migration, which another import
-    /// would corrupt.
+    /// with `NoAuth` if the caller may not make them. Also fails while a migration from ZooKeeper is in
+    /// progress, because other bulk writes would corrupt the migrated data.
     pub async fn connect(context: &Context) -> Outcome<Loader> {
         let mut loader = Loader::connect_for_migration(context).await?;
         let is_closed = loader.imports().iter().any(|root| root == "/");
@@ -204,8 +204,9 @@ impl Loader {
         node.map_err(|error| Failure::other(format!("the member sent an invalid node: {error}")))
     }
 
-    /// Returns the deletions in the subtree at `top` after the transaction `since`, newest first, and whether the
-    /// cluster has forgotten some.
+    /// Lists the node deletions in the subtree at `top` after the transaction `since`, newest first. The
+    /// returned flag is true if the list may be incomplete, because the cluster no longer retains all
+    /// deletion records.
     pub async fn deletions(&mut self, top: &str, since: Zxid) -> Outcome<(Vec<v1::Deletion>, bool)> {
         let mut request = v1::ListDeletionsRequest { path: top.to_owned(), since: since.0, before: None };
         let mut deletions = Vec::new();

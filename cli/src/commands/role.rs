@@ -140,7 +140,8 @@ fn role_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Returns whether this child of the roles' root holds the policy and the accounts, instead of a role.
+/// Returns whether `name` is the reserved node that is stored next to the role nodes but holds the access
+/// policy and the accounts.
 fn is_reserved(name: &str) -> bool {
     roles::name_of(quorate_core::access::ROOT) == Some(name)
 }
@@ -249,7 +250,8 @@ async fn warn_if_open(context: &mut Context, path: &str) {
     }
 }
 
-/// Warns about the roles that still name `identity`, whose account is gone. Failures are ignored.
+/// Warns about the roles that are still granted to `identity` after its account was removed, because a new
+/// account with the same name would get them. Failures are ignored.
 pub(super) async fn warn_if_granted(context: &mut Context, identity: &Identity) {
     let Ok((known, _)) = children(context, roles::ROOT, true).await else { return };
     let (holder, name) = (Line::Holder(identity.clone()), &identity.id);

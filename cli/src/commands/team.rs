@@ -16,7 +16,8 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 
-/// The parent of the demand reports for each namespace's services.
+/// The path under which reports of waiting requests (`quorate service demand`) are stored, with one child per
+/// service namespace.
 const DEMAND: &str = "/quorate/demand";
 
 /// Set up the teams of a shared cluster.

@@ -70,8 +70,8 @@ pub struct RunArguments {
     /// Take a snapshot at the start, even if none is due. Use this after `backup verify` has found damage.
     #[arg(long)]
     new_snapshot: bool,
-    /// Continue a backup that may be of another cluster. Only needed if release 0.1.0 bootstrapped the cluster
-    /// and the cluster has no record of the backup.
+    /// Continue an existing backup even though it cannot be verified to belong to this cluster. Only needed
+    /// if the cluster was bootstrapped by release 0.1.0 and has no record of the backup.
     #[arg(long)]
     adopt: bool,
     /// Name of this backup in `cluster status` and in metrics.
@@ -142,9 +142,10 @@ struct Archiver<'a> {
     coverage: Option<Coverage>,
     reported: Option<Instant>,
     snapshot: LastSnapshot,
-    /// Whether the newest log segments cannot be restored until there is a new snapshot.
+    /// Whether the backup has no snapshot yet, or has a gap in its log. In both cases, newly archived entries
+    /// cannot be restored until a new snapshot is taken.
     needs_snapshot: bool,
-    /// Whether this process has applied `--keep`.
+    /// Whether this process has already pruned the files that are older than the `--keep` period requires.
     has_pruned: bool,
     download: Option<SnapshotDownload<'a>>,
     outage: Outage,

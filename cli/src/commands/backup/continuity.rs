@@ -1,7 +1,9 @@
-//! Checks that a cluster continues the history that a backup holds, before anything is added to the backup.
+//! Checks that a cluster's log continues the history stored in a backup, before anything is added to the
+//! backup.
 //!
-//! The ids settle this in most cases. They do not for clusters that share an id and have no unique id yet, or for
-//! a cluster whose disks were all rolled back. So the last archived entry is also compared with the cluster's log.
+//! Comparing cluster ids is usually enough. It does not detect two clusters that have the same cluster id and
+//! no random unique id yet, or a cluster whose disks were all rolled back. The last archived entry is
+//! therefore also compared with the cluster's log.
 
 use std::time::Duration;
 
@@ -17,16 +19,18 @@ use super::store::{Store, StoredObject};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
-/// How long a member that is behind the backup gets to catch up. It has just confirmed a quorum, so it can only be
-/// behind if a load balancer sent the status request to another member.
+/// How long to wait for a member to catch up if its status is behind the backup. A member that has just
+/// confirmed a quorum is up to date, so this only happens if a load balancer sent the status request to a
+/// different member.
 const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
 
-/// The end of the history that a backup holds.
+/// The last log position stored in a backup, which the cluster's log must continue.
 #[derive(Debug)]
 pub struct Tail {
     /// The last log index.
     index: u64,
-    /// The index and payload of the last entry with commands. Its header is random, so no other history has it.
+    /// The index and payload of the last archived entry that contains commands. The payload includes random
+    /// bytes, so a matching entry proves that the cluster has the same history.
     entry: Option<(u64, Bytes)>,
     /// Whether the operator has confirmed that the backup is of this cluster.
     is_adopted: bool,
@@ -46,7 +50,7 @@ impl Tail {
         Ok(Tail { index: objects().map(|object| object.last()).max().unwrap_or(0), entry, is_adopted })
     }
 
-    /// Moves the end past newly received entries.
+    /// Advances the tail to the last log entry in the newly received `part`.
     pub fn advance(&mut self, part: &v1::LogPart) {
         self.index = self.index.max(part.through_index);
         if let Some(entry) = part.entries.last() {
@@ -116,7 +120,8 @@ impl Tail {
     }
 }
 
-/// Checks that a current member's status is of the backup's cluster.
+/// Checks that the cluster ids in an up-to-date member's `status` match those of the backup. If the backup
+/// has a unique id, the member must report it too.
 pub fn check_status(backup: &ClusterIds, status: &v1::StatusResponse) -> Outcome {
     let found = ClusterIds::new(&status.cluster_id, &status.unique_id);
     check_ids(backup, &found)?;
@@ -126,7 +131,7 @@ pub fn check_status(backup: &ClusterIds, status: &v1::StatusResponse) -> Outcome
     }
 }
 
-/// Checks that data with the ids `found` is of the backup's cluster.
+/// Checks that the cluster ids `found` do not conflict with those of the backup.
 pub fn check_ids(backup: &ClusterIds, found: &ClusterIds) -> Outcome {
     found.difference(backup).map_or(Ok(()), |(found, expected)| Err(other_cluster(found, expected)))
 }

@@ -66,7 +66,8 @@ struct History {
 }
 
 impl History {
-    /// Histories with the same seed have the same cluster id and file names, and differ by `entropy`.
+    /// Generates a random log and its backup from `seed`. Two histories with the same seed but different
+    /// `entropy` have the same cluster id and file names, but different file contents.
     fn new(seed: u64, entropy: u8, scratch: &Path) -> History {
         let mut random = Random { seed, draws: 0 };
         let (mut state, mut points, mut files) = (State::new(), BTreeMap::new(), Files::new());
@@ -187,7 +188,8 @@ impl History {
     }
 }
 
-/// Checks that `--at` accepts the printed ends of each range, with and without their milliseconds.
+/// Checks that `--at` accepts the start and end time of each range as they are printed, both with and without
+/// milliseconds.
 async fn check_printed_times(store: &Store, ranges: &[Range], seed: u64) {
     for time in ranges.iter().flat_map(|range| [range.from_ms, range.to_ms]).map(exact_time) {
         for text in [&time[..], &time[..time.len() - ".000".len()]] {

@@ -42,7 +42,7 @@ pub async fn current_status(context: &mut Context) -> Outcome<(Connection, v1::S
     }
 }
 
-/// Waits for one member's response.
+/// Waits for `response` from `member` and returns its message. Fails if the call fails or times out.
 pub async fn respond<T>(
     member: &Connection,
     timeout: Duration,

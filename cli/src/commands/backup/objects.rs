@@ -114,7 +114,8 @@ impl ClusterIds {
             .then(|| ClusterIds { cluster_id: hex(record.id), unique_id: record.unique_id.map(hex) })
     }
 
-    /// Returns this cluster's id and `other`'s, if an id that both have differs.
+    /// Compares the cluster ids, and then the unique ids if both sides have one. Returns the first pair that
+    /// differs, as `(self's, other's)`.
     pub fn difference<'a>(&'a self, other: &'a ClusterIds) -> Option<(&'a str, &'a str)> {
         let unique_ids = self.unique_id.as_deref().zip(other.unique_id.as_deref());
         let ids = (self.cluster_id.as_str(), other.cluster_id.as_str());
@@ -132,7 +133,8 @@ pub struct Archive {
 
 impl Archive {
     pub const NAME: &str = "archive.json";
-    /// The file that adds the unique id to an older backup, whose files are never modified.
+    /// The name of the file that records a unique id that the cluster received after the backup was created.
+    /// It is a separate file because `archive.json`, like all backup files, is never modified.
     pub const UNIQUE_ID_NAME: &str = "unique-id.json";
     pub const FORMAT: u32 = 1;
 }

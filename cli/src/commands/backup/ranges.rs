@@ -1,5 +1,5 @@
-//! Derives the restorable ranges of a backup from its file names. `list` prints them, `verify` proves them, and
-//! `restore` accepts every point in them.
+//! Derives the restorable time ranges of a backup from its file names. `backup list` prints the ranges,
+//! `backup verify` checks them by replaying the log, and `backup restore` accepts every point in them.
 
 use quorate_core::id::Timestamp;
 use serde::Serialize;
@@ -69,7 +69,8 @@ pub fn gap_after(stored: &[StoredObject], index: u64) -> Option<String> {
     ))
 }
 
-/// Describes the gap that cuts off the newest log segments from every snapshot, if there is one.
+/// Describes the log gap after the last restorable range, if there is one. The log segments after such a gap
+/// cannot be restored, because no snapshot connects to them.
 pub fn gap_after_last_range(stored: &[StoredObject]) -> Option<String> {
     gap_after(stored, ranges(stored).last()?.last)
 }

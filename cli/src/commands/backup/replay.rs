@@ -38,11 +38,13 @@ impl Replay {
         Replay { state, index, start: index, seen: BTreeMap::new() }
     }
 
-    /// Applies a segment's new entries up to the index `through`. Returns true once `until` is reached. Segments
-    /// must be applied in the order of their names, without gaps.
+    /// Applies the segment's entries that have not been applied yet, up to the log index `through`. Returns
+    /// true if the restore point `until` was reached. Segments must be applied in file name order, without
+    /// gaps.
     ///
     /// # Errors
-    /// The segment contradicts an earlier one, or its own digest or name. The replay is then unusable.
+    /// Fails if the segment contradicts an earlier segment, its own digest or its file name. The replay is
+    /// then unusable.
     pub fn apply_segment(
         &mut self,
         object: &Object,
@@ -220,7 +222,8 @@ impl Attempt<'_> {
         Ok(is_reached)
     }
 
-    /// Returns whether a replay that has run out of log has the state at the restore point.
+    /// Returns whether `replay`, which has applied all the log entries that it can, holds the state at the
+    /// requested restore point.
     fn ends_at_point(&self, replay: &Replay) -> bool {
         let mut objects = self.stored.iter().map(|stored| &stored.object);
         match self.point {
@@ -236,7 +239,9 @@ impl Attempt<'_> {
         }
     }
 
-    /// Returns whether the latest point was requested, and only damaged snapshots keep the replay from reaching it.
+    /// Returns whether a restore of the latest point had to stop at an earlier state because of damaged
+    /// snapshots. That is the case if there are damaged files beyond the end of `replay`, and all of them are
+    /// snapshots.
     fn has_fallen_back(&self, replay: &Replay) -> bool {
         let mut later = self.damage.iter().filter(|damage| damage.object.last() > replay.index).peekable();
         self.point == RestorePoint::Newest

@@ -23,8 +23,9 @@ pub enum RestorePoint {
 }
 
 impl RestorePoint {
-    /// Moves a whole second that no range contains to the start of a range within that second. A time from
-    /// `backup list` is then accepted without its milliseconds too.
+    /// Adjusts a time that was given in whole seconds. If it lies outside all `ranges` but a range starts
+    /// within that second, returns the start of that range. This lets users omit the milliseconds from a time
+    /// that `backup list` has printed.
     pub fn within(self, ranges: &[Range]) -> RestorePoint {
         let RestorePoint::Time(time) = self else { return self };
         match ranges.iter().find(|range| time <= range.to_ms) {

@@ -30,8 +30,8 @@ pub struct VerifyArguments {
     /// Backup location.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     from: String,
-    /// Also check that the backup reaches the point that it last reported to the running cluster under this
-    /// name. Only this reveals that the newest files are missing.
+    /// Also check that the backup extends to the latest point that the backup with this name has reported to
+    /// the running cluster. Without this option, the loss of the newest files cannot be detected.
     #[arg(long)]
     name: Option<String>,
 }
@@ -51,7 +51,7 @@ pub(super) struct Verified {
     gap_descriptions: Vec<String>,
     #[serde(skip)]
     pub damage: Vec<Damage>,
-    /// The gap that cuts off the newest files, if there is one.
+    /// A description of the gap that makes the newest files unrestorable, if there is one.
     #[serde(skip)]
     last_gap: Option<String>,
 }
@@ -110,7 +110,8 @@ async fn reported_time(context: &mut Context, store: &Store, name: &str) -> Outc
 }
 
 impl Verified {
-    /// Fails unless the backup is valid. The error names the files and the ranges that are left.
+    /// Fails unless the backup is valid. The error lists the damaged files and the ranges that can still be
+    /// restored.
     pub(super) fn verdict(&self) -> Outcome {
         let mut problems: Vec<String> = self.damage.iter().take(LISTED_MAX).map(Damage::to_string).collect();
         if self.damage.len() > LISTED_MAX {
@@ -131,7 +132,8 @@ impl Verified {
 /// Reads and replays the whole backup.
 ///
 /// # Errors
-/// Fails if the store does, or has no snapshot. Damage is part of the result.
+/// Fails if the store cannot be read or contains no snapshot. Damaged files are reported in the result
+/// instead.
 pub(super) async fn verify(store: &Store, bar: &ProgressBar) -> Outcome<Verified> {
     let stored = store.list().await?;
     if ranges(&stored).is_empty() {

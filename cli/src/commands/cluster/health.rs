@@ -50,7 +50,8 @@ type StatusResult = Result<v1::StatusResponse, NoStatus>;
 /// One member's view of the cluster.
 struct Candidate {
     health: v1::HealthResponse,
-    /// Whether the member has evaluated the cluster. Otherwise `health` holds only its own status.
+    /// Whether `health` is this member's evaluation of the whole cluster. If false, it holds only the
+    /// member's own status.
     is_evaluated: bool,
 }
 
@@ -272,7 +273,8 @@ fn differing_ids<'a>(
         .map(|(one, other)| (one.as_str(), other.as_str()))
 }
 
-/// Adds a warning or critical finding, replacing any note with the same cause and member.
+/// Adds a warning or critical finding and marks the cluster as unhealthy. Removes any finding of severity
+/// `Note` that has the same cause and member.
 fn add_finding(health: &mut v1::HealthResponse, finding: Finding) {
     let finding = v1::Finding::from(finding);
     health.findings.retain(|known| {

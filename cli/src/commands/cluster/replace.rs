@@ -16,7 +16,8 @@ use crate::values::parse_member_id;
 
 /// How often the membership is fetched until it lists the new member.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long the leader may take to reject a request that resumes an earlier replacement.
+/// When an interrupted replacement is resumed, how long to wait before printing the steps to start the new
+/// member. The delay gives the leader time to reject the request first.
 const RESUME_DELAY: Duration = Duration::from_secs(2);
 
 /// Replace a member that has lost its disk. The replacement needs a new id: the old member's record of its

@@ -102,7 +102,8 @@ struct BackupJson {
     time_ms: i64,
     zxid: u64,
     place: String,
-    /// Whether the backup is of the cluster that this one was restored from.
+    /// Whether this backup record was inherited through a restore, and so describes a backup of the original
+    /// cluster.
     is_inherited: bool,
 }
 

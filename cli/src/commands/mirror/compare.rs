@@ -82,8 +82,8 @@ async fn digests(side: &TreeHandle, top: &str) -> Outcome<BTreeMap<String, u128>
     Ok(seen)
 }
 
-/// Passes each persistent node in the subtree at `top` to `visit`. With `needs_digests`, fails at an ACL whose
-/// digests are masked.
+/// Passes each persistent node in the subtree at `top` to `visit`. If `needs_digests` is set, fails if the
+/// server has hidden the password digests in a node's ACL from this caller.
 pub(super) async fn read_tree(
     side: &TreeHandle,
     top: &str,

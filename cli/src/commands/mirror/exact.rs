@@ -1,5 +1,5 @@
-//! The steps that all exact copies share: reading the target, applying a [`Plan`] with bulk writes, and
-//! reporting the comparison.
+//! The steps shared by all exact copies, which preserve node metadata as well as data and ACLs: reading the
+//! target, applying a [`Plan`] with bulk writes, and reporting the final comparison.
 
 use quorate_core::bulk::BulkOperation;
 use quorate_core::error::{Error, ErrorKind};
@@ -40,7 +40,8 @@ pub(super) enum Unsupported {
 pub(super) struct Target {
     /// The nodes in the scope.
     pub nodes: Nodes,
-    /// The missing ancestors of the scope's roots, each with the root below it.
+    /// The ancestors of the copied subtrees that do not exist in the target, as pairs of the ancestor's path
+    /// and the path of the subtree's root.
     pub missing: Vec<(String, String)>,
 }
 
@@ -110,7 +111,8 @@ pub(super) async fn apply(loader: &mut Loader, plan: Plan, progress: &mut Progre
     Ok(!loader.take_skipped().is_empty())
 }
 
-/// Builds the report of a finished copy from the `plan` that compares the trees.
+/// Builds the report of a finished copy. `plan` was computed after the copy, so it lists the remaining
+/// differences between the source and the target.
 pub(super) fn comparison(planner: Planner<'_>, plan: &Plan, progress: &Progress<'_>) -> Report {
     let top = &planner.scope.top;
     let paths: Vec<&String> =

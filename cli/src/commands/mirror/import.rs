@@ -31,13 +31,14 @@ struct Import<'a> {
     loader: Loader,
     scope: Scope,
     delete: bool,
-    /// The czxids of the nodes that have been copied, by path. They are deleted when the source deletes them.
+    /// The creation zxid (czxid) of each node that has been copied, by path. If the source later deletes one
+    /// of these nodes, its copy is deleted too.
     copied: BTreeMap<String, Zxid>,
-    /// The subtrees in the scope that are marked as being imported.
+    /// The roots of the subtrees that are marked as being imported. Clients cannot use a marked subtree.
     marks: BTreeSet<String>,
 }
 
-/// Both trees, as read in one pass.
+/// The source and target trees, as read for one comparison.
 struct Trees {
     source: Source,
     target: Target,
@@ -63,7 +64,8 @@ pub(super) async fn run(
     outcome
 }
 
-/// Removes the marks of all unfinished imports. Returns the subtrees that were marked.
+/// Clears the import-in-progress marks of all unfinished imports, so that clients can use those subtrees.
+/// Returns the roots of the subtrees.
 pub(super) async fn release(mut loader: Loader) -> Outcome<Vec<String>> {
     let marks = loader.imports().to_vec();
     for path in marks.clone() {
@@ -170,7 +172,8 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Marks the subtrees that `plan` creates. An import into an unused cluster marks all of it.
+    /// Marks the subtrees that `plan` creates as being imported, which blocks clients from using them. If the
+    /// whole tree is imported into a cluster without user data, the root is marked instead.
     async fn mark(&mut self, target: &Target, plan: &Plan) -> Outcome {
         let is_used = |path: &String| path != "/" && is_user_path(path) && !is_within(path, "/quorate");
         let mut roots: BTreeSet<&str> = plan.new_roots.iter().map(String::as_str).collect();

@@ -77,7 +77,7 @@ enum ImportCommand {
         #[command(flatten)]
         arguments: Box<MirrorArguments>,
     },
-    /// Let clients use the subtrees of an unfinished import as they are.
+    /// Unblock the subtrees of an unfinished import, so that clients can use the partly copied data.
     Release,
 }
 
@@ -137,12 +137,13 @@ impl CopyOptions {
     }
 }
 
-/// The state of a running copy that the user sees or can interrupt.
+/// The progress display of a running copy, and the means to interrupt it.
 struct Progress<'a> {
     output: Output,
     bar: &'a ProgressBar,
     copied: &'a mut CopyStats,
-    /// Stops copying changes. It is set while the copy follows its source.
+    /// The sender that tells a `--follow` copy to stop copying changes. It is present only while the copy is
+    /// following its source.
     following: &'a Cell<Option<oneshot::Sender<()>>>,
 }
 

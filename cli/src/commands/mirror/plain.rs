@@ -16,8 +16,8 @@ const LOST: &str = "only data and ACLs are copied. Versions, sequence counters, 
                     and TTL nodes become persistent, and ephemeral nodes and quotas are left out. Programs that rely on \
                     versions, sequential names or fencing tokens can lose data";
 
-/// Copies the tree, follows changes if requested, and compares the result. `reason` is why a copy into a cluster
-/// is not exact, and `None` for an export.
+/// Copies the tree, follows changes if requested, and compares the result. For a copy into a Quorate cluster,
+/// `reason` says why bulk writes could not be used. For an export to ZooKeeper, it is `None`.
 pub(super) async fn run(
     (source, target): (&TreeHandle, &TreeHandle),
     reason: Option<Unsupported>,

@@ -34,9 +34,11 @@ pub(super) struct Plan {
     pub changes: Vec<Change>,
     /// The roots of the subtrees that the operations create or replace.
     pub new_roots: Vec<String>,
-    /// The nodes that differ, but that an ephemeral node in the target keeps from being written or deleted.
+    /// The paths of the nodes that differ but cannot be written or deleted, because an ephemeral node in the
+    /// target is in the way.
     pub blocked: Vec<String>,
-    /// The nodes that will have a higher version, counter or zxid than in the source.
+    /// The paths of the nodes whose version, sequence counter or zxid will be higher in the target than in
+    /// the source after the copy.
     pub raised: Vec<String>,
     /// The number of persistent nodes that only the target has, and that are kept.
     pub extra: u64,
@@ -49,7 +51,8 @@ pub(super) struct Planner<'a> {
     pub origin: Origin<'a>,
     /// Whether to delete the nodes that the source lacks.
     pub delete: bool,
-    /// The source's persistent nodes in the scope, and those of their ancestors that the target lacks.
+    /// The source's persistent nodes within the copied subtrees, plus any of their ancestors that are missing
+    /// in the target.
     pub source: &'a Nodes,
     /// All the target's nodes in the scope.
     pub target: &'a Nodes,
@@ -101,8 +104,8 @@ impl<'a> Planner<'a> {
         plan
     }
 
-    /// Adds the deletions to `plan`, children first. Returns the deleted paths, and the paths of the nodes that
-    /// keep a child that the source lacks.
+    /// Adds the deletions to `plan`, children first. Returns two sets: the deleted paths, and the paths of
+    /// the target nodes that will still have a child that does not exist in the source.
     async fn plan_deletes(self, plan: &mut Plan) -> (HashSet<&'a str>, HashSet<&'a str>) {
         let (mut deleted, mut with_children, mut with_extra_children) =
             (HashSet::new(), HashSet::new(), HashSet::new());
@@ -133,7 +136,8 @@ impl<'a> Planner<'a> {
         (deleted, with_extra_children)
     }
 
-    /// Returns whether the target's node must be deleted, because the source has no such node or another one.
+    /// Returns whether the target's node `live` must be deleted. `image` is the source's node at the same
+    /// path. Only a node that the source lacks, or that has a different creation zxid there, can be obsolete.
     fn is_obsolete(self, live: &NodeImage, image: Option<&NodeImage>) -> bool {
         match (self.origin, image) {
             _ if path::is_reserved(&live.path) => false,
@@ -154,13 +158,15 @@ impl<'a> Planner<'a> {
         matches!(self.origin, Origin::ZooKeeper(_)) && (!is_user_path(path) || is_within(path, "/quorate"))
     }
 
-    /// Returns whether creating or deleting `path` must show in the Stat of its existing parent. An import
-    /// writes that Stat from the source instead, unless the parent is outside the copy.
+    /// Returns whether creating or deleting `path` must update its parent's `Stat`, as an ordinary write
+    /// would. This is true for a restore. For an import it is true only if the parent is not copied, because
+    /// a copied parent gets its `Stat` from the source.
     fn updates_parent(self, path: &str) -> bool {
         matches!(self.origin, Origin::Backup) || !self.source.contains_key(parent(path))
     }
 
-    /// Returns `image` with the fields that the source does not determine taken from `live`.
+    /// Returns the source's node `image`, with the values that the source cannot provide taken from the
+    /// target's node `live`. Examples are quota usage and, for a ZooKeeper source, the node kind.
     fn completed(self, image: &NodeImage, live: &NodeImage) -> NodeImage {
         let mut image = image.clone();
         let is_usage = !is_user_path(&image.path) && image.path.ends_with("/zookeeper_stats");

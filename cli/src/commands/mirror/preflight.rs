@@ -17,7 +17,7 @@ use super::scope::ancestors;
 use super::tree_handle::{Node, TreeHandle};
 use crate::failure::{Failure, Outcome};
 
-/// The number of writes that one transaction probes.
+/// The maximum number of writes in one trial transaction, which tests permissions and never commits.
 const PROBES_MAX: usize = 200;
 
 /// The persistent nodes of both trees, by path, and the changes that make the target a copy.
@@ -77,7 +77,8 @@ impl Preflight {
         if rejected.is_empty() && has_roles { self.probe(client).await } else { Ok(rejected) }
     }
 
-    /// Evaluates the ACLs that will be in force when the copy makes `change`.
+    /// Checks that the ACLs allow a caller with `identities` to make `change`. It uses the ACLs as they will
+    /// be at that point of the copy, when the parent has already been written.
     fn check(
         &self,
         change: &Change,
@@ -109,8 +110,9 @@ impl Preflight {
         require(has_digest.then_some(node), Permissions::ADMIN, "read the copy's ACL")
     }
 
-    /// Sends the changes that do not depend on one another in transactions that are certain to fail at their
-    /// last operation. Returns the first permission error of each.
+    /// Tests the caller's permissions on the cluster without writing anything. The changes that do not depend
+    /// on earlier ones are sent in transactions that end with a guard that always fails. Returns the first
+    /// permission error of each transaction.
     async fn probe(&self, client: &Client) -> Outcome<Vec<Error>> {
         let is_independent = |Change { action, path }: &&Change| {
             let is_parent_kept = || {

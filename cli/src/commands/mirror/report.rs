@@ -52,7 +52,7 @@ pub(super) struct Report {
     pub digest_target: String,
     pub equal: bool,
     pub differing: Vec<String>,
-    /// Whether Stats, sequence counters and kinds were copied and compared too.
+    /// Whether the nodes' metadata (`Stat`, sequence counter and node kind) was also copied and compared.
     pub with_metadata: bool,
     /// The number of nodes that have a higher version, counter or zxid than in the source.
     pub raised: u64,

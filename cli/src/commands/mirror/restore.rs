@@ -83,8 +83,8 @@ pub(super) async fn run(
     )
 }
 
-/// Reads the cluster's nodes in `scope`. The ancestors of excluded subtrees cannot be deleted, so those that
-/// `source` lacks are left out too.
+/// Reads the cluster's nodes in `scope`. Omits each ancestor of an excluded subtree that `source` lacks,
+/// because the restore would otherwise try to delete that ancestor, which is not possible.
 async fn read_target(
     loader: &mut Loader,
     scope: &Scope,
@@ -109,8 +109,9 @@ fn planner<'a>(
     Planner { scope, origin: Origin::Backup, delete: options.delete, source, target: &target.nodes }
 }
 
-/// Raises the versions and counters of `node` beyond those of a later state of it, which had the Stat `last` when
-/// the transaction `deleted` removed it. A node that was deleted unchanged stays as it is.
+/// Advances the versions and counters of the restored `node`, so that they do not go backwards for clients
+/// that saw the node after the restore point. `last` is the node's `Stat` at the time when the transaction
+/// `deleted` removed it. If the node did not change before that deletion, nothing is modified.
 fn raise_above(node: &mut NodeImage, last: &Stat, deleted: Zxid) {
     if last.mzxid > node.mzxid {
         (node.mzxid, node.mtime) = (deleted, last.mtime);

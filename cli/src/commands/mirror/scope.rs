@@ -11,21 +11,22 @@ use super::copy::is_user_path;
 pub(super) struct Scope {
     /// The root of the subtree.
     pub top: String,
-    /// The root of the quota nodes that are covered too.
+    /// The root of the part of ZooKeeper's quota tree (`/zookeeper/quota`) that is also copied, if any.
     quotas: Option<String>,
     /// The roots of the subtrees that are left out.
     pub excluded: Vec<&'static str>,
 }
 
 impl Scope {
-    /// Covers the subtree at `top`. Quota nodes are covered only if `top` is one.
+    /// Creates a scope for the subtree at `top`. It includes quota nodes only if `top` itself is in the quota
+    /// tree.
     pub fn subtree(top: &str) -> Scope {
         let quotas = is_within(top, QUOTA_ROOT).then(|| top.to_owned());
         Scope { top: top.to_owned(), quotas, excluded: Vec::new() }
     }
 
-    /// Covers what a restore of `top` writes. Roles and links are covered only if `top` is among them, because
-    /// restoring them revives revoked access.
+    /// Creates the scope for restoring the subtree at `top`. The subtrees that store roles and cluster links
+    /// are excluded unless `top` is inside them, because restoring them could bring back revoked access.
     pub fn restored(top: &str) -> Scope {
         Scope { excluded: admin_only_below(top).collect(), ..Scope::subtree(top) }
     }
@@ -51,7 +52,8 @@ impl Scope {
     }
 }
 
-/// Returns the ancestors of `path` that a cluster may lack, outermost first.
+/// Returns the ancestors of `path`, outermost first. The root and the reserved system nodes are omitted,
+/// because they exist in every cluster.
 pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').skip(1).map(|(index, _)| &path[..index]).filter(|path| !path::is_reserved(path))
 }

@@ -5,8 +5,9 @@ use quorate_core::path::{self, is_within};
 use super::copy::SYSTEM_ROOT;
 use super::{Progress, report};
 
-/// Lists the subtrees that a copy of `top` leaves out. `children` returns the names in the source's
-/// [`SYSTEM_ROOT`], or `None` if they cannot be read. It is awaited only if the copy overlaps that node.
+/// Warns about the user-created subtrees of `/zookeeper` that a copy of `top` leaves out. `children` resolves
+/// to the names of the children of [`SYSTEM_ROOT`] in the source, or to `None` if they cannot be read. It is
+/// awaited only if the copied subtree overlaps `/zookeeper`.
 pub(super) async fn warn(
     progress: &Progress<'_>,
     top: &str,

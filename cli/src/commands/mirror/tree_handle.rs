@@ -21,7 +21,8 @@ pub(super) struct TreeHandle {
     tree: Tree,
     /// The paths of the persistent nodes that have been read from this tree.
     seen: Mutex<BTreeSet<String>>,
-    /// The paths of the nodes that their parents do not list.
+    /// The roots of the subtrees to skip in a traversal. They are removed from their parents' lists of
+    /// children.
     hidden: Vec<&'static str>,
 }
 

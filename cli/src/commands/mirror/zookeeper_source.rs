@@ -17,8 +17,8 @@ use crate::zookeeper::{self, Client};
 /// The maximum number of nodes that are read concurrently.
 const CONCURRENCY: usize = 256;
 
-/// The subtree in which ClickHouse Keeper announces its protocol extensions. ClickHouse would use them if it
-/// found the subtree in a cluster.
+/// The subtree in which ClickHouse Keeper announces its protocol extensions. It is not copied, because
+/// ClickHouse would then try to use those extensions with Quorate.
 pub(super) const KEEPER_ROOT: &str = "/keeper";
 
 /// The nodes that were read from an ensemble.

@@ -108,7 +108,8 @@ impl CheckJson {
         Some((&self.id, &last.output))
     }
 
-    /// Returns whether the check would remove its instance, if most instances were not failing.
+    /// Returns whether the automatic removal of the failing instance is suspended because most instances are
+    /// failing too.
     pub fn is_removal_suspended(&self) -> bool {
         self.last.as_ref().is_some_and(|last| last.removal_suspended)
     }

@@ -72,7 +72,8 @@ pub async fn run(
     child::outcome(status)
 }
 
-/// Drains the instance, waits for `drain`, and returns the signal to forward.
+/// Marks the instance as draining and sleeps for the duration `drain`. Then returns `signal`, which the
+/// caller forwards to the command.
 async fn drain_then(
     output: &Output,
     registration: &ManagedRegistration,

@@ -11,7 +11,8 @@ use crate::arguments::TlsArguments;
 use crate::failure::{Failure, Outcome};
 
 const TYPE: &str = "type.googleapis.com/envoy";
-/// The name of the static cluster of the members, and of the route configuration of all services.
+/// The name of two Envoy resources: the static cluster that points at the Quorate members, and the route
+/// configuration that covers all services.
 const SERVER: &str = "quorate";
 /// Where Debian, Red Hat and macOS keep the system's CAs. Envoy has no default.
 const SYSTEM_CA_FILES: [&str; 3] =

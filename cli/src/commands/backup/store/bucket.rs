@@ -3,8 +3,9 @@
 //! Credentials, region and endpoint come from the standard AWS environment variables (AWS_ACCESS_KEY_ID,
 //! AWS_REGION, AWS_ENDPOINT …) or from the instance's IAM role.
 //!
-//! object_store's default timeout covers a whole transfer, so it is disabled. A download fails when it stops making
-//! progress. The HTTP client does not report the progress of an upload, whose deadline therefore follows from its size.
+//! The default timeout of the `object_store` crate covers a whole transfer, so it is disabled. Instead, a
+//! download fails when it stops making progress. An upload gets a deadline based on its size, because the
+//! HTTP client does not report upload progress.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -34,15 +35,16 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// An upload fails if it is slower than this, in bytes per second.
 const UPLOAD_RATE_MIN: usize = 64 << 10;
-/// The value for a timeout that must never fire. The builder cannot unset one without dropping the other options
-/// from the environment.
+/// A timeout so long that it is effectively disabled. The S3 client builder cannot unset a timeout without
+/// also dropping the other options that it has read from the environment.
 const NO_TIMEOUT: &str = "365d";
 
 /// A backup store under one prefix of a bucket.
 #[derive(Debug)]
 pub struct Bucket {
     store: AmazonS3,
-    /// A client without a read timeout, which would run while a request is still being sent.
+    /// The client for uploads. It has no read timeout, because that timeout could expire while a large
+    /// request body is still being sent.
     uploads: AmazonS3,
     prefix: Key,
     location: String,
@@ -141,7 +143,7 @@ impl Bucket {
         }
     }
 
-    /// Waits for a request that sends up to `bytes`.
+    /// Waits for an upload request of at most `bytes` bytes, with a timeout that grows with that size.
     async fn send<T>(&self, bytes: usize, request: impl Future<Output = Result<T, Error>>) -> Outcome<T> {
         let limit = STALL_TIMEOUT + Duration::from_secs((bytes / UPLOAD_RATE_MIN) as u64);
         match tokio::time::timeout(limit, request).await {
@@ -232,7 +234,8 @@ fn root_cause(error: &Error) -> String {
     cause.to_string()
 }
 
-/// Reports the settings in the environment that do not have the effect that they have in the AWS CLI.
+/// Checks for environment settings that behave differently here than in the AWS CLI. Warns that `AWS_PROFILE`
+/// is ignored, and rejects an `http://` endpoint unless `AWS_ALLOW_HTTP` is set.
 fn check_environment(builder: &AmazonS3Builder) -> Outcome {
     if let Some(variable) =
         ["AWS_PROFILE", "AWS_DEFAULT_PROFILE"].into_iter().find(|name| std::env::var_os(name).is_some())

@@ -10,7 +10,8 @@ use crate::partial_file::PartialFile;
 
 /// The directory that mkfs creates on a new file system. It does not count as content.
 pub const LOST_AND_FOUND: &str = "lost+found";
-/// The target name of a snapshot that is being downloaded. Its final name depends on its contents.
+/// The placeholder file name for a snapshot that is being downloaded. The final name depends on the
+/// snapshot's contents, so it is not known until the download is complete.
 pub const DOWNLOAD: &str = "snapshot";
 
 /// A backup store in a local directory.

@@ -1,5 +1,5 @@
-//! Parses the location of a backup. Anything that looks like a remote address but is not supported is an error,
-//! because an operator who names one believes that the backup leaves the machine.
+//! Parses the location of a backup. An unsupported remote address is rejected instead of being treated as a
+//! local path, because the operator would wrongly believe that the backup is stored on another machine.
 
 use std::path::{Path, PathBuf};
 

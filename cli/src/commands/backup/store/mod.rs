@@ -21,7 +21,8 @@ use crate::partial_file::PartialFile;
 #[derive(Debug)]
 pub struct Store {
     location: Backend,
-    /// The backup's cluster. It can gain a unique id while the backup runs.
+    /// The ids of the cluster that the backup belongs to. They are mutable because the cluster may receive
+    /// its unique id while the backup is running.
     cluster: RefCell<ClusterIds>,
 }
 
@@ -108,7 +109,8 @@ impl Store {
         self.cluster.borrow().clone()
     }
 
-    /// Ties a backup that has no unique id to `unique_id`. Does nothing if `unique_id` is empty.
+    /// Stores the cluster's `unique_id` in the backup. Does nothing if the backup already has a unique id, or
+    /// if `unique_id` is empty.
     pub async fn record_unique_id(&self, unique_id: &str) -> Outcome {
         let known = self.cluster();
         if unique_id.is_empty() || known.unique_id.is_some() {
