@@ -21,8 +21,8 @@ use crate::member::Member;
 /// How often a member retries to store `default_access = "deny"` in the policy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Connects the audit log, starts rechecking streams, and waits until the policy is at least as strict as the
-/// configuration.
+/// Starts access control: connects the audit log, and spawns the task that ends streams whose access is
+/// revoked. If the configuration denies access by default, waits until the cluster's access policy does too.
 ///
 /// # Errors
 /// The configuration denies by default, but the cluster version cannot enforce that; or the member has failed.
@@ -56,7 +56,8 @@ pub async fn start(
     Ok(access)
 }
 
-/// Stores the default in the policy. The state machine authorizes writes, so one member cannot enforce it alone.
+/// Sets deny-by-default in the replicated access policy, and retries until that succeeds. A local setting
+/// would not be enough, because the replicated state machine authorizes writes.
 async fn deny_by_default(backend: &Backend, access: &AccessAdmin) -> Result<(), ServerError> {
     let (coordinator, mut logged) = (&backend.coordinator, String::new());
     while !coordinator.access().policy().denies_by_default {

@@ -61,8 +61,8 @@ pub struct Ports {
     pub consul: Option<u16>,
 }
 
-/// Reserves Consul's standard port if it is free. Of several clusters that start at once, only one can bind the
-/// returned UDP socket, so only one goes on to listen on the TCP port.
+/// Reserves Consul's standard port if it is free. The returned UDP socket acts as a lock: if several
+/// development clusters start at once, only the one that binds it goes on to listen on the TCP port.
 fn reserve_consul_port() -> Option<UdpSocket> {
     let reservation = UdpSocket::bind((Ipv4Addr::LOCALHOST, CONSUL_PORT)).ok()?;
     TcpListener::bind((Ipv4Addr::LOCALHOST, CONSUL_PORT)).is_ok().then_some(reservation)

@@ -30,8 +30,9 @@ impl Discovery {
         self.set_mode_with_reason(service, id, mode, "", identities).await
     }
 
-    /// Changes an instance's mode. `reason` is stored with [`Mode::Maintenance`]. [`Mode::Serving`] also ends the
-    /// maintenance of an ephemeral instance that is not registered at the moment.
+    /// Changes an instance's mode. `reason` is stored if the mode is [`Mode::Maintenance`]. Maintenance
+    /// outlasts an ephemeral instance's registration, so [`Mode::Serving`] ends it even if the instance is
+    /// not registered at the moment.
     ///
     /// # Errors
     /// `NoNode` if the instance is not registered; `BadArguments` or `TooLarge` for an invalid reason.
@@ -69,7 +70,8 @@ impl Discovery {
         }
     }
 
-    /// Returns the data of an instance's maintenance node, if that exists.
+    /// Returns the data of the persistent znode that records that an instance is in maintenance, or `None` if
+    /// there is no such znode.
     pub(crate) fn maintenance_marker(&self, service: &ServiceName, id: &str) -> Option<Bytes> {
         check_label("id", id).ok()?;
         match self

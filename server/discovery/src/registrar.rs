@@ -53,7 +53,8 @@ pub enum Lifetime {
     },
 }
 
-/// What a registration keeps of the one that it replaces, besides the states of its checks.
+/// Selects what an instance keeps from its previous registration when it registers again. The states of its
+/// health checks are always kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Inheritance {
     /// The instance stays in maintenance.
@@ -305,8 +306,8 @@ impl Discovery {
         Ok(instance)
     }
 
-    /// Returns an error that describes one of the service's instances, or `NoAuth` in its place if the caller's
-    /// roles give it no access to them.
+    /// Returns `error` if the caller's roles give it access to the service, and `NoAuth` otherwise. This
+    /// keeps an error message from revealing an instance to an unauthorized caller.
     fn disclose(&self, error: Error, service: &ServiceName, identities: &[Identity]) -> Error {
         let path = service.path();
         let permitted = self
@@ -430,7 +431,8 @@ impl Discovery {
         self.change_current_entry(service, id, identities, change).await
     }
 
-    /// Like [`Discovery::change_entry`], for a caller that has just waited for the directory.
+    /// Like [`Discovery::change_entry`], but does not first wait for this member's view of the registry to be
+    /// up to date. The caller must have just done so.
     pub(super) async fn change_current_entry(
         &self,
         service: &ServiceName,
@@ -525,7 +527,8 @@ pub(crate) fn no_instance(service: &ServiceName, id: &str) -> Error {
     Error::new(ErrorKind::NoNode, format!("{service} has no instance {id:?}"))
 }
 
-/// Removes the operation index from an error, because the caller did not send a multi.
+/// Clears the index of the failed operation from an error. The write used a multi-operation transaction
+/// internally, so the index would mean nothing to the caller.
 fn without_operation_index(error: Error) -> Error {
     Error { operation: None, ..error }
 }

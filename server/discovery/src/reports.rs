@@ -68,7 +68,7 @@ struct PendingReport {
     load_written: Option<Instant>,
     /// The instance's record as it was when the latest report arrived.
     base: Option<Arc<Entry>>,
-    /// When the latest report was first due.
+    /// When the latest report first became due to be written. Failed attempts do not reset it.
     due_since: Option<Instant>,
     /// The record that this member last tried to write. The outcome of that write may be unknown.
     proposed: Option<Instance>,
@@ -79,8 +79,9 @@ impl Reports {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Returns whether the report `due` may replace the record `current`, and if so remembers `proposal`. A
-    /// delayed report must not overwrite a report that another member has written meanwhile.
+    /// Returns whether the report `due` may overwrite the stored record `current`. It may not if it is
+    /// delayed and another member may have written a newer report meanwhile. Otherwise, remembers the new
+    /// record `proposal`, so that a retry can recognize this member's own write.
     fn may_propose(&self, due: &DueReport, current: &Entry, proposal: &Instance) -> bool {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let pending = waiting.get_mut(&(due.service.clone(), due.id.clone()));

@@ -6,7 +6,8 @@ use tokio::sync::Notify;
 
 use crate::threads::Executor;
 
-/// A notification that a worker delivers only after it has run its other ready tasks.
+/// A notification that, when sent from a worker thread, is delayed until that worker has run its other ready
+/// tasks.
 ///
 /// If the receiver woke at once, it would take the first item alone while the worker is still decoding the
 /// rest. Notifications from other threads are delivered at once.
@@ -37,7 +38,8 @@ impl Handoff {
         self.ready.notified().await;
     }
 
-    /// Delivers the workers' notifications, until it is dropped.
+    /// Forwards the notifications that are sent from worker threads to the receiver. Runs until the future is
+    /// dropped.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.deferred.notified().await;

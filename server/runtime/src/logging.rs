@@ -52,7 +52,8 @@ pub fn install_with(extra: Option<ExtraLayer>, queue: Option<LogQueue>, as_json:
     }
 }
 
-/// Parses a filter. `Targets` alone would take a misspelt level for a target, and then log nothing.
+/// Parses a log filter, and rejects a misspelt level. The `Targets` parser would accept it as the name of a
+/// target, and nothing would be logged.
 fn parse(text: &str) -> Result<Targets, String> {
     let filter = text.parse::<Targets>().map_err(|error| error.to_string())?;
     let is_target = text.contains([',', '=', ':']) || text.starts_with("quorate") || text == "openraft";

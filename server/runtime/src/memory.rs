@@ -28,7 +28,7 @@ pub fn limit() -> Option<u64> {
     bounds(Path::new("/")).map(|memory| memory.total).min()
 }
 
-/// Returns the memory under the limit that has the least available.
+/// Returns the free and total memory under the tightest limit, which is the one with the fewest free bytes.
 pub fn available() -> Option<Memory> {
     available_under(Path::new("/"))
 }

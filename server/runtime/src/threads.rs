@@ -88,8 +88,8 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Calls `action` on the state thread and on the workers, for upkeep of per-thread data. A worker that is
-    /// busy may be skipped.
+    /// Calls `action` on the state thread and on each worker thread, to maintain thread-local data. A busy
+    /// worker may be skipped.
     pub async fn on_each(&self, action: fn()) {
         self.state.run(async move { action() }).await;
         let count = self.workers.0.as_ref().map_or(0, |workers| workers.metrics().num_workers());

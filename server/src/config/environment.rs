@@ -5,7 +5,8 @@ use clap::{Args, Command};
 use super::Settings;
 
 const PREFIX: &str = "QUORATE_";
-/// Variables that are valid, but are not keys: `--config`, and those that the CLI reads or sets.
+/// The valid `QUORATE_*` variables, without that prefix, that are not configuration keys: the variable for
+/// `--config`, and those that the CLI reads or sets.
 const OTHERS: [&str; 15] = [
     "CONFIG",
     "AUTH",

@@ -31,8 +31,9 @@ impl Settings {
     }
 }
 
-/// Checks that `path`, the value of `key`, is meant literally. A path that exists is accepted with a warning,
-/// because earlier releases created it and it may hold a member's data.
+/// Checks that `path`, the value of the setting `key`, does not rely on shell expansion. If such a path
+/// exists literally, it is accepted with a warning, because an earlier release may have created it and stored
+/// a member's data there.
 ///
 /// # Errors
 /// The path is empty, starts with `~`, or has a component that starts with `$`.

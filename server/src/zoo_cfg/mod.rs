@@ -70,8 +70,8 @@ pub fn parse(
     parse_with(text, "", &Settings::default(), open)
 }
 
-/// Like [`parse`], with the system properties in `jvm_flags`. `given` has the settings that will override the
-/// result.
+/// Like [`parse`], but also reads the Java system properties in `jvm_flags`. `given` holds the settings from
+/// flags and environment variables, which will override the result.
 fn parse_with(
     text: &str,
     jvm_flags: &str,
@@ -175,7 +175,8 @@ fn parse_with(
     Ok((settings, file.keys.into_keys().collect()))
 }
 
-/// Converts `jute.maxbuffer`, which in ZooKeeper limits requests and therefore nodes.
+/// Converts `jute.maxbuffer` to Quorate's size limits. In ZooKeeper it limits the size of a request, and
+/// thereby also the size of a znode.
 fn convert_buffer_size(file: &mut File, given: &Settings, settings: &mut Settings) -> Result<(), String> {
     const KEY: &str = "jute.maxbuffer";
     let Some(text) = file.keys.get(KEY) else { return Ok(()) };
@@ -244,7 +245,7 @@ impl File {
         File { keys }
     }
 
-    /// Removes a Boolean key, which is false if it is missing.
+    /// Removes a Boolean key and returns its value, or false if the key is missing.
     fn flag(&mut self, key: &str) -> Result<bool, String> {
         let Some(text) = self.take(key) else { return Ok(false) };
         text.to_lowercase().parse().map_err(|_| format!("{key} = {text:?} is not true or false"))

@@ -1,4 +1,5 @@
-//! Converts the security keys of a `zoo.cfg`. Each is enforced, or the member does not start.
+//! Converts the security keys of a `zoo.cfg` to Quorate's settings. If a key cannot be enforced, the member
+//! does not start.
 //!
 //! Quorate has a gRPC port and administrative commands that ZooKeeper lacks. A restriction on ZooKeeper clients
 //! would be worthless if those stayed open, so it extends to them.
@@ -15,7 +16,8 @@ use crate::config::Settings;
 
 /// The prefixes of ZooKeeper's TLS keys: for clients, and between servers.
 const TLS_PREFIXES: [&str; 2] = ["ssl.quorum.", "ssl."];
-/// The TLS keys that are converted, or that cannot make a member weaker than ZooKeeper. Any other is an error.
+/// The accepted TLS keys, without their prefix. Each is either converted to a setting, or can be ignored
+/// without weakening security. Any other TLS key is an error.
 const TLS_KEYS: [&str; 20] = [
     "keyStore.location",
     "keyStore.password",
@@ -38,7 +40,7 @@ const TLS_KEYS: [&str; 20] = [
     "handshakeDetectionTimeoutMillis",
     "sslProvider",
 ];
-/// Keys that can be enforced only with one value, each with that value and the reason.
+/// Security keys for which Quorate supports only one value, as `(key, supported value, reason)`.
 const FIXED: [(&str, &str, &str); 9] = [
     ("ssl.ocsp", "false", "OCSP is not supported; use revocation lists (tls_crl)"),
     ("ssl.quorum.ocsp", "false", "OCSP is not supported; use revocation lists (tls_crl)"),
@@ -204,7 +206,8 @@ fn convert_peers(
     Ok(())
 }
 
-/// Removes the keys of the store `name`. Returns its path, and adds its password to `passwords`.
+/// Removes the `ssl.NAME.*` keys of the Java key store or trust store `name` from `file`. Returns the store's
+/// path, and adds its password to `passwords`.
 fn take_store(
     file: &mut File,
     context: &Context<'_>,

@@ -22,8 +22,9 @@ use bytes::Bytes;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 
-/// A queue counts towards the [`Backlog`] in steps of this many bytes, so that short queues never touch the
-/// shared counter. It is also the length to which queues are kept while the backlog is full.
+/// The size in bytes below which a session's queue counts as short. Queues are limited to this size while the
+/// [`Backlog`] is full. They are also charged to the backlog in multiples of it, so that short queues never
+/// touch the shared counter.
 pub const SHORT_QUEUE_BYTES: usize = 64 << 10;
 
 /// Returns how much of a limit one client may use. The rest is kept for other clients.
@@ -31,7 +32,8 @@ pub fn client_share(limit: usize) -> usize {
     limit / 4 * 3
 }
 
-/// Returns the client to which a caller's use of memory is charged.
+/// Returns the IP address among the caller's identities, if any. The caller's memory use is charged to that
+/// address.
 pub(crate) fn client_of(identities: &[Identity]) -> Option<IpAddr> {
     identities.iter().find(|identity| identity.scheme == "ip")?.id.parse().ok()
 }
@@ -140,11 +142,12 @@ pub struct BacklogShare {
     bytes: usize,
 }
 
-/// The charge for data that several connections send. It exists while any of them has not finished. Cheap to clone.
+/// A single backlog charge for data that is sent on several connections. It is released when the last of them
+/// has sent the data. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCharge(Arc<Mutex<Weak<BacklogShare>>>);
 
-/// Data that keeps its charge while it waits in a connection's send buffer.
+/// A buffer bundled with its memory charge, so that the charge is released only when the buffer is freed.
 struct Charged<C> {
     data: Bytes,
     _charge: C,
@@ -156,7 +159,8 @@ impl<C> AsRef<[u8]> for Charged<C> {
     }
 }
 
-/// Returns `data`, which keeps `charge` until its last clone is dropped.
+/// Attaches `charge` to `data`, so that the charge is released when the last clone of the returned bytes is
+/// dropped.
 pub fn with_charge(data: Bytes, charge: impl Send + 'static) -> Bytes {
     Bytes::from_owner(Charged { data, _charge: charge })
 }
@@ -167,7 +171,8 @@ impl Backlog {
         Backlog { bytes_max: Some(bytes_max), bytes: Arc::default() }
     }
 
-    /// Returns whether queues must be kept short.
+    /// Returns whether the backlog exceeds its limit. While it does, each session's queue is limited to
+    /// `SHORT_QUEUE_BYTES`.
     pub fn is_full(&self) -> bool {
         self.bytes_max.is_some_and(|max| self.bytes.load(Ordering::Relaxed) > max)
     }
@@ -175,8 +180,8 @@ impl Backlog {
     /// Checks that a new response of `bytes` may be queued. A small one always may.
     ///
     /// # Errors
-    /// `Overloaded` if the backlog is a quarter above its limit. The margin lets clients that do read their
-    /// responses be slowed down by short queues instead.
+    /// `Overloaded` if the backlog exceeds its limit by more than a quarter. Between the limit and that
+    /// point, queues are only kept short, which slows clients down without failing their reads.
     pub fn admit(&self, bytes: usize) -> Result<(), Error> {
         let is_exceeded = |max: usize| self.bytes.load(Ordering::Relaxed) > max.saturating_add(max / 4);
         if bytes >= SHORT_QUEUE_BYTES && self.bytes_max.is_some_and(is_exceeded) {
@@ -187,7 +192,8 @@ impl Backlog {
         Ok(())
     }
 
-    /// Counts `data`, if it is large, until the last clone of the result is dropped.
+    /// Returns `data`, charged to the backlog until its last clone is dropped. Data shorter than
+    /// `SHORT_QUEUE_BYTES` is not charged.
     pub fn hold(&self, data: Bytes) -> Bytes {
         match data.len() {
             ..SHORT_QUEUE_BYTES => data,

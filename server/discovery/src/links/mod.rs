@@ -47,7 +47,8 @@ use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
 
-/// How long creating a link waits for a new cluster's first upgrade.
+/// How long `create_link` waits for a cluster version that supports links. A new cluster upgrades its version
+/// automatically, shortly after it starts.
 const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks for added, changed and removed links.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -65,7 +66,8 @@ impl Links {
         Links { discovery }
     }
 
-    /// Returns the leader's lag behind each linked cluster in milliseconds, or nothing if the leader does not respond.
+    /// Asks the leader how old its imported data is, in milliseconds for each linked cluster. Returns an
+    /// empty map if the leader does not respond.
     pub async fn fetch_lags(&self) -> BTreeMap<String, u64> {
         self.coordinator().replica().fetch_link_lags().await
     }

@@ -7,15 +7,17 @@ use std::collections::BTreeMap;
 
 use quorate_core::registry::Imported;
 
-/// The size limit of the nodes after the first, in bytes. It is low, to keep their rewrites small.
+/// The size limit of each znode of an import except the first, in bytes. It is low because a change to one
+/// instance rewrites its whole znode.
 const PART_BYTES_MAX: usize = 256 << 10;
-/// An upper bound on the bytes of an import that are not instances.
+/// The bytes reserved in each znode of an import for everything other than its instances.
 const HEADER_BYTES: usize = 64;
 /// An upper bound on the bytes that an import stores with each instance.
 const INSTANCE_OVERHEAD_BYTES: usize = 24;
 
-/// Returns the instances of each part. `stored` has the current part of each instance id. Part 0 always exists.
-/// An instance that is too large for any node is left out.
+/// Assigns the instances to numbered parts, each of which is stored in one znode. `stored` maps an instance
+/// id to the part that holds it now. The result always contains part 0. An instance that is too large for any
+/// part is left out.
 pub(super) fn distribute(
     instances: Vec<Imported>,
     stored: &BTreeMap<String, u32>,

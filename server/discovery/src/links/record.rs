@@ -45,8 +45,9 @@ pub struct Link {
     pub authorities: String,
     /// The name expected in the linked cluster's certificates. If empty, the endpoint's host is used.
     pub server_name: String,
-    /// What the link imports, such as `service:shop/*` and `config:orders`. An empty list accepts whatever is
-    /// open in this cluster. A link that was created before cluster version 3 has no list.
+    /// Patterns for what the link imports, such as `service:shop/*` and `config:orders`. An empty list
+    /// accepts whatever the identity `link:NAME` may create in this cluster. `None` marks a link that was
+    /// created before cluster version 3, which imports everything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accept: Option<Vec<String>>,
 }

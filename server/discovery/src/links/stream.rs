@@ -133,8 +133,8 @@ impl ImportStream {
     }
 }
 
-/// Recognizes that the linked cluster has aborted the TLS handshake. The HTTP/2 library passes on only the text
-/// of such an error.
+/// Returns a `Rejected` error if `error` shows that the linked cluster aborted the TLS handshake. It matches
+/// on the error's text, because the HTTP/2 library passes on nothing else.
 fn tls_rejection(error: &dyn Error) -> Option<StreamError> {
     let cause = cause(error);
     let (_, alert) = cause.split_once("received fatal alert: ")?;

@@ -203,7 +203,8 @@ impl Links {
     }
 
     /// Makes the values mirrored through `link` writable, so that this cluster owns them once the link is
-    /// removed. A restricted value that no role protects stays closed.
+    /// removed. A value whose ACL grants no client access, because the exporter restricted it, keeps that
+    /// ACL.
     pub(super) async fn release_mirrored_values(&self, link: &Link) -> Result<(), Error> {
         for name in self.mirrored(link).into_keys() {
             let path = configuration::path(&name)?;

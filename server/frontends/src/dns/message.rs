@@ -98,7 +98,8 @@ impl Request {
         self.question.as_ref().filter(|_| !self.is_malformed).ok_or(ResponseCode::FormErr)
     }
 
-    /// Returns a number of answers that is certain to exceed the size limit, so more need not be built.
+    /// Returns an upper bound on the number of answers that fit in the response, so that the caller need not
+    /// build more.
     pub fn answers_max(&self) -> usize {
         usize::from(self.bytes_max()) / ANSWER_BYTES_MIN
     }
@@ -172,8 +173,9 @@ impl Request {
     }
 }
 
-/// A record whose owner is the question's name. hickory compresses only the first 120 names of a message,
-/// so with its [`Record`], a TCP response would hold only a third as many addresses.
+/// An answer record that encodes its name as a compression pointer to the question. It replaces [`Record`],
+/// because the hickory DNS library compresses only the first 120 names of a message, so a TCP response would
+/// hold only a third as many addresses.
 struct Answer<'a> {
     data: &'a RData,
     ttl: u32,

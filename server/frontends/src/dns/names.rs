@@ -1,5 +1,6 @@
-//! Parses DNS query names: a service (`billing.shop.svc.DOMAIN`), an instance or a tag before it, a port
-//! (`_http._tcp.`) before either, or a reverse lookup.
+//! Parses DNS query names. A name is either a reverse lookup or a service name such as
+//! `billing.shop.svc.DOMAIN`. A service name may be prefixed with an instance id or a tag, and before that
+//! with a port (`_http._tcp.`).
 
 use std::net::IpAddr;
 

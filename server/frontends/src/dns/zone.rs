@@ -43,7 +43,8 @@ pub(super) struct Lookup<'a> {
     pub answers_max: usize,
 }
 
-/// The instances that share one part of the traffic, and that part's relative weight.
+/// A group of instances that together receive a share of the traffic: the group's relative weight, and its
+/// instances.
 type Pool<'a> = (u32, Vec<&'a Instance>);
 
 impl Lookup<'_> {

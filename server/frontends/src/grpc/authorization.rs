@@ -26,8 +26,9 @@ use crate::credentials::{authenticate, has_credentials};
 /// Unary methods that can wait indefinitely, and are therefore treated like streams.
 const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections/Campaign"];
 
-/// The identities of a call, in its extensions. The layer sets those from the connection and the headers. The
-/// handler adds those from the message, so that the layer rechecks them too.
+/// A request extension that holds the caller's identities. The authorization layer sets those that come from
+/// the connection and the headers. The handler adds those from credentials in the request message, so that
+/// the layer also notices when their access is revoked.
 #[derive(Clone, Debug)]
 pub(super) struct CallIdentities(watch::Sender<Vec<Identity>>);
 
@@ -68,7 +69,7 @@ impl<S> Layer<S> for Authorize {
     }
 }
 
-/// Wraps a service so that it serves a caller only while the caller's credentials and roles last.
+/// Wraps a service so that a call is served only while the caller's credentials and roles remain valid.
 #[derive(Clone)]
 pub(super) struct Authorized<S> {
     inner: S,
@@ -138,7 +139,8 @@ where
     }
 }
 
-/// Returns what the long-lived method `path` depends on.
+/// Returns which kind of access the long-lived method `path` relies on. This determines which changes of
+/// access end a call in progress.
 fn dependency_of(path: &str) -> Dependency {
     match path.split('/').nth(1).unwrap_or_default() {
         "quorate.v1.Session" => Dependency::None,

@@ -69,7 +69,7 @@ impl ServiceContext {
         }
     }
 
-    /// Returns the identities of a caller that has authenticated as `identity` alone.
+    /// Returns `identity`, together with the superuser identity if `identity` is configured as a superuser.
     pub fn with_superuser(&self, identity: Identity) -> Vec<Identity> {
         self.authenticator.with_superuser(identity)
     }

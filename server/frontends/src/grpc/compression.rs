@@ -1,5 +1,5 @@
-//! Compresses and decompresses gRPC messages outside tonic, whose codec can neither be moved off a worker
-//! thread nor be charged to a client.
+//! Compresses and decompresses gRPC messages without tonic's codec. That codec always runs on a worker
+//! thread, and its memory cannot be charged to a client's budget.
 
 use std::io::{self, Read, Write};
 

@@ -16,7 +16,7 @@ use super::caller::to_status;
 
 const FOLLOW: &str = "/quorate.v1.Links/Follow";
 
-/// The layer that rejects all other calls of linked clusters.
+/// The layer that rejects every call from a linked cluster, except `Links.Follow`.
 #[derive(Clone, Copy)]
 pub(super) struct ConfineLinks;
 

@@ -21,8 +21,8 @@ use quorate_transport::security::socket::Socket;
 
 /// Maximum number of plaintext connections queued for rejection. Further ones are closed without a response.
 const QUEUED_MAX: usize = 64;
-/// A client must send the 24 bytes of HTTP/2's connection preface in time. After that, keepalive pings prevent
-/// the idle timeout for as long as the client responds.
+/// The handshake and idle timeouts of client connections. The handshake is complete once the 24 bytes of
+/// HTTP/2's connection preface have arrived. A client that responds to keepalive pings never counts as idle.
 const TIMEOUTS: Timeouts = Timeouts { handshake_bytes: 24, idle: Duration::from_secs(30) };
 const TLS_ONLY: &str = "this port requires TLS: prefix the address with https:// and pass the cluster's CA certificate (--tls-ca)";
 

@@ -283,8 +283,9 @@ impl Writer {
     }
 }
 
-/// Builds the frame that carries `taken`. If there are shared reads, the frame is encoded in parts, which is
-/// possible because the concatenation of encoded frames is a frame with all their messages.
+/// Builds one frame from the messages in `taken`. A large read result that several sessions share is not
+/// copied: the frame is then returned as encoded parts, one of which is the shared buffer. This is valid
+/// because protobuf merges concatenated messages.
 fn frame_of(taken: Vec<Outgoing>, backlog: &Backlog) -> Reply<v1::ServerFrame> {
     let mut frame = v1::ServerFrame { greeting: None, messages: Vec::with_capacity(taken.len()) };
     let mut parts: Vec<Bytes> = Vec::new();
@@ -319,7 +320,7 @@ fn frame_of(taken: Vec<Outgoing>, backlog: &Backlog) -> Reply<v1::ServerFrame> {
     Reply::Parts(parts)
 }
 
-/// Returns a shared read's `ReadResult` message.
+/// Encodes a read result that several sessions share as a `ReadResult` message. The encoding is cached.
 fn encoded_result(shared: &SharedRead) -> Bytes {
     shared.encoded(Encoding::Protobuf, |reply| {
         reply.result.clone().map(v1::ReadResult::from).unwrap_or_default().encode_to_vec().into()

@@ -27,7 +27,8 @@ use super::large_responses::{Streamed, streaming};
 const LIST_MESSAGE_CHILDREN: usize = 1000;
 /// Maximum total size of the names and data in one `List` message. gRPC clients accept 4 MiB by default.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
-/// A response is charged for at most this many bytes, so that the largest one fits into a client's budget.
+/// The maximum number of bytes that one response is charged to its client's memory budget. The cap lets even
+/// the largest response fit into the budget.
 const CHARGED_BYTES_MAX: usize = 32 << 20;
 /// Interval at which an idle watch reports its position, even if the position has not advanced. The reports
 /// serve as heartbeats: `quorate watch` treats a member that sends nothing as unreachable.
@@ -58,7 +59,8 @@ impl ZnodesService {
         Ok((reply.result.map_err(to_status)?, reply.zxid))
     }
 
-    /// Charges a read's result to its caller, who may be slow to receive it.
+    /// Charges the size of a read's result to the caller's memory budget, because the result stays in memory
+    /// until the caller has received it.
     fn charge(&self, caller: &Caller, result: &ReadResult) -> Result<Option<ResponseCharge>, Status> {
         let bytes = weight_of_read(result).min(CHARGED_BYTES_MAX);
         ResponseCharge::new(self.context.coordinator.request_budget(), caller, bytes).map_err(to_status)

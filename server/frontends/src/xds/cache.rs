@@ -25,7 +25,8 @@ use super::{clusters, endpoints, routes};
 const NAMESPACES: &str = "namespaces";
 /// The node metadata key for [`ClientInfo::instance_ca`].
 const INSTANCE_CA: &str = "instance_ca";
-/// The maximum length of a client's zone and of its CA file's path, in characters. Each service's view has a copy.
+/// A client's zone and the path of its CA file are truncated to this many characters, because they are copied
+/// for each service that the client uses.
 const PROPERTY_CHARS_MAX: usize = 1024;
 
 /// An encoded resource.
@@ -76,7 +77,8 @@ impl ServiceResources {
         self.routing.get_or_init(|| Arc::new(routes::routing(&self.view))).clone()
     }
 
-    /// Returns the cluster `name`. A name that is not one of [`Self::cluster_names`] is served, but not cached.
+    /// Returns the encoded CDS resource for the cluster `name`. It is cached only if `name` is one of
+    /// [`Self::cluster_names`].
     pub fn cluster(&self, name: &str, release: Option<&str>) -> Arc<Resource> {
         let build = || Arc::new(Resource::from(clusters::cluster(&self.view, name, release).encode_to_vec()));
         self.clusters.get(name).map_or_else(build, |cached| cached.cluster.get_or_init(build).clone())
@@ -106,7 +108,8 @@ struct Table {
 }
 
 impl Cache {
-    /// Returns the resources of `view`, which must not hide any part of its service.
+    /// Returns the resources for `view`, shared with all clients that have the same properties. `view` must
+    /// contain the whole service, with nothing filtered out by permissions.
     fn share(&self, view: ServiceView) -> Arc<ServiceResources> {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if table.latest.len() >= table.sweep_at {
@@ -179,7 +182,8 @@ impl ClientCache {
         services.iter().map(|service| service.name()).filter(|name| self.covers(name)).cloned().collect()
     }
 
-    /// Returns a service. One that is not registered has no instances.
+    /// Returns this client's snapshot of a service, and loads it if it is not cached. An unregistered service
+    /// yields a snapshot without instances.
     pub fn snapshot(&mut self, name: &ServiceName) -> Snapshot {
         if let Some(snapshot) = self.snapshots.get(name) {
             return snapshot.clone();
@@ -194,7 +198,7 @@ impl ClientCache {
         self.snapshots.remove(name);
     }
 
-    /// Invalidates all services, if there are more than `count`.
+    /// Drops all cached snapshots if there are more than `count`.
     pub fn invalidate_beyond(&mut self, count: usize) {
         if self.snapshots.len() > count {
             self.snapshots.clear();

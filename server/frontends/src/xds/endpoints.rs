@@ -88,9 +88,9 @@ fn address(instance: &Instance, policy: &Policy) -> Option<(IpAddr, u16)> {
     instance.address.parse().ok().zip(instance.port(&policy.port))
 }
 
-/// Returns `((locality, share), endpoint_weight)` for an instance. The locality's weight is `share` times its
-/// number of endpoints, or 1 if `share` is 0. An `endpoint_weight` of 0 means that the endpoint's weight is
-/// left unset.
+/// Returns where an instance goes in an endpoint assignment, as `((locality, share), endpoint_weight)`.
+/// `share` is what each endpoint adds to its locality's weight; if it is 0, the locality's weight is 1. An
+/// `endpoint_weight` of 0 leaves the endpoint's weight unset.
 fn locality(instance: &Instance, policy: &Policy) -> ((LocalityKey, u32), u32) {
     let at = &instance.locality;
     let locality_key = |sub_zone: String| (at.region.clone(), at.zone.clone(), sub_zone);

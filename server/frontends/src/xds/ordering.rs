@@ -18,10 +18,11 @@ use tokio::time::Instant;
 use super::names::ClusterName;
 use super::routes::Routing;
 
-/// How long a cluster is kept once it is no longer needed. Retries of requests in flight still
-/// look it up, and a client that has just reconnected may not have requested its routes yet.
+/// How long an xDS cluster is kept after it is no longer needed. The client still looks it up to retry
+/// requests in flight, and a client that has just reconnected may not have requested its routes yet.
 const REMOVAL_DELAY: Duration = Duration::from_secs(3);
-/// How long the first routes of a service wait for the client to request the endpoints of their clusters.
+/// How long a service's routes are held back if the client has none for that service yet. The delay gives the
+/// client time to request the endpoints of the clusters that the routes refer to.
 const FIRST_ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The routes that a client has for one service.
@@ -29,7 +30,7 @@ const FIRST_ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
 pub struct Published {
     /// The routes.
     pub routing: Arc<Routing>,
-    /// Whether they are part of the route configuration of all services.
+    /// Whether these routes are included in the combined route configuration that covers all services.
     pub is_among_all: bool,
 }
 
@@ -40,7 +41,8 @@ pub struct UpdateOrder {
     has_changed: bool,
     /// The services whose new routes wait for their clusters.
     waiting: BTreeSet<ServiceName>,
-    /// When waiting routes are published anyway, for services that have none yet.
+    /// The deadline after which held-back routes are published even if their clusters are not ready. It
+    /// applies only to services for which the client has no routes yet.
     first_routes_deadline: Option<Instant>,
     /// The clusters that are no longer needed, and when their removal is next considered.
     retired: BTreeMap<String, Instant>,
@@ -59,7 +61,8 @@ impl UpdateOrder {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Returns the services whose routes were not ready. The caller must offer or withdraw each of them again.
+    /// Removes and returns the services whose new routes are held back. The caller must call `offer` or
+    /// `withdraw` for each of them.
     pub fn take_waiting(&mut self) -> BTreeSet<ServiceName> {
         std::mem::take(&mut self.waiting)
     }
@@ -85,8 +88,9 @@ impl UpdateOrder {
         self.has_changed |= self.published.remove(service).is_some();
     }
 
-    /// Returns whether route responses must wait, because they would omit a service. A client that has
-    /// reconnected has routes for that service, and would delete them.
+    /// Returns whether route responses must be held back, because some service's first routes are not ready.
+    /// A response would omit that service, so a client that still has its routes from an earlier connection
+    /// would delete them.
     pub fn holds_routes(&mut self, now: Instant) -> bool {
         let is_held = self.waiting.iter().any(|service| !self.published.contains_key(service));
         self.first_routes_deadline =
@@ -94,8 +98,9 @@ impl UpdateOrder {
         is_held
     }
 
-    /// Returns whether the client must keep a cluster that is no longer needed. `may_be_routed` is whether
-    /// the client can have routes for the cluster's service.
+    /// Returns whether the client must keep a cluster that is no longer needed, and schedules its later
+    /// removal if so. `may_be_routed` says whether the client might still have routes to the cluster's
+    /// service.
     pub fn keeps(&mut self, cluster: &str, may_be_routed: bool, now: Instant) -> bool {
         if may_be_routed && !self.removable.contains(cluster) {
             self.retired.entry(cluster.into()).or_insert(now + REMOVAL_DELAY);

@@ -25,8 +25,9 @@ pub enum HttpVersion {
 }
 
 impl HttpVersion {
-    /// Returns the version of a release, or of the whole service if the release has no instances. Instances
-    /// whose protocol implies no version are assumed to be like the others.
+    /// Returns the HTTP version that the instances of `release` use, or `Downstream` if they differ.
+    /// Considers all of the service's instances if `release` is `None` or has no instances. Instances whose
+    /// protocol implies no HTTP version are ignored.
     pub fn of(view: &ServiceView, release: Option<&str>) -> HttpVersion {
         let instances = || view.entries.iter().map(|entry| &entry.instance);
         let release = release.filter(|release| instances().any(|instance| instance.version == *release));

@@ -118,7 +118,7 @@ impl ServiceView {
     }
 }
 
-/// Wraps a message, whose full name is `url`.
+/// Packs `message` into a protobuf `Any`. `url` is the full name of the message's type.
 pub(super) fn any(url: &str, message: &impl Message) -> Any {
     Any { type_url: format!("type.googleapis.com/{url}"), value: message.encode_to_vec() }
 }

@@ -22,7 +22,8 @@ use super::resources::{ServiceView, ads_source, any, duration};
 pub const KEY_HEADER: &str = "quorate-key";
 /// The name of the filter that applies rate limits, in the listener that `quorate xds bootstrap` prints.
 const RATE_LIMIT_FILTER: &str = "envoy.filters.http.local_ratelimit";
-/// How often Envoy picks again for a retry, if it has picked an instance that has already failed.
+/// How many times Envoy repeats host selection for a retry, to avoid instances on which the request has
+/// already failed.
 const RETRY_PICKS_MAX: i64 = 5;
 
 /// The routes of one service.

@@ -23,8 +23,9 @@ use super::routes;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
 
-/// How long a stream waits for the endpoint request of a state-of-the-world client that has reconnected. Only
-/// that request reveals which clusters the client has, and so must not lose.
+/// How long a stream waits for the EDS request of a reconnected state-of-the-world client before it sends
+/// resources. Only that request shows which clusters the client still uses. A CDS response that omitted them
+/// would delete them.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The user agent of gRPC for Node.js. Its ring hash balancer (1.14) throws an uncaught exception if it gets two
@@ -273,8 +274,9 @@ impl<V: Variant> XdsStream<V> {
         !self.order.holds_routes(now)
     }
 
-    /// Returns the names of type `kind` that the client should have and that may have changed. Also returns
-    /// names that the client has, and must lose unless they are among the former.
+    /// Returns two sets of resource names of type `kind`. The first has the resources that the client should
+    /// have and that may have changed. The second has resources that the client already has, which must be
+    /// removed unless they are also in the first.
     fn names(&mut self, kind: Kind, dirty: &Dirty, now: Instant) -> (BTreeSet<String>, Vec<String>) {
         let subscribed = &self.subscriptions[kind as usize];
         let (mut names, mut held) = (BTreeSet::new(), Vec::new());

@@ -124,8 +124,8 @@ fn spellings(service: &ServiceName) -> BTreeSet<String> {
     [service.to_string(), format!("{}/{}", service.namespace(), service.service())].into()
 }
 
-/// Yields `exact` if present, then the leading items of the sorted iterator `following` that have the form
-/// `name@release`.
+/// Yields the resource names that refer to the service `name`: first `exact`, if present, and then the names
+/// of the form `name@release` at the start of the sorted iterator `following`.
 fn with_releases<'a>(
     exact: Option<&'a String>,
     following: impl Iterator<Item = &'a String> + 'a,

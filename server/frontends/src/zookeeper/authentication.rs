@@ -16,10 +16,10 @@ use super::requests::{DecodedRequest, ResponseType};
 
 /// ZooKeeper's error code for a client that lacks a required identity.
 const AUTHENTICATION_REQUIRED: i32 = -124;
-/// After this many failures, only one in this many is logged.
+/// The first this many authentication failures are all logged. After that, only one in this many is.
 const LOGGED_FAILURES: u64 = 100;
 
-/// A response that is decided when its request is read.
+/// The response to a SASL request. The frontend computes it as soon as it reads the request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SaslReply {
     code: i32,
@@ -32,7 +32,8 @@ impl SaslReply {
         self.code != 0
     }
 
-    /// Encodes the response. The Java client reads a token even after an error code.
+    /// Encodes the response. The token field is written even after an error code, because ZooKeeper's Java
+    /// client always reads it.
     pub(super) fn put(&self, out: &mut BytesMut, xid: i32) {
         let frame = begin_frame(out);
         put_reply_header(out, xid, 0, self.code);

@@ -226,7 +226,7 @@ pub(super) struct Frames<R> {
     buffer: BytesMut,
     /// A larger frame closes the connection.
     frame_bytes_max: usize,
-    /// The memory of the most recent frame, if it is large.
+    /// Charges the most recent frame to the client's memory budget, if that frame is large.
     charge: Charge,
 }
 
@@ -267,7 +267,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         }
     }
 
-    /// Returns a frame that has already arrived. The outer `None` means that the bytes are not a frame.
+    /// Takes the next frame from the buffer, without reading from the socket. Returns `Some(None)` if the
+    /// frame is incomplete, and `None` if the framing is invalid.
     fn buffered(&mut self) -> Option<Option<Bytes>> {
         take_frame(&mut self.buffer, self.frame_bytes_max).ok()
     }
@@ -534,8 +535,9 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
         let _ = timeout(CLOSE_TIMEOUT, self.writer.shutdown()).await;
     }
 
-    /// Encodes one message into `out`. Returns false if the connection must close after it. For a
-    /// shared read, moves the contents of `out` to `earlier`, together with the shared bytes that follow them.
+    /// Encodes one message into `out`. Returns false if the connection must close after it. The body of a
+    /// read result that several connections share is not copied: the contents of `out` so far and that body
+    /// are appended to `earlier` as a pair, to be sent in that order.
     fn put(&mut self, earlier: &mut Vec<(Bytes, Bytes)>, out: &mut BytesMut, outgoing: Outgoing) -> bool {
         self.counters.iter().for_each(|counter| counter.send());
         self.responses.record(&outgoing);

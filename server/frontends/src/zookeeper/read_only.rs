@@ -1,5 +1,5 @@
-//! ZooKeeper's read-only mode, which clients can opt into for when this member cannot reach a quorum. Reads
-//! return this member's last known state, and writes are rejected.
+//! ZooKeeper's read-only mode. A client that opts in is still served while this member cannot reach a quorum:
+//! reads return this member's last known state, and writes are rejected.
 //!
 //! Watches are not registered. The connection closes once this member has caught up again, and the client
 //! registers its watches on its next connection. A new session exists only on this connection and is not
@@ -30,7 +30,8 @@ use super::requests::{self, DecodedRequest, ResponseType};
 
 /// How long to wait for this member to reach the client's last seen zxid.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// The lowest id of a read-only session. Only imported sessions can have ids this high too.
+/// The start of the id range for read-only sessions. A replicated session has an id this high only if it was
+/// imported.
 const FIRST_SESSION: u64 = 0x7f00_0000_0000_0000;
 
 static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);

@@ -57,7 +57,8 @@ pub enum ResponseType {
     Multi(Vec<i32>),
     /// One result per read operation of a multi. The vector holds the operations' opcodes.
     MultiRead(Vec<i32>),
-    /// This response, whatever the coordinator returns.
+    /// A SASL response that the frontend has already computed. It is sent in place of the coordinator's
+    /// result.
     Sasl(SaslReply),
 }
 

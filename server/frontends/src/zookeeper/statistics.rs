@@ -121,7 +121,8 @@ impl ZooKeeperFrontend {
 }
 
 impl ConnectionInfo {
-    /// Returns the client's address. A dual-stack listener reports an IPv4 client in IPv6 form, which is undone.
+    /// Returns the client's address. An IPv4-mapped IPv6 address, as a dual-stack listener reports it, is
+    /// converted to IPv4.
     pub(super) fn remote_address(&self) -> SocketAddr {
         SocketAddr::new(self.address.ip().to_canonical(), self.address.port())
     }

@@ -32,7 +32,8 @@ pub struct Traffic {
 pub struct Last {
     /// ZooKeeper's abbreviation of the last operation.
     pub operation: &'static str,
-    /// The xid of the last request that the client numbered.
+    /// The xid of the last regular request. The negative xids of special requests, such as pings, are
+    /// ignored.
     pub xid: i32,
     /// The zxid in the last response.
     pub zxid: u64,

@@ -42,15 +42,16 @@ pub enum Encoding {
     JuteWithStat,
 }
 
-/// A large, successful read that several connections send.
+/// The large result of a successful read, shared by all connections that request it.
 #[derive(Debug)]
 pub struct SharedRead {
-    /// The reply to the first of the identical requests. Its zxid does not apply to the others.
+    /// The reply that was built for the first request. Later identical requests reuse its result, but not its
+    /// zxid.
     pub reply: ReadReply,
     /// The result's estimated size in bytes.
     pub weight: usize,
     encodings: [OnceLock<Bytes>; 3],
-    /// Counts `weight` once, however many connections queue the result.
+    /// Charges `weight` to the backlog of unsent responses once, however many connections queue the result.
     share: BacklogShare,
 }
 
@@ -172,8 +173,9 @@ impl LocalState {
     }
 }
 
-/// Returns a node's Stat if the caller may read the node. An `Exists` request would also admit a caller that
-/// may only traverse the node, and whose list of children is filtered.
+/// Returns a node's Stat if the caller may read the node. It uses `Get`, because `Exists` also succeeds for a
+/// caller that may only traverse the node. Such a caller sees a filtered list of children, and so must not
+/// get the shared result.
 fn stat_of(state: &State, path: &str, caller: &Caller<'_>) -> Option<Stat> {
     match state.read(&ReadRequest::Get { path: path.into(), watch: None }, caller) {
         Ok(ReadResult::Data { stat, .. }) => Some(stat),

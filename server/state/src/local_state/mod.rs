@@ -81,7 +81,7 @@ pub trait ApplyObserver: Send + Sync + fmt::Debug + 'static {
 pub struct LocalState {
     member: MemberId,
     observer: Option<Arc<dyn ApplyObserver>>,
-    /// The state thread.
+    /// The executor of the state thread, which applies log entries on behalf of the consensus thread.
     writer: Executor,
     state: RwLock<State>,
     inner: Mutex<Inner>,
@@ -102,7 +102,7 @@ pub struct LocalState {
 struct Inner {
     watches: Watches,
     attached: FxHashMap<SessionId, Attached>,
-    /// The length of `attached`, for readers without the lock.
+    /// The number of attached sessions, which can be read without taking the lock.
     attached_count: Arc<AtomicUsize>,
     watchers: FxHashMap<WatcherId, Watcher>,
     watcher_last: u64,
@@ -183,7 +183,7 @@ impl LocalState {
         &self.request_budget
     }
 
-    /// Returns the count of the bytes in all connections' queues.
+    /// Returns the shared counter of the bytes that are queued for all connections.
     pub fn backlog(&self) -> &Backlog {
         &self.backlog
     }
@@ -370,8 +370,9 @@ impl LocalState {
         }
     }
 
-    /// Publishes the summary of the entry at `index`. The state is still locked, so no read can return
-    /// anything newer than the summary.
+    /// Updates the `Summary`, the facts that consensus reads without the state lock, after the entry at
+    /// `index` has been applied. The state is still locked, so no read can return anything newer than the
+    /// summary.
     fn finish_entry(&self, state: &State, index: u64) -> Progress {
         if let Some(observer) = &self.observer {
             observer.entry(self.member, state, index);

@@ -15,7 +15,8 @@ use super::wire::{malformed, next_field};
 
 /// Requests up to this many bytes are not counted, because they cannot contain many elements.
 const SMALL_BYTES: usize = 512;
-/// A request may have one element per this many bytes of the size limit. A meaningful element is larger.
+/// Determines how many repeated elements a request may have: one for every this many bytes of the request
+/// size limit. Elements with real content are larger than this.
 const BYTES_PER_ELEMENT: usize = 20;
 /// The approximate memory of a decoded element that is a message.
 const MESSAGE_BYTES: usize = 256;
@@ -23,7 +24,8 @@ const MESSAGE_BYTES: usize = 256;
 const SCALAR_BYTES: usize = 32;
 /// The maximum nesting of messages.
 const DEPTH_MAX: usize = 32;
-/// The element types that `transaction_operations` limits.
+/// The message types that count as operations of a transaction. The setting `transaction_operations` limits
+/// their number in a request.
 const OPERATIONS: [&str; 2] = [".quorate.v1.MultiOperation", ".quorate.v1.Read"];
 
 /// The message types of the API, identified by their index, and the limits on their elements.
@@ -85,7 +87,7 @@ impl Schema {
         schema
     }
 
-    /// Returns the type with a full name such as `.quorate.v1.Request`.
+    /// Returns the index of the message type with the given full name, such as `.quorate.v1.Request`.
     pub fn message_type(&self, name: &str) -> Option<usize> {
         self.by_name.get(name).copied()
     }

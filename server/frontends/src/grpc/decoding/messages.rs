@@ -42,7 +42,8 @@ pub(super) trait Sink: Send {
 /// A buffer whose capacity is charged to a client.
 pub(super) struct Buffer {
     bytes: Vec<u8>,
-    /// The capacity beyond which the buffer does not grow in advance.
+    /// The expected size of the contents, in bytes. Beyond it, the capacity grows only as needed, instead of
+    /// doubling.
     expected: usize,
     charge: Charge,
 }
@@ -71,7 +72,7 @@ impl Sink for Buffer {
     }
 }
 
-/// The start of a message.
+/// The gRPC prefix that precedes each message: its compression flag and its length.
 #[derive(Clone, Copy)]
 pub(super) struct Prefix {
     pub is_compressed: bool,
@@ -85,7 +86,8 @@ pub(super) struct Messages {
     unread: Bytes,
     compression: Option<Compression>,
     limits: Arc<RequestLimits>,
-    /// An empty charge that identifies the client.
+    /// A charge of zero bytes against the client's memory budget. The charge for each message is created from
+    /// it.
     client: Charge,
 }
 
@@ -212,7 +214,8 @@ impl Messages {
     }
 }
 
-/// Passes `range` of the uncompressed data to `sink`. Returns whether the data ended before the end of the range.
+/// Decompresses `compressed`, and passes the bytes in `range` of the output to `sink`. Returns true if the
+/// output ends before `range.end`.
 fn decompress(
     compression: Compression,
     compressed: &[u8],

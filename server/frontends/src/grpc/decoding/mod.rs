@@ -50,8 +50,8 @@ const CALL_BYTES: usize = 16 << 10;
 /// The limits on one request, which are derived from the member's settings.
 #[derive(Debug)]
 struct RequestLimits {
-    /// The size of a request after decompression. It exceeds `request_bytes`, which applies to the more
-    /// compact encoding in the log and is checked later.
+    /// The maximum size of a request after decompression, in bytes. It is higher than the setting
+    /// `request_bytes`, which is checked later against the more compact encoding used in the Raft log.
     bytes: usize,
     /// The configured `request_bytes`, for error messages.
     configured_bytes: usize,
@@ -168,7 +168,8 @@ where
     }
 }
 
-/// Returns the messages that are within the limits, uncompressed and framed for tonic.
+/// Returns the request body to pass to tonic. Each message in it has been decompressed and checked against
+/// the limits.
 fn checked(
     messages: Messages,
     limits: Arc<RequestLimits>,

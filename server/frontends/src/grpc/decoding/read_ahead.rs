@@ -1,9 +1,10 @@
 //! Charges a client for the part of a request stream that the stream's handler has not read yet.
 //!
-//! While a handler does not read, for example because its client does not read the responses, HTTP/2 buffers up
-//! to the stream's receive window, and does not report how much. So a task reads ahead of the handler and charges
-//! what it holds. When it holds [`READ_AHEAD_BYTES`] it stops, which lets flow control hold the client back, and
-//! charges the whole window too. If the budget has no room, the stream fails and its buffers are freed.
+//! While a handler is not reading, for example because its client does not read the responses, HTTP/2 buffers
+//! up to a full receive window without reporting how much. To measure this memory, a task reads ahead of the
+//! handler and charges the buffered bytes to the client's memory budget. At [`READ_AHEAD_BYTES`] the task
+//! pauses, so that flow control slows the client, and also charges a full receive window. If the budget is
+//! exhausted, the stream fails and its buffers are freed.
 
 use std::future::poll_fn;
 use std::pin::Pin;

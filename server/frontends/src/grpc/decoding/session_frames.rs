@@ -46,7 +46,7 @@ pub(in crate::grpc) struct SessionFrame {
     rest: Bytes,
     /// The number of requests that were returned so far.
     taken: usize,
-    /// The position in the frame and the rejection of each request that was discarded.
+    /// The requests that were discarded for exceeding a limit, each with its index in the frame.
     discarded: VecDeque<(usize, Undecoded)>,
     limits: Arc<RequestLimits>,
     request_type: Option<usize>,

@@ -55,7 +55,8 @@ pub(super) fn next_field<'a>(bytes: &mut &'a [u8]) -> Result<Option<(Header, &'a
     Ok(Some((header, payload)))
 }
 
-/// Returns the error for invalid bytes. Its kind gives the gRPC code with which tonic reports them.
+/// Returns the error for invalid protobuf. Its kind is `Internal`, to match the gRPC code that tonic returns
+/// for such a request.
 pub(super) fn malformed() -> Error {
     Error::new(ErrorKind::Internal, "the request is not a valid protobuf message")
 }

@@ -72,7 +72,8 @@ impl TlsDialer {
     }
 }
 
-/// Accepts any certificate whose key the server holds.
+/// A certificate verifier that trusts any certificate. It checks only that the server holds the certificate's
+/// private key.
 #[derive(Debug)]
 struct AnyCertificate(WebPkiSupportedAlgorithms);
 

@@ -10,14 +10,15 @@ use libgssapi::oid::{GSS_MECH_KRB5, GSS_NT_KRB5_PRINCIPAL, OidSet};
 
 use super::{Kerberos, Step};
 
-/// The bit that selects no security layer, the only choice that is offered.
+/// The flag for "no security layer" in RFC 4752's negotiation. The server offers no other option.
 const NO_SECURITY_LAYER: u8 = 1;
 
-/// One exchange.
+/// The server's state in one client's GSSAPI exchange.
 #[derive(Debug)]
 pub(in crate::zookeeper) struct Acceptor {
     context: ServerCtx,
-    /// Whether the security layer has been offered, which is the last step before the client's choice.
+    /// Whether the server has sent its offer of security layers. If so, the client's next token is its
+    /// choice, which ends the exchange.
     has_offered: bool,
 }
 
@@ -63,8 +64,9 @@ impl Acceptor {
     }
 }
 
-/// Returns the identity of the principal `client`. Only principals of the `service`'s own realm are shortened,
-/// because another realm could otherwise issue the same identities.
+/// Returns the identity for the Kerberos principal `client`, without its host or realm if the settings say
+/// so. Only principals in the same realm as `service` are shortened, so that another realm cannot impersonate
+/// them.
 fn shorten(settings: &Kerberos, client: &str, service: &str) -> String {
     let own_realm = service.rsplit_once('@').map(|(_, realm)| realm);
     let parts =
