@@ -79,7 +79,7 @@ macro_rules! write_call {
 }
 
 /// Implements `send` and `IntoFuture` for a read call. A read queued with `send` never sees writes that were
-/// queued after it. A read that is awaited directly has no such guarantee.
+/// queued after it. A read that is awaited directly may see later writes from other tasks if it is retried.
 macro_rules! read_call {
     ($call:ident -> $output:ty) => {
         impl $call<'_> {

@@ -53,8 +53,8 @@ impl Connector {
         self.failover.clone()
     }
 
-    /// Finds a member within `time_left` and sends it the `hello` frame. The member must accept within
-    /// `handshake_max`.
+    /// Makes one attempt to open or resume the session: connects to a member and sends it the `hello` frame.
+    /// `time_left` limits the whole attempt, and `handshake_max` limits the wait for the member's response.
     pub(crate) async fn attempt(
         &mut self,
         hello: ClientFrame,

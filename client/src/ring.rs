@@ -1,8 +1,8 @@
 //! Finds the instance that owns a key, using the local copy of a service. Lookups need no network access and
 //! no lock.
 //!
-//! `quorate_core::ring` builds the same hash ring as gRPC and Envoy, so all clients with the same service
-//! version agree on the owner.
+//! `quorate_core::ring` builds the same hash ring as gRPC and Envoy, so all clients that see the same set of
+//! instances agree on the owner.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ pub use quorate_core::ring::{Algorithm, Member, Placement, Ring, Sizing, hash_ke
 use crate::registry::{Entry, ServiceFollower, ServiceRing};
 
 impl ServiceFollower {
-    /// Returns the hash ring of the latest known service version.
+    /// Returns the consistent hash ring of the service's instances, built from the latest local copy.
     pub fn ring(&self) -> Arc<ServiceRing> {
         self.current.load().ring()
     }
@@ -35,8 +35,8 @@ impl ServiceFollower {
     /// instance's keys. A paused process may notice that too late: use a lock's fencing token for work that
     /// must never be done twice.
     ///
-    /// A draining owner is notified through [`ServiceFollower::changed`] first. The new owner gets `true`
-    /// only after the draining instance has been removed.
+    /// When an instance drains, it learns of this through [`ServiceFollower::changed`]. For the new owner of
+    /// its keys, this method returns `true` only after the draining instance has been removed.
     pub fn may_own(&self, id: &str, key: impl AsRef<[u8]>) -> bool {
         if self.session.borrow().is_over() || self.changes.borrow().1.is_some() {
             return false;

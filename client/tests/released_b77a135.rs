@@ -1,9 +1,11 @@
-//! A program written for the SDK of release b77a135. It is not run: that it compiles is the promise.
+//! A backward compatibility test: a program written for the SDK of release b77a135. It is not run: it only
+//! has to compile.
 //!
 //! - every public item is used, with its types written out;
-//! - structures that a caller builds are built whole, so a new field without a default shows here; those that a
-//!   caller only reads may grow;
-//! - choices that a caller has to tell apart are matched without a last resort; refusals may get new kinds.
+//! - structs that callers construct are built with all their fields, so adding a required field breaks this
+//!   test. Structs that callers only read may gain fields;
+//! - enums that callers must handle exhaustively are matched without a wildcard arm. Error kinds may gain
+//!   variants.
 
 #![allow(deprecated)]
 #![allow(dead_code, clippy::too_many_lines)]
@@ -38,7 +40,7 @@ use quorate::{
     WriteResult, Zxid, error_from_status,
 };
 
-/// Writes down a type.
+/// Asserts at compile time that a value has the type `T`.
 fn is<T>(_: T) {}
 
 async fn connect() -> Result<Client> {
@@ -482,7 +484,7 @@ fn rings() {
     let _ = [Algorithm::Ring, Algorithm::Maglev, Algorithm::Rendezvous, Algorithm::Jump];
 }
 
-/// A picker of one's own.
+/// A custom picker that returns the first eligible candidate.
 #[derive(Debug)]
 struct First;
 

@@ -29,7 +29,8 @@ pub(crate) const TTL_END_MS: i64 = 1 << 40;
 /// skipped and [reported](skipped), and the others still take effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BulkWrite {
-    /// The transaction's zxid is higher than this zxid, and than every zxid in the operations.
+    /// A lower bound for the zxid that this transaction is assigned. The assigned zxid is higher than this
+    /// value and than every zxid in the operations.
     pub zxid_floor: Zxid,
     /// The operations.
     pub operations: Vec<BulkOperation>,
@@ -39,11 +40,12 @@ pub struct BulkWrite {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BulkOperation {
     // The order of the variants is part of the stored format. Add new variants only at the end.
-    /// Create a node exactly as given, or [merge](NodeImage::merged_into) it into the existing node. Within
-    /// an import, a node with another czxid is replaced instead.
+    /// Create a node exactly as given, or [merge](NodeImage::merged_into) it into the existing node. If the
+    /// path is being imported and the existing node has a different czxid, that node is replaced instead.
     ///
-    /// Skipped if the parent is missing or ephemeral, if the owning session does not exist, or if either
-    /// node is ephemeral and the path is not being imported.
+    /// The operation is skipped if the parent is missing or ephemeral, or if the owning session does not
+    /// exist. Outside a subtree that is being imported, it is also skipped if the given or the existing node
+    /// is ephemeral.
     Put {
         /// The node.
         node: NodeImage,
@@ -76,8 +78,9 @@ pub enum BulkOperation {
         /// The node.
         node: NodeImage,
     },
-    /// Create a session that a client of another system can resume. Skipped unless `/` is being imported, or
-    /// if a client has been attached to a session with this id.
+    /// Import a session from another system, such as ZooKeeper, so that its client can resume it here. The
+    /// operation is skipped if `/` is not being imported, or if a client has already attached to a session
+    /// with this id.
     PutSession {
         /// The session id, which must not be 0.
         session: SessionId,
@@ -86,7 +89,8 @@ pub enum BulkOperation {
         /// The session timeout in milliseconds.
         timeout_ms: u32,
     },
-    /// Delete a session, if it exists. Skipped like [`BulkOperation::PutSession`], or if it owns nodes.
+    /// Delete an imported session, if it exists. The operation is skipped if the session owns ephemeral
+    /// nodes, and in the same cases as [`BulkOperation::PutSession`].
     DeleteSession {
         /// The session id.
         session: SessionId,
@@ -239,8 +243,9 @@ impl NodeImage {
     }
 }
 
-/// Returns the sequence counter of the node with this Stat. The cversion is twice the counter minus the
-/// number of children, modulo 2³², so the result is exact for counters below 2³¹.
+/// Returns the number of children ever created under the node with this Stat, which is its next sequence
+/// number. Each create and each delete of a child increments `cversion`, so the number is
+/// `(cversion + num_children) / 2`. The result is exact below 2³¹.
 pub fn sequence_of(stat: &Stat) -> i32 {
     (stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2).cast_signed()
 }

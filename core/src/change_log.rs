@@ -37,7 +37,8 @@ pub(crate) struct Block {
     bytes: Vec<u8>,
     count: u32,
     last: Position,
-    /// The sum of the changes' hashes: the block's contribution to the digest.
+    /// The sum of the hashes of the block's changes. It is part of the state digest, which members compare to
+    /// detect divergence.
     pub hash: u128,
     /// The ACLs that the changes refer to, each with its reference count.
     acls: Vec<(AclId, u64)>,

@@ -28,8 +28,8 @@ pub struct ClusterRecord {
     pub cluster_version: ClusterVersion,
     /// The cluster id. It is 0 while the cluster version is 1, because that version does not store the id.
     pub id: u128,
-    /// A random id, since cluster version 3. It distinguishes clusters that share [`id`](Self::id): those that
-    /// release 0.1.0 bootstrapped under the same name.
+    /// A random cluster id, stored since cluster version 3. It is needed because [`id`](Self::id) is not
+    /// always unique: clusters that release 0.1.0 bootstrapped with the same name have the same `id`.
     pub unique_id: Option<u128>,
     /// The ids and unique ids of the clusters whose snapshots this cluster was restored from, oldest first.
     pub ancestors: Vec<u128>,
@@ -106,8 +106,8 @@ impl ClusterRecord {
     }
 }
 
-/// Derives a unique id from an entry's entropy. The entropy is hashed because the id is public, while session
-/// passwords are derived from the same bytes.
+/// Derives the cluster's unique id from the random bytes in a log entry's header. The bytes are hashed
+/// because the id is public and must not reveal them: session passwords are derived from the same bytes.
 pub(crate) fn unique_id_from(entropy: &[u8; 16]) -> u128 {
     let hash = Sha256::new().chain_update(entropy).chain_update(b"unique cluster id").finalize();
     let mut id = [0; 16];

@@ -87,18 +87,20 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
-    /// Returns whether the table of request ids is shared fairly between callers. Since version 3.
+    /// Returns whether each caller is limited to a fair share of the table that deduplicates retried writes
+    /// by request id. Since version 3.
     pub fn shares_request_table(self) -> bool {
         self.0 >= 3
     }
 
-    /// Returns whether every quota above a node applies to it, and ACLs count towards quotas. Since version 3.
+    /// Returns whether a node is subject to the quotas of all its ancestors, and whether ACLs count towards
+    /// quotas. Since version 3.
     pub fn nests_quotas(self) -> bool {
         self.0 >= 3
     }
 
-    /// Returns whether the access policy, users and tokens are replicated state, and rules may name prefixes.
-    /// Since version 3.
+    /// Returns whether the access policy, users and tokens are replicated state, and whether the paths in
+    /// roles may contain `PREFIX*` wildcards. Since version 3.
     pub fn supports_access_policy(self) -> bool {
         self.0 >= 3
     }
@@ -108,13 +110,15 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
-    /// Returns whether a role's holder with this scheme has the role. Release 0.2.0 ignores `sasl` holders, and
-    /// its members may be applying the same log.
+    /// Returns whether identities with this authentication scheme can hold a role. `sasl` identities cannot
+    /// before version 3, because members that run release 0.2.0 ignore them and all members must decide
+    /// alike.
     pub fn counts_holder(self, scheme: &str) -> bool {
         scheme != "sasl" || self.supports_sasl()
     }
 
-    /// Returns whether both sides of a link authorize what it carries. Since version 3.
+    /// Returns whether the data that is shared over a link between two clusters must be authorized by both
+    /// clusters. Since version 3.
     pub fn authorizes_links(self) -> bool {
         self.0 >= 3
     }

@@ -214,9 +214,12 @@ impl Operation {
     }
 
     /// Returns whether the operation can make the tree larger. Such operations are rejected when the disk is
-    /// nearly full, while other writes are still accepted. Changes to roles and links do not count, so that an
-    /// admin can still revoke the rights of the client that filled it. Neither does a bulk write that replaces
-    /// only reserved nodes and the existing node that guards it, as the abort of a migration does.
+    /// nearly full, while other writes are still accepted.
+    ///
+    /// Two kinds of writes are exempt. The first is a change to roles or cluster links, so that an admin can
+    /// still revoke the rights of the client that filled the disk. The second is a bulk write that replaces
+    /// only reserved system nodes and the node named in its initial version check, so that a migration can
+    /// still be aborted.
     pub fn grows(&self) -> bool {
         match self {
             _ if self.path().is_some() && self.paths().all(crate::roles::is_admin_only) => false,

@@ -142,7 +142,8 @@ impl Client {
         self.ended.get().cloned().unwrap_or(Error::Closed)
     }
 
-    /// Prepends the chroot to `path`. The quotas of the nodes below a chroot are stored outside it.
+    /// Converts a client path to a server path by prepending the chroot. For a path under `/zookeeper/quota`,
+    /// the chroot is inserted after that prefix instead, because that is where ZooKeeper stores all quotas.
     fn full(&self, path: &str) -> String {
         match (self.root.as_str(), path) {
             ("", path) => path.to_owned(),

@@ -47,7 +47,8 @@ pub struct Session {
     password: [u8; 16],
     timeout: Duration,
     last_zxid: Arc<AtomicI64>,
-    /// The last TLS error, which explains better than any other error why no server accepts the session.
+    /// The last TLS error. If no server accepts the session, this error is reported, because it is the most
+    /// informative one.
     tls_error: Option<Error>,
     /// When data was last received from any server.
     last_received: Instant,

@@ -24,7 +24,8 @@ use super::{Balanced, Key, Shared};
 /// The sliding window over which the retry budget counts requests.
 const BUDGET_WINDOW: Duration = Duration::from_secs(10);
 
-/// The state of the policy's client-side limits: retry budget, rate limit and pending requests.
+/// The counters that enforce the client-side limits of a service's policy: the retry budget, the rate limit,
+/// and the maximum number of requests that wait for an instance.
 #[derive(Default)]
 pub(super) struct Budgets {
     current: Mutex<Option<(RetryBudget, Arc<TpsBudget>)>>,

@@ -14,8 +14,9 @@
 //! [`Balanced`] is a `tower::Service`, like tonic's `Channel`. The service's policy determines how an
 //! instance is picked. The channel watches the policy, so a change needs no restart.
 //!
-//! - target: one connection per instance, reopened when it fails. After several consecutive failures an
-//!   instance is ejected, for longer each time, and then regains its weight gradually (slow start);
+//! - targets: the channel keeps one connection per instance, and reopens it when it fails. After several
+//!   consecutive failures an instance is ejected, for longer each time, and then regains its weight gradually
+//!   (slow start);
 //! - [`selection`]: the instances that are currently eligible, by zone, cluster, priority and version;
 //! - [`picker`]: picks one of them; implement [`Picker`] for a custom algorithm;
 //! - registry: if the client's session expires, the channel keeps using the known instances, opens a new

@@ -52,7 +52,7 @@ impl fmt::Debug for Candidate {
     }
 }
 
-/// An instance's registry entry, its target, and its slow-start weight factor (0 to 1).
+/// An instance's registry entry, its connection state, and its slow-start weight factor (0 to 1).
 pub(super) type WeightedTarget = (Arc<Entry>, Arc<Target>, f64);
 
 /// An immutable view of the instances that are currently eligible.
@@ -62,7 +62,8 @@ pub struct Selection {
     /// instance is available.
     pools: Vec<(u32, Pool)>,
     picker: Arc<dyn Picker>,
-    /// The policy's routes that have available instances, each with the selection for its requests.
+    /// The routing rules of the service's policy, each with the instances that may serve the requests that
+    /// match it. Rules without an available instance are omitted.
     routes: Vec<(Route, Selection)>,
 }
 
@@ -117,7 +118,8 @@ impl Selection {
         among(selected.pools, routes)
     }
 
-    /// Returns the selection for a request: that of the first route that matches it, or else this one.
+    /// Returns the selection to use for a request. If the request's path and headers match a route of the
+    /// service's policy, this is the selection of the first such route. Otherwise it is `self`.
     pub fn for_request(&self, path: &str, headers: &http::HeaderMap) -> &Selection {
         let header = |name: &str| {
             let values: Vec<&[u8]> = headers.get_all(name).iter().map(http::HeaderValue::as_bytes).collect();

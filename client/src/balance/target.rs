@@ -33,8 +33,8 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 const PING: Duration = Duration::from_secs(310);
 /// How often an instance's weight is recomputed during slow start.
 const SLOW_START_TICK: Duration = Duration::from_millis(250);
-/// The maximum ejection time, as a multiple of the policy's base ejection time. Once an instance has been
-/// back in service for the maximum ejection time, its ejection count is reset.
+/// The maximum ejection time, as a multiple of the policy's base ejection time. An instance is ejected for
+/// longer each time. Its ejection count is reset once it has stayed in service for this maximum time.
 const EJECTION_FACTOR_MAX: u32 = 10;
 /// The shortest request timeout that counts as evidence of a broken connection. Shorter timeouts are ignored.
 const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -195,8 +195,8 @@ impl Target {
         self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the instance to service if its ejection time has elapsed. Returns its slow-start weight factor
-    /// (0 to 1).
+    /// Ends the instance's ejection if the ejection time has elapsed. Returns the factor (0 to 1) by which
+    /// slow start currently scales the instance's weight.
     fn refresh(&self, now: Instant, slow_start: Duration) -> f64 {
         let mut times = self.times();
         if times.ejected_until.is_some_and(|until| now >= until) {

@@ -14,8 +14,8 @@ use crate::tls::explain;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The upper limit of a call's total timeout. It keeps the deadline calculation from overflowing.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// The minimum progress of a retry, in bytes. If an attempt receives this many more bytes than any earlier
-/// attempt, the call's deadline is extended.
+/// The number of bytes by which a failed attempt must exceed the most data received by any earlier attempt to
+/// count as progress. Progress extends the call's deadline.
 const PROGRESS_MIN: u64 = 16 << 10;
 
 /// The retry policy of a request.
@@ -31,7 +31,7 @@ pub enum Retry {
     MultiStepWrite,
 }
 
-/// How long a call may go without progress. Transferring the request or response counts as progress.
+/// The inactivity timeouts of a call. They do not expire while the request or response is being transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
     /// How long the call may go without progress, across all attempts, before it fails.

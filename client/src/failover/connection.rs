@@ -21,8 +21,8 @@ use super::{STAGGER, Unreachable};
 use crate::error::{Error, Result};
 use crate::tls::{self, Tls};
 
-/// The minimum number of bytes that must arrive in one tick to count as progress of a request. Smaller
-/// amounts are assumed to be ping traffic.
+/// The minimum number of bytes that must arrive between two checks of the idle timer for a request to count
+/// as making progress. Smaller amounts are assumed to be HTTP/2 pings.
 const PROGRESS_MIN: u64 = 256;
 /// The timeout of HTTP/2 pings. It is effectively disabled, because [`Socket`] detects a dead member much
 /// earlier.

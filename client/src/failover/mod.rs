@@ -207,9 +207,11 @@ impl Failover {
         }
     }
 
-    /// Returns a member to use when none has confirmed a quorum. The member that failed most recently is
-    /// skipped while others are still connecting. Otherwise a nearby faulty member would always be chosen
-    /// over a more distant healthy one.
+    /// Returns a member to use when none has confirmed a quorum. Until the search has timed out (`is_due`),
+    /// returns `None` if any endpoint is still being tried.
+    ///
+    /// The member that failed most recently is skipped while others are still connecting. Otherwise a nearby
+    /// faulty member would always be chosen over a more distant healthy one.
     fn fallback<'a>(&self, candidates: &'a [Candidate], is_due: bool) -> Option<&'a Connection> {
         let is_connecting = candidates.iter().any(|candidate| matches!(candidate, Candidate::Connecting));
         let syncing = candidates.iter().filter_map(|candidate| match candidate {

@@ -24,11 +24,12 @@ const UPLOAD_RATE_MIN: u64 = 64 << 10;
 /// before the member acknowledges some of it.
 const IN_FLIGHT_MAX: u64 = 1 << 20;
 
-/// The number of unacknowledged bytes from which outgoing data counts as an upload, whose progress is
-/// tracked.
+/// The number of bytes in flight at which outgoing data is treated as a large upload. The socket estimates
+/// the progress of such an upload from the data that the member sends back.
 const UPLOAD_BYTES_MIN: u64 = 64 << 10;
-/// How many socket reads to ignore after an upload starts. These reads may only acknowledge earlier pings or
-/// settings, so they do not show that the upload is progressing.
+/// How many socket reads to ignore when estimating the progress of a large upload that has just started. A
+/// read is normally taken as a flow control update, but the first few may be replies to earlier pings or
+/// settings.
 const EARLIER_READS_MAX: u64 = 3;
 
 /// The life cycle of a socket.
@@ -53,7 +54,8 @@ pub(super) struct Traffic {
     received: AtomicU64,
     /// An estimate of the written bytes that are still in buffers on their way to the member.
     in_flight: AtomicU64,
-    /// The number of upcoming reads that do not indicate progress of the current upload.
+    /// How many more socket reads to ignore when estimating upload progress, because they may be replies to
+    /// frames that were sent before the upload.
     earlier_reads: AtomicU64,
 }
 

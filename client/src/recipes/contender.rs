@@ -29,8 +29,9 @@ use crate::error::{Error, Result};
 use crate::pending::Pending;
 use crate::watch::OneShot;
 
-/// How long a contender may assume that its own node still exists after reading it. Once the read is older,
-/// the contender reads the queue again before it reports that it is first.
+/// How long a read of the wait queue is trusted as evidence that the contender's own node still exists. If
+/// its last predecessor is deleted later than this, the contender reads the queue again before it takes the
+/// lock.
 const OWN_READ_MAX_AGE: Duration = Duration::from_millis(50);
 
 /// The delay before retrying a failed check of the contender's own node.
@@ -140,9 +141,10 @@ impl Contender {
 
     /// Waits until this contender is first.
     ///
-    /// A contender with several predecessors watches the second nearest one. When that node is deleted, the
-    /// nearest predecessor usually holds the lock, and the contender reads the queue to confirm this. The
-    /// contender can then take over as soon as the holder's node is deleted, without another read.
+    /// To make the lock handover fast, a contender with several predecessors watches the one two places
+    /// ahead. When that node is deleted, the contender reads the queue, usually finds that only the lock
+    /// holder is still ahead, and watches the holder. It can then take over as soon as the holder's node is
+    /// deleted, without another read.
     pub(super) async fn wait_until_first(&self) -> Result<()> {
         let mut likely_holder: Option<String> = None;
         loop {

@@ -24,8 +24,9 @@ pub(super) fn list_pages(client: &Client, parent: &str, own: u32) -> Pending<Vec
     lists(client, &pages(own).map(|(after, limit)| client.list(parent).after(after).limit(limit)))
 }
 
-/// Returns the start name and limit of three list requests. They cover the front of the queue, the names that
-/// sort after all of this SDK's contenders, and the contenders just before sequence number `own`.
+/// Returns the pagination arguments (the name to start after, and the limit) of the three list requests that
+/// find a contender's predecessors. They list the front of the queue, any name that sorts after all of this
+/// SDK's contender names, and the contenders just before sequence number `own`.
 fn pages(own: u32) -> [(String, u32); 3] {
     let near = format!("{CONTENDER}{:010}", own.saturating_sub(NEAR + 1));
     [(String::new(), FIRST), (AFTER_ALL.to_owned(), 1), (near, NEAR)]
@@ -63,7 +64,7 @@ mod tests {
 
     use super::*;
 
-    /// Simulates the three lists for a queue with these names, and returns the predecessors found.
+    /// Runs the predecessor search for contender `own` on a simulated queue whose children are `names`.
     fn predecessors(mut names: Vec<String>, own: u32) -> Option<Vec<String>> {
         names.sort_unstable();
         let page = |(after, limit): (String, u32)| {

@@ -1,7 +1,7 @@
 //! A copy of a subtree in memory, kept up to date by one recursive watch.
 //!
 //! Invariants:
-//! - only newer data replaces or removes an entry;
+//! - a cached node is replaced or removed only by a read or event that is newer than the cached state;
 //! - the watch is registered before the first read, so no change falls between them. (A node that is deleted
 //!   while the cache fills may be visible until the watch reports it.)
 

@@ -1,5 +1,5 @@
-//! Prepares the record of a registration. The SDK writes instance nodes itself, so it applies the same rules as a
-//! member does for `Registry.Register`.
+//! Validates a service instance and builds the record to store when it registers. The SDK writes instance
+//! nodes directly, so it must apply the same rules as the server's `Registry.Register` RPC.
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
@@ -9,16 +9,19 @@ use quorate_core::request::Consistency;
 use super::{Instance, Registry, ServiceName};
 use crate::error::Result;
 
-/// What a registration must know about the cluster.
+/// The cluster state that is read before an instance is registered, because it affects the stored record.
 pub(super) struct Admission {
-    /// Whether an instance that has never passed its checks is withheld from panic mode.
+    /// Whether the instance may be marked as withheld until it first passes its health checks. A withheld
+    /// instance gets no traffic even in panic mode, when load balancers also use unhealthy instances.
     may_withhold: bool,
-    /// The data of the instance's maintenance node, if that exists.
+    /// The data of the node that records that the instance is in maintenance mode, or `None` if there is no
+    /// such node.
     maintenance: Option<Bytes>,
 }
 
 impl Registry {
-    /// Checks that the cluster can store `instance`, and reads what its registration depends on.
+    /// Validates `instance`, checks that the cluster version supports its features, and reads the cluster
+    /// state that is needed to build its record.
     pub(super) async fn admit(&self, service: &ServiceName, instance: &Instance) -> Result<Admission> {
         registration::validate(instance).map_err(|error| self.rejected(error))?;
         let is_extended = (instance.has_checks() || instance.has_extensions()) && self.is_extended().await?;
@@ -29,7 +32,8 @@ impl Registry {
         })
     }
 
-    /// Returns the data of an instance's maintenance node, if that exists and this client may read it.
+    /// Returns the data of the node that records that instance `id` is in maintenance mode. Returns `None` if
+    /// the node does not exist or this client may not read it.
     pub(super) async fn maintenance(&self, service: &ServiceName, id: &str) -> Result<Option<Bytes>> {
         match self.client.get(&service.maintenance_path(id)).consistency(Consistency::Session).await {
             Ok(node) => Ok(Some(node.data.unwrap_or_default())),
@@ -38,7 +42,8 @@ impl Registry {
         }
     }
 
-    /// Deletes an instance's maintenance node. Returns whether it existed and this client may delete it.
+    /// Deletes the node that records that instance `id` is in maintenance mode. Returns `false` if the node
+    /// does not exist or this client lacks permission.
     pub(super) async fn end_maintenance(&self, service: &ServiceName, id: &str) -> Result<bool> {
         if self.maintenance(service, id).await?.is_none() {
             return Ok(false);
@@ -52,7 +57,8 @@ impl Registry {
 }
 
 impl Admission {
-    /// Returns the record to store for `instance`, given the registration that it replaces.
+    /// Builds the record to store for `instance`, with its initial health and maintenance mode. `existing` is
+    /// the record of the registration that it replaces, if any.
     pub(super) fn record(&self, instance: &Instance, existing: Option<&Instance>) -> Instance {
         let mut record = instance.clone();
         record.init_health(existing);

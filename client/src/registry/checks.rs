@@ -31,7 +31,9 @@ impl Registry {
         Ok(TtlCheck { registry: self.clone(), failover, service, instance: id.into(), check: check.into() })
     }
 
-    /// Returns whether the cluster version supports tags, several checks and withheld instances.
+    /// Returns whether the cluster version supports the extended registry features: instance tags, several
+    /// health checks per instance, and withholding traffic from an instance that has not yet passed its
+    /// checks.
     pub(super) async fn is_extended(&self) -> Result<bool> {
         let send = |member: Connection| async move {
             RegistryClient::new(member.channel()).get_features(v1::GetFeaturesRequest {}).await
@@ -80,7 +82,8 @@ impl TtlCheck {
     }
 }
 
-/// Repeats account passwords in the `authorization` header, which is where a unary call verifies them.
+/// Wraps `message` in a gRPC request, and copies its user passwords into `authorization` headers. For unary
+/// calls, the server verifies passwords only from these headers.
 fn with_passwords(message: v1::ReportCheckRequest) -> tonic::Request<v1::ReportCheckRequest> {
     let passwords = message.credentials.iter().filter(|credential| credential.scheme == USER);
     let headers =

@@ -48,7 +48,7 @@ pub struct ManagedRegistration {
     service: ServiceName,
     id: String,
     state: watch::Receiver<RegistrationState>,
-    /// The registry handle (and thus the session) and the zxid of the latest registration.
+    /// The zxid of the latest registration, and a registry handle for the session that made it.
     latest: watch::Receiver<(Registry, Zxid)>,
     /// Dropping this sender makes the task deregister the instance and exit.
     stop: oneshot::Sender<()>,
@@ -65,10 +65,11 @@ impl Registry {
     ///   process is never replaced, whatever its generation.
     /// - The instance keeps its last record, including an operator's changes to its mode and weight. If it
     ///   had expired and has a health check, it is critical until the check passes.
-    /// - A deregistration is final, even if it happened while this client was disconnected. To distinguish it
-    ///   from an expiry, the session owns a second ephemeral node under the service: only an expiry deletes
-    ///   both nodes in one transaction. If the change log no longer covers the outage, or the client may not
-    ///   create that node, a deregistration during an outage longer than the session timeout is treated as an
+    /// - A deregistration is final, even if it happened while this client was disconnected. To tell a
+    ///   deregistration from a session expiry, the session owns a second ephemeral node, which an expiry
+    ///   deletes together with the instance but a deregistration leaves in place. The two cases cannot be
+    ///   told apart if the cluster's change log no longer covers the outage, or if the client may not create
+    ///   that node. A deregistration during an outage longer than the session timeout is then treated as an
     ///   expiry.
     ///
     /// # Errors

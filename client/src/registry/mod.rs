@@ -353,8 +353,9 @@ impl Registry {
         self.client.ensure_nodes(&service.instances_path(), nodes).await
     }
 
-    /// Writes a registration. Also creates the `marker` node (see [`task`]) in the same transaction, unless
-    /// an ACL or a quota forbids it.
+    /// Applies `operation`, which registers an instance, and creates an ephemeral node at `marker` in the
+    /// same transaction. The marker lets [`task`] tell a session expiry from a deregistration. It is omitted
+    /// if an ACL or a quota forbids it.
     async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
         let (mut operations, path) = match (operation.clone(), marker) {
             (Operation::Create(create), Some(path)) => (vec![MultiOperation::Create(create)], path.into()),
@@ -470,7 +471,7 @@ pub struct ServiceFollower {
     task: JoinHandle<()>,
 }
 
-/// The shared, atomically replaced latest version of a service.
+/// A shared pointer to the latest local copy of a service. Each update replaces the copy atomically.
 pub(crate) type Current = Arc<arc_swap::ArcSwap<Service>>;
 
 impl ServiceFollower {
@@ -545,8 +546,8 @@ struct Updater {
     /// An event that is held back, because more events of its transaction may still be in flight.
     held: Option<NodeEvent>,
     catalog: Catalog,
-    /// Whether a node was read from the member during this catch-up round. The data that was read may be
-    /// newer than the events received so far.
+    /// Whether the current iteration of `catch_up` has read a node from the member. If so, another iteration
+    /// is needed, because the data that was read may be newer than the events received so far.
     has_read: bool,
     /// Whether an event was dropped because a read failed. If so, the whole service must be reloaded.
     needs_reload: bool,
@@ -571,11 +572,11 @@ impl Updater {
         self.catch_up().await
     }
 
-    /// Applies events up to a transaction boundary, and returns the resulting service.
+    /// Applies the pending watch events, stopping only between transactions, and returns the updated service.
     ///
-    /// To find a boundary, this sends a read. A member sends all events up to a response's zxid before the
-    /// response, so those transactions are complete. Events with a later zxid are held back, because the rest
-    /// of their transaction may not have arrived.
+    /// To learn which transactions have arrived in full, this sends a read request. Before it responds, the
+    /// member sends all events up to the response's zxid. Events with a later zxid are held back, because the
+    /// rest of their transaction may not have arrived.
     async fn catch_up(&mut self) -> Result<Arc<Service>> {
         loop {
             self.has_read = false;

@@ -43,7 +43,8 @@ pub(super) struct RegistrationTask {
     instance: Instance,
     /// The sessions that may own the instance's node, oldest first.
     sessions: VecDeque<SessionId>,
-    /// A random number that makes this task's marker paths unique within a session.
+    /// A random number in the path of this task's marker node, which lets it tell a session expiry from a
+    /// deregistration. The number keeps the paths of several tasks in one session distinct.
     nonce: u32,
     /// The zxid up to which the instance is known not to have been deregistered.
     checked: Zxid,
@@ -114,7 +115,8 @@ impl RegistrationTask {
         }
     }
 
-    /// Monitors the instance in its session, or registers it in a new one. Returns the state if it is final.
+    /// Watches the instance's node if the session that registered it is still alive. Otherwise registers the
+    /// instance again in a new session. Returns `Some` once the registration has reached a final state.
     async fn step(&mut self) -> Result<Option<RegistrationState>> {
         self.registry = Registry { client: self.registry.client.ensure_session().await? };
         let (session, registered) = {
@@ -290,8 +292,8 @@ impl RegistrationTask {
         Ok(events)
     }
 
-    /// Deletes the instance's node and its marker, if the newest session owns them. A session's requests are
-    /// applied in order, so this also removes a registration that is still in flight.
+    /// Deletes the instance's node and the accompanying marker node, if the newest session owns them. A
+    /// session's requests are applied in order, so this also removes a registration that is still in flight.
     async fn remove(&self) -> Result<()> {
         let client = &self.registry.client;
         let (path, session) = (self.path(), client.session_id());

@@ -41,8 +41,8 @@ const FRAME_BYTES_MAX: usize = 256 << 10;
 /// The maximum size of one request, leaving headroom for the rest of its frame. A member closes the
 /// connection on an oversized frame.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The average delay before reconnecting. It applies only if the last connection received no frames, or if
-/// another connection took over the session.
+/// The average delay before reconnecting, which prevents a tight reconnect loop. The client waits only if the
+/// last connection received no frames, or if another connection took over the session.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long to try to close the session after the last handle is dropped. After that the session is left to
 /// expire.
@@ -265,14 +265,13 @@ impl Task {
         self.heartbeat_due.get_or_insert_with(Instant::now);
     }
 
-    /// Returns how long to keep waiting for the oldest outstanding heartbeat's response, or `None` if the
-    /// client must fail over now. Called when a third of the session timeout is left.
+    /// Decides whether to keep waiting for an overdue heartbeat response. Returns the time until which to
+    /// wait, or `None` if the client must fail over now. Called when a third of the session timeout is left.
     ///
-    /// A member that does not acknowledge heartbeats does not keep the session alive, even if it serves
-    /// requests. The client must therefore fail over before the session expires. If the member has sent other
-    /// frames since the heartbeat became due, it gets a grace period of a twelfth of the session timeout. The
-    /// wait starts when the heartbeat became due, so a stall of this process does not count against the
-    /// member.
+    /// The session expires without acknowledged heartbeats, even if the member serves other requests, so the
+    /// client must fail over in time. The wait is 5/12 of the session timeout if the member has sent other
+    /// frames since the heartbeat became due, and 1/6 otherwise. It is measured from when the heartbeat
+    /// became due, so that a stall of this process does not count against the member.
     fn heartbeat_timeout(&mut self) -> Option<Instant> {
         self.schedule_heartbeat();
         let due = self.heartbeats.front().map(|heartbeat| heartbeat.due).or(self.heartbeat_due)?;

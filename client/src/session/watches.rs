@@ -22,9 +22,10 @@ use tokio::sync::mpsc;
 
 use crate::error::Error;
 
-/// The xid flag of internal requests that re-register a watch.
+/// The bit that is set in a request id (xid) to mark the SDK's own requests that re-register a watch.
 const REREGISTER_FLAG: u64 = 1 << 63;
-/// The xid flag of internal requests that remove a watch. Their responses are ignored.
+/// The bit that is set in a request id (xid) to mark the SDK's own requests that remove a watch. Their
+/// responses are ignored.
 const REMOVAL_FLAG: u64 = 1 << 62;
 
 /// A message from the session task to a watch's listener.
@@ -96,7 +97,8 @@ impl Watches {
         WatchId(self.assign_wire_id(key))
     }
 
-    /// Returns the position at which a resent request must register this watch.
+    /// Returns the position in the event stream that the watch `key` has reached. If the request that
+    /// registers the watch is resent, it must start from this position.
     pub(crate) fn since(&self, key: u64) -> Option<Position> {
         self.by_key.get(&key)?.position
     }

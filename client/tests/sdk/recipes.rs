@@ -278,7 +278,8 @@ async fn a_lock_is_lost_when_its_node_is_deleted() {
     assert_eq!(with_timeout(guard.lost()).await.kind(), ErrorKind::GuardFailed);
 }
 
-/// A recreated queue restarts its sequence numbers, so two contenders can have the same path.
+/// Checks that releasing a lost lock does not delete the new holder's node. The two nodes can have the same
+/// path, because a lock that is deleted and recreated restarts its sequence numbers.
 #[tokio::test]
 async fn a_lost_guard_does_not_release_a_new_lock_with_the_same_path() {
     let fake = Fake::start().await;

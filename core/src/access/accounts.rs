@@ -5,9 +5,9 @@
 //!   /quorate/roles/.access/tokens/ID     NAME EXPIRY_MS SHA256_OF_THE_TOKEN
 //! ```
 //!
-//! A password or token authenticates two identities. ACLs and roles name the first, `user:NAME` or
-//! `token:NAME`. The second has the scheme [`CREDENTIAL`], and names the node and the zxid of its last change.
-//! It lets any holder of a caller's identities find out later whether the credential is
+//! A caller that presents a password or token gets two identities. The first, `user:NAME` or `token:NAME`, is
+//! the one that ACLs and roles refer to. The second has the scheme [`CREDENTIAL`], and holds the credential's
+//! node and the zxid of that node's last change. It is used to check later that the credential is
 //! [still valid](check_current).
 
 use std::fmt;
@@ -25,11 +25,12 @@ use crate::state::State;
 pub const USER: &str = "user";
 /// The scheme of bearer tokens.
 pub const TOKEN: &str = "token";
-/// The scheme of the identity that refers to the stored credential. No ACL can name it.
+/// The scheme of an internal identity that records which stored password or token a caller authenticated
+/// with, so that revocation can be detected. It cannot be used in an ACL.
 pub const CREDENTIAL: &str = "credential";
-/// The parent of the users.
+/// The path of the znode that has one child per user account.
 pub const USERS: &str = "/quorate/roles/.access/users";
-/// The parent of the tokens.
+/// The path of the znode that has one child per bearer token.
 pub const TOKENS: &str = "/quorate/roles/.access/tokens";
 /// The start of every token. It distinguishes Quorate's tokens from those that are meant for a proxy.
 pub const TOKEN_PREFIX: &str = "qt_";
@@ -87,7 +88,8 @@ impl fmt::Debug for User {
     }
 }
 
-/// What the cluster stores about a token. A token is random, so a fast hash is enough to protect it.
+/// The stored record of a bearer token. It holds only a SHA-256 hash of the token, which is sufficient
+/// because tokens are random and cannot be guessed like passwords.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     /// The name in the identity `token:NAME`. Several tokens may share it.
@@ -98,7 +100,8 @@ pub struct Token {
 }
 
 impl Token {
-    /// Creates a token from random bits. Returns its id, its text for the client, and what to store.
+    /// Creates a bearer token from the random values `id` and `secret`. Returns the token's id, the token
+    /// string to give to the client, and the record to store.
     pub fn issue(name: &str, expiry: Timestamp, id: u64, secret: [u8; 16]) -> (String, String, Token) {
         let id = format!("{id:016x}");
         let text = format!("{TOKEN_PREFIX}{id}_{:032x}", u128::from_be_bytes(secret));

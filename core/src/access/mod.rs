@@ -8,8 +8,8 @@
 //! - [`policy`]: the cluster-wide access policy; [`accounts`]: users and tokens;
 //! - [`validation`]: rejects rules and identities that cannot match.
 //!
-//! All of them are nodes below [`ROOT`]. That is inside the roles' subtree, which every release since cluster
-//! version 2 lets only admins write and only operators read.
+//! The policy, users and tokens are stored as znodes below [`ROOT`], inside the subtree that holds the roles.
+//! Since cluster version 2, only admins may write that subtree, and reading it requires the operator role.
 
 pub mod accounts;
 pub mod policy;
@@ -22,10 +22,10 @@ use crate::acl::{self, AclEntry, Identity, Permissions};
 use crate::cluster_version::ClusterVersion;
 use crate::roles::{Line, Role, lines};
 
-/// The parent of the policy, the users and the tokens.
+/// The path of the znode under which the access policy, user accounts and tokens are stored.
 pub const ROOT: &str = "/quorate/roles/.access";
 
-/// The roles and the access policy.
+/// An in-memory index of all roles and the access policy, used to authorize requests.
 #[derive(Debug, Default)]
 pub struct Access {
     policy: Policy,
@@ -42,9 +42,9 @@ pub struct Access {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct IndexedRole {
     lines: Vec<Line>,
-    /// The holders that match only themselves.
+    /// The identities that hold this role and are compared by equality.
     exact: BTreeSet<Identity>,
-    /// The holders that can match many identities, such as networks.
+    /// The patterns, such as IP networks, that grant this role to every identity that matches them.
     patterns: Vec<AclEntry>,
 }
 
@@ -60,14 +60,14 @@ pub struct Rule {
     role_index: usize,
 }
 
-/// What the rules say about a request.
+/// The result of checking a request against the path rules of all roles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision<'a> {
     /// The caller is the superuser, to whom rules do not apply.
     Superuser,
     /// This rule grants the request.
     Granted(&'a Rule),
-    /// No rule grants the request, and this one restricts the path.
+    /// The path is covered by this rule and therefore restricted, but no rule grants the caller's request.
     Restricted(&'a Rule),
     /// No rule covers the path, so the policy's default applies.
     NoRule,
@@ -80,7 +80,8 @@ struct TrieNode {
     /// The roles (by index) that have a rule for a descendant.
     roles_below: BTreeSet<usize>,
     named: BTreeMap<String, TrieNode>,
-    /// The children for the segments `PREFIX*`, by prefix. The segment `*` has the empty prefix.
+    /// The child nodes for wildcard path segments of the form `PREFIX*`, keyed by prefix. The segment `*` has
+    /// the empty prefix.
     prefixed: BTreeMap<String, TrieNode>,
     /// The lengths of the keys of `prefixed`, so that a lookup does not scan all prefixes.
     prefix_lengths: BTreeSet<usize>,
@@ -154,7 +155,8 @@ impl Access {
         self.rules.is_empty() && !self.policy.denies_by_default
     }
 
-    /// Returns the lines of a role. An unknown role has none.
+    /// Returns the parsed lines of a role's definition, each of which names a holder or grants permissions on
+    /// a path. Returns an empty slice for an unknown role.
     pub fn lines_of(&self, role: &str) -> &[Line] {
         self.by_name.get(role).map_or(&[], |index| &self.roles[*index].lines)
     }
@@ -174,8 +176,8 @@ impl Access {
         held.map(|rule| (rule.permissions, rule.path.as_str())).collect()
     }
 
-    /// Checks the id of a `digest` identity against the holders of roles. Returns whether its password is
-    /// right, or `None` if no role names the user.
+    /// Verifies a `digest` id (`user:hash`) against the `digest` identities listed in roles. Returns whether
+    /// the password hash matches, or `None` if no role lists that user.
     pub fn verify_digest(&self, id: &str) -> Option<bool> {
         let user = &id[..=id.find(':')?];
         let first = self.digests.range(user.to_owned()..).next()?;
@@ -205,8 +207,10 @@ impl Access {
         decision
     }
 
-    /// Returns whether the policy denies by default and `path` is the root or an ancestor of one of the
-    /// caller's subtrees. Clients walk such ancestors to find or create their own nodes.
+    /// Returns whether the caller may traverse `path` when the policy denies access by default. This holds
+    /// for `/` and for the ancestors of any subtree that the caller's roles grant access to, because clients
+    /// walk those ancestors to find or create their own nodes. Always `false` if the policy allows access by
+    /// default.
     pub fn is_traversable(&self, path: &str, identities: &[Identity]) -> bool {
         if !self.policy.denies_by_default {
             return false;

@@ -33,8 +33,8 @@ pub enum Connections {
 }
 
 impl Policy {
-    /// Returns whether administration requires a role. Denying by default implies that, because a snapshot
-    /// contains all data.
+    /// Returns whether administrative operations require a role. This is always the case if the policy denies
+    /// access by default, because any client could otherwise read all data by downloading a snapshot.
     pub fn requires_roles(self) -> bool {
         self.has_admin_roles || self.denies_by_default
     }
@@ -90,7 +90,8 @@ impl Policy {
         Ok(policy)
     }
 
-    /// Like [`Policy::decode`], but invalid data denies by default, so that damage never opens the cluster.
+    /// Like [`Policy::decode`], but returns a deny-by-default policy if the data is invalid, so that a
+    /// corrupt policy fails closed.
     pub(crate) fn decode_stored(data: &[u8]) -> Policy {
         Policy::decode(data).unwrap_or(Policy { denies_by_default: true, ..Policy::default() })
     }

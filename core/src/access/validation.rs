@@ -1,7 +1,9 @@
-//! Rejects rules and identities that cannot match, and so would protect or grant nothing.
+//! Validates writes to roles, users, tokens and the access policy. Rejects path rules that can match no node
+//! and identities that can match no client, because they would silently have no effect.
 //!
-//! A member runs these checks before it proposes a write. They are not part of apply, and they cover only the
-//! lines that a write adds, so a role that an earlier release stored can still be edited.
+//! A member runs these checks before it proposes a write to Raft; the state machine does not run them. Only
+//! the lines that a write adds to a role are checked, so a role with invalid lines from an earlier release
+//! can still be edited.
 
 use std::collections::BTreeSet;
 
@@ -50,7 +52,8 @@ pub fn require_support(cluster_version: ClusterVersion, feature: &str) -> Result
     }
 }
 
-/// Checks that a client can authenticate as `holder`, and that it fits on one line of a role.
+/// Validates an identity that is to be granted a role. A client must be able to authenticate as `holder`, and
+/// the identity must fit on one line of the role's definition.
 ///
 /// # Errors
 /// [`ErrorKind::BadArguments`]. The message omits the identity, which may contain a password.

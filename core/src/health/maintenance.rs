@@ -16,8 +16,9 @@ const BACKUP_MS: i64 = 3_600_000;
 /// The percentage of its open file limit above which a member gets a warning.
 const FILES_PERCENT: u64 = 85;
 
-/// Adds the maintenance findings for one member. `fault` is the member's fault, which the caller reports
-/// itself.
+/// Adds the findings about one member that do not affect the quorum, such as low disk space or clock skew.
+/// `fault` is the fault already diagnosed for the member, if any, and is used only to avoid redundant
+/// findings.
 pub(super) fn of_member(
     view: &ClusterView,
     member: &MemberView,

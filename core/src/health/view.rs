@@ -140,7 +140,7 @@ pub struct Backup {
     pub location: String,
     /// The backup contains all changes up to this time.
     pub time: Timestamp,
-    /// Whether the backup is of the cluster that this one was restored from.
+    /// Whether the backup belongs to an earlier cluster, from which this cluster was restored.
     pub is_inherited: bool,
 }
 
@@ -151,7 +151,8 @@ pub struct Link {
     pub name: String,
     /// Why the link does not work; empty if it does.
     pub problem: String,
-    /// Whether the instances imported over the link are stale.
+    /// Whether the service instances imported from the other cluster are out of date, because that cluster is
+    /// unreachable.
     pub is_stale: bool,
 }
 
