@@ -1,4 +1,5 @@
-//! Access ends with the certificate that granted it, and a linked cluster's CA grants nothing but its link.
+//! Tests that access ends when a client's certificate is no longer trusted, and that a certificate from a
+//! linked cluster's CA grants access only to that link.
 
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ impl Ca {
     }
 }
 
-/// A member that trusts `own` and `other` for clients, and `east` for the link of that name.
+/// A member and three CAs. The member trusts `own` and `other` for client certificates, and `east` for a
+/// linked cluster named "east".
 struct Fixture {
     member: Member,
     own: Ca,

@@ -17,7 +17,8 @@ const LISTEN: (&str, &str) = ("--consul-listen", "127.0.0.1:TLS_PORT");
 const REGISTER: &str = "PUT /v1/agent/service/register";
 const WEB: &str = r#"{"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}"#;
 
-/// Every write, with a valid body. In this order, they succeed for an instance that is registered as [`WEB`].
+/// One request with a valid body for each write endpoint. Sent in this order, all succeed: the first
+/// registers the instance [`WEB`], and the others act on it.
 const WRITES: [(&str, &str); 9] = [
     (REGISTER, WEB),
     ("PUT /v1/agent/check/register", r#"{"Name": "extra", "ServiceID": "web", "TTL": "1h"}"#),

@@ -417,7 +417,7 @@ async fn a_member_reports_not_serving_before_it_stops() {
     );
 }
 
-/// Creates a node unless `path` is the root, and grants `permissions` on it to `fixture:anyone`.
+/// Creates a node unless `path` is the root, and grants `permissions` on it to `world:anyone`.
 async fn node(nodes: &ZnodesClient<Channel>, path: &str, permissions: u32) {
     let create = v1::CreateRequest { path: path.into(), ..Default::default() };
     if path != "/" {

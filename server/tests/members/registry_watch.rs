@@ -205,7 +205,8 @@ async fn filtered_out_instances_produce_no_updates() {
     assert_eq!(shown(&next(&mut stream).await), (false, vec!["later"], vec![]));
 }
 
-/// A client passes a response's zxid to its next read, which must then not return an older version.
+/// A response's zxid must be at least as high as every service version in it. A client passes that zxid to
+/// its next read, which must then not return an older version.
 #[tokio::test]
 async fn the_zxid_of_a_response_covers_its_versions_during_concurrent_writes() {
     let fixture = &Fixture::start().await;

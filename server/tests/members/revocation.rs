@@ -26,7 +26,8 @@ const SESSION: &str = "quorate.v1.Session/Open";
 const ACQUIRE: &str = "quorate.v1.Locks/Acquire";
 /// Streams that end by themselves.
 const FINITE: [&str; 2] = ["quorate.v1.Cluster/Snapshot", "quorate.v1.Znodes/List"];
-/// The streams of other projects' APIs, which are not in Quorate's descriptors.
+/// The name suffixes of the streaming methods in third-party APIs, such as xDS and Linkerd's. They are listed
+/// here because Quorate's protobuf descriptors do not include them.
 const FOREIGN: [&str; 6] = [
     "/StreamAggregatedResources",
     "/DeltaAggregatedResources",
@@ -39,7 +40,9 @@ const GET_DATA: i32 = 4;
 const AUTH: i32 = 100;
 const NO_AUTH: i32 = -102;
 
-/// Creates the callers. Except for the last, they connect with a certificate that has no role.
+/// A shell script that creates the test's client certificates, users and tokens, and grants their roles.
+/// Users and tokens connect with the certificate `plain`, which has no role. Only the certificate `revoked`
+/// has roles itself.
 const ACCOUNTS: &str = r#"
     for name in plain revoked; do quorate tls create-cert --dir clients client $name; done >&2
     for name in removed changed; do echo password | quorate user add $name; done >&2

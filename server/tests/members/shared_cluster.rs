@@ -1,4 +1,5 @@
-//! A cluster for two teams, set up by the commands in docs/security.md. Only their ports are replaced.
+//! A test cluster that two teams share. It is set up by running the commands in docs/security.md, with their
+//! port numbers replaced by free ports.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -16,7 +17,7 @@ use crate::ports::free_ports;
 use crate::support::{Session, WAIT_TIMEOUT, Wire};
 
 const PAGE: &str = include_str!("../../../docs/security.md");
-/// The page's first port, which is for clients. The constants below are offsets from it.
+/// The client port in the commands of docs/security.md. The constants below are offsets from it.
 const FIRST_PORT: u16 = 7430;
 const HTTP: u16 = 2;
 const CONSOLE: u16 = 3;
@@ -24,14 +25,14 @@ const ZOOKEEPER: u16 = 4;
 const CONSUL: u16 = 5;
 const PORTS: u16 = 6;
 
-/// Returns the page's commands.
+/// Returns the cluster setup commands from docs/security.md.
 pub fn setup_script() -> &'static str {
     let (_, rest) = PAGE.split_once("```sh\n").expect("the page has a shell block");
     rest.split_once("```").expect("the block ends").0
 }
 
-/// Makes a request of the permission tables refer to the subtree of the team `shop`. Both paths have the same
-/// length, so the encoding stays valid.
+/// Rewrites an encoded sample request to use `/retail`, the subtree of the team `shop`, instead of `/closed`.
+/// Both paths have the same length, so the encoding stays valid.
 pub fn in_subtree(request: &[u8]) -> Vec<u8> {
     let mut request = request.to_vec();
     while let Some(start) = request.windows(7).position(|window| window == b"/closed") {
@@ -48,7 +49,8 @@ pub struct SharedCluster {
 }
 
 impl SharedCluster {
-    /// Runs the page's commands. `settings` are additional environment variables for the member.
+    /// Starts the cluster by running the commands from docs/security.md. `settings` are additional
+    /// environment variables for the member.
     pub fn start(settings: &[(&str, &str)]) -> SharedCluster {
         let (port, directory) = (free_ports(PORTS), tempfile::tempdir().expect("a temporary directory"));
         let moved = (0..PORTS).fold(setup_script().to_owned(), |script, offset| {
@@ -73,7 +75,7 @@ impl SharedCluster {
         std::fs::read_to_string(self.directory.path().join(name)).expect("the file exists")
     }
 
-    /// Runs shell commands whose `quorate` presents the certificate of `client`.
+    /// Runs a shell script in which the `quorate` CLI authenticates with the certificate of `client`.
     pub async fn try_as(&self, client: &str, script: &str) -> Output {
         let mut command = shell(self.directory.path(), script);
         command
@@ -117,7 +119,8 @@ impl SharedCluster {
         stream
     }
 
-    /// Returns the response of the Consul port to `client`, for a request in the namespace `shop`.
+    /// Sends a Consul API request in the namespace `shop`, with the certificate of `client`. Returns the
+    /// response.
     pub fn consul(&self, client: &str, route: &str, body: &str) -> String {
         let mut stream = self.connect(client, CONSUL);
         let request = http_request(route, "X-Consul-Namespace: shop\r\n", body);
@@ -176,7 +179,8 @@ fn http_request(route: &str, headers: &str, body: &str) -> String {
     )
 }
 
-/// Returns a shell that finds `quorated` and `quorate`, and inherits none of their settings.
+/// Returns a command that runs `script` in a shell, with `quorated` and `quorate` on its `PATH` and without
+/// inherited Quorate environment variables.
 pub fn shell(directory: &Path, script: &str) -> Command {
     let programs: PathBuf = Path::new(env!("CARGO_BIN_EXE_quorated")).parent().expect("a directory").into();
     assert!(programs.join("quorate").exists(), "the CLI is missing: run `cargo build --package quorate-cli`");

@@ -1,5 +1,6 @@
-//! Tests that two teams of a [shared cluster](crate::shared_cluster) are isolated: `pay` tries every RPC,
-//! ZooKeeper operation and HTTP route against `shop`, and changes and learns nothing.
+//! Tests that two teams of a [shared cluster](crate::shared_cluster) are isolated. The team `pay` tries every
+//! RPC, ZooKeeper operation and HTTP route on the data of the team `shop`, and must neither change nor see
+//! it.
 
 use quorate_proto::v1;
 use quorate_proto::v1::registry_client::RegistryClient;
@@ -12,7 +13,8 @@ use crate::shared_cluster::{SharedCluster, in_subtree, read_all, setup_script};
 use crate::support::has;
 use crate::zookeeper_permissions::{self, WithoutRole, is_no_auth, operations};
 
-/// What `shop` stores. All its values, and the names that `pay` does not guess, contain [`SECRET`].
+/// A shell script that creates the data of the team `shop`. Values and names that the other team must not see
+/// contain [`SECRET`], so that a leak is easy to detect.
 const SHOP: &str =
     "quorate create /retail/gone secret; quorate set /retail secret; quorate create /retail/secret
     quorate create -p /retail/lock/lock-0000000000 secret
@@ -22,7 +24,8 @@ const SHOP: &str =
     quorate service register shop/secret a --address 10.0.0.3 --port 80 --persistent
     quorate service export shop/web --to west";
 
-/// Commands with which a team could take over what the teams share, or reach the other team's data.
+/// CLI commands that must be denied to the team `pay`, because they would give it control of shared resources
+/// or access to another team's data.
 const DENIED_COMMANDS: [&str; 16] = [
     "acl set / auth::cdrwa",
     "acl set /quorate auth::cdrwa",
@@ -47,7 +50,7 @@ const DENIED_COMMANDS: [&str; 16] = [
 enum Outcome {
     /// It responds with 403.
     Denied,
-    /// It succeeds, and shows nothing of the other team's.
+    /// The route succeeds, but its response contains none of the other team's data.
     Filtered,
 }
 
@@ -95,7 +98,8 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 36] = [
     ("POST /api/rollback", "", Denied),
 ];
 
-/// What `shop` registers through Consul's API. Both teams call from one address, so they share its node.
+/// The service that the team `shop` registers through Consul's API. Both teams connect from the same IP
+/// address, so they share one Consul node.
 const CONSUL_SERVICE: &str =
     r#"{"Name": "secret", "ID": "known", "Check": {"TTL": "1h", "Status": "passing"}}"#;
 

@@ -69,7 +69,7 @@ async fn start() -> Member {
 }
 
 impl Member {
-    /// Registers an instance whose release is named like its id.
+    /// Registers a service instance, using `id` as both its id and its version.
     async fn register(&self, service: &str, id: &str, address: &str) {
         let (ports, version) = (HashMap::from([("main".to_owned(), 80)]), id.to_owned());
         let instance = Instance {

@@ -16,8 +16,8 @@ use quorate_storage::types::StoredMembership;
 use crate::support::id;
 
 const CHECKPOINTS: u32 = 15;
-/// The number of records in each checkpoint. Their number and size model the change log's blocks under heavy
-/// load.
+/// The number of records in each checkpoint. The count and size of the records imitate what the state
+/// machine's log of recent changes stores under heavy write load.
 const RECORDS: u32 = 2000;
 const RECORD: usize = 16_000;
 /// A checkpoint takes at most a second, so exceeding this timeout indicates a deadlock.

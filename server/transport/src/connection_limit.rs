@@ -1,4 +1,5 @@
-//! Divides the process's file descriptors between the kinds of listeners, and limits each client's part.
+//! Divides the process's file descriptors between the kinds of listeners, and limits the connections per
+//! client.
 //!
 //! A reserve is kept for the log, checkpoints and peers, so that no client can stop the member. The HTTP port
 //! and the admin socket have limits of their own, so that clients cannot lock out probes and operators. A
@@ -27,20 +28,23 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The connection limits of all of a member's listeners. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimits {
-    /// Shared by all client protocols and the console. A connection beyond it is closed at once, and the
-    /// client tries another member.
+    /// The limit shared by all client protocols and the console. When it is reached, a new connection is
+    /// closed at once, and the client tries another member.
     pub clients: ConnectionLimit,
-    /// Metrics and probes. A connection beyond it replaces the oldest one.
+    /// The limit for the HTTP port (metrics and probes). When it is reached, a new connection replaces the
+    /// oldest one.
     pub http: ConnectionLimit,
-    /// Other members. A connection beyond it replaces the oldest one that has not completed its handshake.
+    /// The limit for connections from other members. When it is reached, a new connection replaces the oldest
+    /// one that has not completed its handshake.
     pub peers: ConnectionLimit,
-    /// The admin socket. A connection beyond it is closed at once.
+    /// The limit for the admin socket. When it is reached, a new connection is closed at once.
     pub admin: ConnectionLimit,
     /// The number of descriptors that are set aside for DNS over TCP.
     pub dns: usize,
     /// The number of descriptors that are set aside for the probes of health checks.
     pub health_checks: usize,
-    /// How many calls to one peer the workers may have in flight. Each takes a connection.
+    /// The maximum number of concurrent calls to one peer from the worker threads, which serve clients. Each
+    /// call takes a connection.
     pub calls_per_peer: usize,
 }
 
@@ -83,7 +87,8 @@ impl ConnectionLimits {
 #[derive(Clone, Debug)]
 pub struct ConnectionLimit {
     pool: Arc<Pool>,
-    /// The port's label in the metric of rejected connections, and that metric.
+    /// The port's metric label, and the counter of rejected connections. `None` if rejections are not
+    /// counted.
     port: Option<(&'static str, RejectedConnections)>,
 }
 
@@ -118,7 +123,8 @@ struct Table {
 #[derive(Debug)]
 struct Entry {
     address: Option<IpAddr>,
-    /// Closes the connection. `None` if it may not be replaced.
+    /// The channel that tells the connection to close when a newer one replaces it. `None` if the connection
+    /// may not be replaced.
     close: Option<oneshot::Sender<OwnedSemaphorePermit>>,
 }
 
@@ -198,7 +204,8 @@ impl ConnectionLimit {
         self.lock().remove(id);
     }
 
-    /// Counts a connection as closing. Returns `None` if too many are.
+    /// Reserves a slot for a rejected or replaced connection until it is closed. Returns `None` if too many
+    /// connections are already waiting to close.
     pub(crate) fn closing(&self) -> Option<OwnedSemaphorePermit> {
         self.pool.closing.clone().try_acquire_owned().ok()
     }

@@ -1,4 +1,5 @@
-//! A connection's place within its [limit](crate::connection_limit), and the timeouts by which it loses it.
+//! A permit counts one connection towards its [limit](crate::connection_limit), and enforces the connection's
+//! handshake and idle timeouts.
 //!
 //! The permit lives in the connection's socket. It ends the connection by failing a pending read or write, so
 //! it works with any protocol library.
@@ -22,9 +23,9 @@ const REJECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// A protocol's timeouts.
 #[derive(Clone, Copy, Debug)]
 pub struct Timeouts {
-    /// The client must send this many bytes within 10 s.
+    /// The number of bytes that the client must send within the 10 s handshake timeout.
     pub handshake_bytes: usize,
-    /// Afterwards, the connection is closed once nothing has been read or written for this long.
+    /// After the handshake, the connection is closed once nothing has been read or written for this long.
     pub idle: Duration,
 }
 
@@ -37,7 +38,7 @@ pub struct Permit {
     replaced: Option<oneshot::Receiver<OwnedSemaphorePermit>>,
     /// Set once the connection was rejected or replaced. It then ends when `timer` fires.
     closing: Option<OwnedSemaphorePermit>,
-    /// The protocol's timeouts, with the handshake bytes that are still missing.
+    /// The protocol's timeouts. Their `handshake_bytes` field counts down as bytes arrive.
     timeouts: Option<Timeouts>,
     timer: Option<Pin<Box<Sleep>>>,
     last_active: Instant,
@@ -73,8 +74,9 @@ impl Permit {
         self.limit.establish(self.id);
     }
 
-    /// Gives up the connection's place, and leaves it a short time to receive an error. Returns `None` if the
-    /// connection must be closed at once, because too many are closing.
+    /// Stops counting the connection towards its limit, and keeps it open briefly so that the client can read
+    /// an error. Returns `None` if it must be closed at once, because too many connections are already
+    /// waiting to close.
     pub(crate) fn reject(mut self) -> Option<Permit> {
         self.close_after(self.limit.closing()?, REJECTION_TIMEOUT);
         Some(self)
@@ -92,8 +94,9 @@ impl Permit {
         Poll::Ready(())
     }
 
-    /// Passes on the outcome of a read or write, of which `bytes_read` were received. Turns it into an error if
-    /// it is pending and the connection must end.
+    /// Enforces the timeouts on `outcome`, the result of polling a read or write. A ready result is recorded
+    /// as activity, with `bytes_read` bytes received, and returned unchanged. A pending result becomes an
+    /// error if the connection has timed out or was replaced.
     pub(crate) fn supervise<T>(
         &mut self,
         context: &mut Context<'_>,
@@ -147,7 +150,8 @@ mod tests {
 
     const IDLE: Duration = Duration::from_secs(30);
 
-    /// Returns when a connection ends whose client sends one byte at each of the given seconds.
+    /// Returns how long a connection stays open if its client sends one byte at each time in `bytes_at`,
+    /// given in seconds after connecting.
     async fn lifetime(bytes_at: &[u64]) -> Duration {
         let (started, mut permit) =
             (Instant::now(), ConnectionLimit::unlimited().admit(None).expect("no limit"));

@@ -1,7 +1,8 @@
 //! Keeps all connections to peers on the consensus thread.
 //!
-//! A socket is polled by the runtime that opened it, and calls share a pool of connections. If a worker opened
-//! one, a heartbeat that reused it later would wait for that worker.
+//! A socket is polled by the runtime that opened it, and calls share a pool of connections. If a worker
+//! thread, which serves clients, opened a connection, a Raft heartbeat that reused it later would have to
+//! wait for that thread.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
@@ -14,19 +15,20 @@ use tokio::sync::Semaphore;
 
 use crate::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
 
-/// A transport that makes the calls of other threads on the consensus thread.
+/// A transport wrapper that runs every peer call on the consensus thread, whichever thread makes the call.
 #[derive(Debug)]
 pub struct PinnedTransport {
     inner: Arc<dyn PeerTransport>,
     threads: Threads,
     calls_per_peer: usize,
-    /// Limits the workers' calls to each address. Clients can cause any number of them, and each takes a
-    /// connection on both members.
+    /// One semaphore per peer address, which limits concurrent calls from worker threads. Without it, clients
+    /// could cause any number of calls, each of which takes a connection on both members.
     worker_calls: Mutex<BTreeMap<String, Weak<Semaphore>>>,
 }
 
 impl PinnedTransport {
-    /// Wraps `inner`. Beyond `calls_per_peer` calls from workers to one peer, further ones wait.
+    /// Wraps `inner`. Worker threads may have `calls_per_peer` calls in flight to each peer, and further
+    /// calls wait.
     pub fn new(inner: Arc<dyn PeerTransport>, threads: Threads, calls_per_peer: usize) -> PinnedTransport {
         PinnedTransport { inner, threads, calls_per_peer, worker_calls: Mutex::default() }
     }
@@ -65,7 +67,8 @@ impl PeerTransport for PinnedTransport {
         })
     }
 
-    /// Only the consensus thread opens streams, and they are not pooled.
+    /// Opens the stream on the calling thread. No handoff is needed, because only the consensus thread opens
+    /// streams and their connections are not pooled.
     fn stream(
         &self,
         address: &str,

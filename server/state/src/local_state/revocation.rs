@@ -9,8 +9,8 @@ use super::LocalState;
 use super::watches::Watcher;
 
 impl LocalState {
-    /// Closes the connection of each session and watcher that has a password or token, if `check` returns an error
-    /// for its identities.
+    /// Revalidates every connection that authenticated with a password or token, with or without a session.
+    /// Closes the connection if `check` returns an error for its identities.
     pub fn close_watchers(&self, check: impl Fn(&State, &[Identity]) -> Result<(), Error>) {
         let revocable = |watcher: &&Watcher| accounts::are_revocable(&watcher.identities);
         let handles = |watcher: &Watcher| (watcher.identities.clone(), watcher.outbox.clone());

@@ -1,9 +1,9 @@
 //! Limits the number of sessions and the bytes of their cached replies, for each client and in total.
 //!
-//! Both outlive a session's connection, so the limits on connections do not bound them. A session belongs to the
-//! IP address that opened it. Every member derives the owners from the log, so a client gains nothing by
-//! spreading its sessions over the members. A session that was loaded from a checkpoint or a snapshot has no
-//! owner until its next write, and counts only towards the total number.
+//! Sessions and cached replies outlive their connections, so the limits on connections do not bound them. A
+//! session is owned by the IP address that opened it. Every member derives the owners from the log, so a
+//! client gains nothing by spreading its sessions over the members. A session that was loaded from a
+//! checkpoint or a snapshot has no owner until its next write, and counts only towards the total number.
 //!
 //! The limits are checked before a command is proposed, so the commands in flight can exceed them.
 
@@ -22,16 +22,20 @@ use rustc_hash::FxHashMap;
 use super::LocalState;
 use crate::client_memory::{client_of, client_share};
 
-/// The cluster may have one session for this many bytes of `client_memory_mb`.
+/// The bytes budgeted for one session. The cluster's session limit is the `client_memory_mb` setting, in
+/// bytes, divided by this value.
 const MEMORY_PER_SESSION: usize = 4 << 10;
-/// The cached replies may take `client_memory_mb` divided by this number.
+/// The total size of all cached replies is limited to the `client_memory_mb` setting divided by this number.
 const REPLY_MEMORY_DIVISOR: usize = 4;
-/// A session's replies are counted in steps of this many bytes, so that most writes change no sum.
+/// The size of a session's cached replies is rounded down to a multiple of this many bytes, so that most
+/// writes need not update the usage totals.
 const REPLY_STEP_BYTES: usize = 1 << 10;
-/// While the limit on replies is exceeded, a session may have this many unacknowledged writes.
+/// The number of unacknowledged writes that a session may still have while cached replies exceed their memory
+/// limit. Further writes are rejected.
 const UNACKNOWLEDGED_MAX: u64 = 8;
 
-/// What each client's sessions hold. The default has no limit.
+/// Tracks the number of sessions and the bytes of cached replies for each client IP address. The default
+/// value enforces no limits.
 #[derive(Debug, Default)]
 pub(super) struct SessionOwners {
     limit: Option<Usage>,
@@ -69,13 +73,13 @@ impl LocalState {
 }
 
 impl SessionOwners {
-    /// Derives the limits from the bytes of `client_memory_mb`.
+    /// Sets the limits on sessions and cached replies. `bytes` is the `client_memory_mb` setting, in bytes.
     pub(super) fn limit(&mut self, bytes: usize) {
         self.limit =
             Some(Usage { sessions: bytes / MEMORY_PER_SESSION, reply_bytes: bytes / REPLY_MEMORY_DIVISOR });
     }
 
-    /// Records the effect of an applied command.
+    /// Updates the usage totals after a command has opened a session, cached a reply or ended a session.
     pub(super) fn record(&mut self, state: &State, command: &Command, applied: &Applied) {
         match (applied.ended_session, &command.origin, &applied.outcome) {
             (Some(session), ..) => self.release(session),
@@ -149,7 +153,8 @@ impl SessionOwners {
         self.by_client.get(&client).copied().unwrap_or_default()
     }
 
-    /// Records that a session has `reply_bytes` of cached replies. If it has no owner yet, that is the caller.
+    /// Records that a session has `reply_bytes` of cached replies. If the session has no owner yet, the IP
+    /// address in `caller` becomes its owner.
     fn charge(&mut self, session: SessionId, caller: &[Identity], reply_bytes: usize) {
         let reply_bytes = reply_bytes - reply_bytes % REPLY_STEP_BYTES;
         let client = match self.sessions.get(&session) {
@@ -198,7 +203,7 @@ mod tests {
         local.apply(1, &EntryHeader::default(), &[Command { origin, identities, operation }]);
     }
 
-    /// Opens a session through another member, if this one admits it.
+    /// Runs the admission check on `local`. If it passes, applies a command that opens a session on member 2.
     fn open(local: &LocalState, identities: Vec<Identity>) -> Result<(), Error> {
         local.admit_session(&identities)?;
         let (member, request) = (MemberId(2), None);

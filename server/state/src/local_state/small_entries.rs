@@ -1,7 +1,8 @@
 //! Applies a small log entry on the caller's thread.
 //!
-//! Waking the state thread, and being woken by it, takes longer than applying a few ordinary writes. The consensus
-//! thread may therefore apply them itself, but only if it need not wait for a lock and the work is bounded.
+//! Entries are normally applied on the state machine's own thread, but the handoff to that thread and back
+//! takes longer than applying a few ordinary writes. The consensus thread may therefore apply such writes
+//! itself, but only if it need not wait for a lock and the work is bounded.
 
 use quorate_core::command::{Command, EntryHeader, Operation};
 use quorate_core::path::is_within;
@@ -11,9 +12,10 @@ use quorate_core::tenants::QUOTA_ROOT;
 
 use super::{Inner, LocalState};
 
-/// The maximum number of nodes and watches that a small entry changes.
+/// An entry counts as small only if it changes at most this many nodes and watches.
 const CHANGES_MAX: usize = 64;
-/// The maximum number of events that a small entry could cause, if every connection watched every changed node.
+/// An entry counts as small only if it can cause at most this many watch events. The estimate assumes that
+/// every connection with a watch is notified of every change.
 const EVENTS_MAX: usize = 4096;
 
 impl LocalState {
@@ -34,8 +36,9 @@ impl LocalState {
     }
 }
 
-/// Returns the number of nodes and watches that an operation changes, or `None` if its cost may depend on the size
-/// of the state. Changes of roles rebuild an index, and a new quota counts its subtree.
+/// Returns the number of nodes and watches that an operation changes, or `None` if its cost may depend on the
+/// size of the state. For example, changing a role rebuilds an index, and setting a quota scans the whole
+/// subtree.
 fn changes_of(operation: &Operation, state: &State, inner: &Inner) -> Option<usize> {
     match operation {
         _ if operation.paths().any(|path| is_admin_only(path) || is_within(path, QUOTA_ROOT)) => None,

@@ -75,7 +75,7 @@ pub(super) struct PendingCall {
     pub(super) was_resent: bool,
 }
 
-/// A task that has something to do because of an applied command.
+/// A waiting task that must be woken because a command was applied.
 #[derive(Debug)]
 pub(super) enum Wake {
     /// The reader of an outbox.
@@ -194,7 +194,8 @@ impl LocalState {
         self.lock().gap_seen
     }
 
-    /// Fails the pending connection attempts with a ticket below `ticket`. Their clients reconnect.
+    /// Fails the pending calls that open or resume a session, if their call id is below `ticket` and they
+    /// cannot be proposed again. Their clients then reconnect.
     pub fn fail_connects_before(&self, ticket: u64) {
         let error = Error::new(ErrorKind::Unavailable, "lost the connection to the leader; reconnect");
         self.lock().fail_calls(&error, |number, call| {
@@ -202,8 +203,8 @@ impl LocalState {
         });
     }
 
-    /// Fails pending calls with `OutcomeUnknown` if their ticket is below `ticket` and they have no request
-    /// id. Such calls are not safe to propose again.
+    /// Fails pending calls with `OutcomeUnknown` if their call id is below `ticket` and they have no request
+    /// id. Without a request id for deduplication, a call is not safe to propose again.
     pub fn fail_calls_before(&self, ticket: u64) {
         let error = Error::new(
             ErrorKind::OutcomeUnknown,

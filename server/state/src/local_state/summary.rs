@@ -1,7 +1,8 @@
-//! The facts about the state that consensus needs, in a copy that can be read without the state lock.
+//! A copy of the state machine's metadata, such as its applied index and digest, that consensus can read
+//! without the state lock.
 //!
-//! The consensus thread must never wait for a read or an apply. So each apply copies these facts before it
-//! releases the state, and the methods in this file take only the lock of that copy.
+//! The consensus thread must never wait for a read or an apply. So each apply updates the copy before it
+//! releases the state lock, and the methods in this file lock only the copy.
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
@@ -14,7 +15,8 @@ use tokio::time::Instant;
 
 use super::LocalState;
 
-/// Number of `DigestMark` digests to keep.
+/// The number of recent state digests to keep. One is recorded for each `DigestMark` command, a no-op that
+/// lets members compare their digests at the same log position.
 const MARKS_MAX: usize = 64;
 
 /// This member's applied position in the log.
@@ -72,7 +74,8 @@ impl Published {
         }
     }
 
-    /// Copies the facts from the state at `index`.
+    /// Refreshes this copy from `state`, whose last applied log index is `index`. Returns that applied
+    /// position.
     pub(super) fn update(&mut self, state: &State, index: u64) -> Progress {
         if state.time() != self.summary.time {
             self.time_advanced_at = Instant::now();

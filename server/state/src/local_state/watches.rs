@@ -276,7 +276,8 @@ impl LocalState {
         inner.watchers.remove(&watcher);
     }
 
-    /// Returns the number of watches of the sessions attached to this member, which excludes its own watches.
+    /// Returns the total number of watches of the sessions attached to this member. Watches without a
+    /// session, such as the member's internal ones, are not counted.
     pub fn session_watch_count(&self) -> usize {
         let inner = self.lock();
         inner.attached.values().map(|attached| inner.watches.count_of(attached.watcher)).sum()

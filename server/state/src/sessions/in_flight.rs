@@ -26,7 +26,8 @@ type Write = (WriteNumber, Bytes, usize);
 const REPLY_OVERHEAD: usize = 256;
 
 impl InFlight {
-    /// Creates an empty list whose writes count towards `backlog`.
+    /// Creates an empty list. The size of its writes is charged to `backlog`, the member-wide total of queued
+    /// bytes.
     pub fn new(backlog: &Backlog) -> InFlight {
         InFlight { writes: VecDeque::new(), weight: 0, share: backlog.share(0) }
     }

@@ -19,7 +19,8 @@ use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};
 const REQUESTS_MAX: usize = 4096;
 /// Maximum total bytes of queued requests. At this limit the frontend stops reading.
 const BYTES_MAX: u32 = 8 << 20;
-/// Requests smaller than this many bytes are not counted while the queue is short.
+/// A request smaller than this many bytes is exempt from the queue's byte limit while few requests are
+/// queued.
 const LARGE: usize = 2 << 10;
 
 /// One request of a connected session.
@@ -81,7 +82,8 @@ pub enum Incoming {
 pub struct QueuedRequest {
     /// The request.
     pub incoming: Incoming,
-    /// The request's bytes in this queue and in the member's backlog. `None` if it is not counted.
+    /// Charges the request's bytes to this queue's limit and to the member-wide total of queued bytes, until
+    /// dropped. `None` for a small request that is exempt from both.
     _permit: Option<(OwnedSemaphorePermit, BacklogShare)>,
 }
 
@@ -101,7 +103,8 @@ pub type InboxReceiver = mpsc::Receiver<QueuedRequest>;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InboxClosed;
 
-/// Creates a connection's inbox, whose requests count towards `backlog`.
+/// Creates a connection's inbox. The size of its requests is charged to `backlog`, the member-wide total of
+/// queued bytes.
 pub fn inbox(backlog: Backlog) -> (InboxSender, InboxReceiver) {
     let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
     (InboxSender { requests, capacity: Arc::new(Semaphore::new(BYTES_MAX as usize)), backlog }, receiver)

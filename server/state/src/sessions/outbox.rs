@@ -25,7 +25,8 @@ const MESSAGES_MAX: usize = 256 * 1024;
 /// Maximum estimated bytes of queued messages. Beyond this, the connection is closed.
 const BYTES_MAX: usize = 64 << 20;
 
-/// While the backlog is full, an event closes a connection that has more queued messages than this.
+/// A lower message limit that applies while all connections together have used up the member's memory for
+/// queues. Queuing a watch event beyond this limit then closes the connection.
 const SHORT_MESSAGES_MAX: usize = 1024;
 
 /// A client's reads are served only while its outbox holds fewer bytes than this. Events and replies to
@@ -59,8 +60,8 @@ pub enum Outgoing {
         /// The read's result.
         reply: ReadReply,
     },
-    /// The reply to a read whose result other connections send too. Queued only after
-    /// [`OutboxReader::accept_shared_reads`].
+    /// The reply to a read, with a result that is shared with other connections instead of copied. It is
+    /// queued only if the reader has called [`OutboxReader::accept_shared_reads`].
     SharedRead {
         /// The request id chosen by the client.
         xid: u64,
@@ -130,7 +131,8 @@ struct Shared {
 struct Queue {
     messages: VecDeque<Outgoing>,
     bytes: usize,
-    /// The part of `bytes` that is in shared reads, which count towards the backlog by themselves.
+    /// The part of `bytes` that belongs to read results shared with other connections. Those results are
+    /// charged to the member-wide backlog separately, so this queue does not charge them again.
     shared_bytes: usize,
     share: BacklogShare,
     /// A caller of [`Outbox::push_quietly`] still has to wake the reader.
@@ -154,12 +156,14 @@ enum End {
     Failed(Error),
 }
 
-/// Creates an outbox for the member's own use. `overflows` is incremented if it overflows.
+/// Creates an outbox for a consumer inside the member. Its messages do not count towards the memory limit for
+/// clients. `overflows` is incremented if the outbox overflows.
 pub fn outbox(overflows: Option<&IntCounter>) -> (Outbox, OutboxReader) {
     client_outbox(overflows, Backlog::default())
 }
 
-/// Creates a connection's outbox, whose messages count towards `backlog`.
+/// Creates a client connection's outbox. The size of its messages is charged to `backlog`, the member-wide
+/// total of queued bytes. `overflows` is incremented if the outbox overflows.
 pub fn client_outbox(overflows: Option<&IntCounter>, backlog: Backlog) -> (Outbox, OutboxReader) {
     let shared = Arc::new(Shared {
         overflows: overflows.cloned(),
@@ -262,7 +266,7 @@ impl Outbox {
                 && !self.shared.backlog.is_full())
     }
 
-    /// Returns the backlog towards which this connection's queues count.
+    /// Returns the member-wide total of queued bytes, to which this connection's queues are charged.
     pub fn backlog(&self) -> &Backlog {
         &self.shared.backlog
     }
@@ -295,7 +299,8 @@ impl Outbox {
 }
 
 impl OutboxReader {
-    /// Returns the backlog towards which the messages count. Once they are taken, the caller must count them.
+    /// Returns the member-wide total of queued bytes. Taking a message releases its charge, so the caller
+    /// must charge the message again while it waits to be sent.
     pub fn backlog(&self) -> &Backlog {
         &self.shared.backlog
     }

@@ -99,7 +99,8 @@ impl Overlay {
         Ok(Overlay((!runs.is_empty()).then(|| Merge::open(directory, runs)).transpose()?))
     }
 
-    /// Visits all changes whose keys are at most `key`. Then visits the stored record (`key`, `value`),
+    /// Passes one stored record (`key`, `value`) to `visitor`, merged in key order with the changes from the
+    /// runs. First visits the remaining changes whose keys are at most `key`. Then visits the stored record,
     /// unless one of those changes replaced or deleted it.
     pub fn visit(
         &mut self,

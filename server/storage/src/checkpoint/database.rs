@@ -47,9 +47,9 @@ const CACHE: u64 = 16 << 20;
 /// to three segments in memory.
 const SEGMENT: usize = 4 << 20;
 
-/// sled is flushed whenever this many bytes of blocks have been written, which limits its buffers in flight.
-/// That much data fills one or two segments, counting rewritten pages and garbage collection. Every batch is
-/// flushed too, because a batch alone fills one or two buffers.
+/// sled is flushed after this many bytes of blocks have been written, because too many buffers in flight can
+/// deadlock its thread pool. That much data fills one or two segments, counting rewritten pages and garbage
+/// collection. sled is also flushed after every batch, because a batch alone fills one or two buffers.
 const UNDRAINED_MAX: usize = 2 << 20;
 
 /// The number of attempts to acquire sled's file lock. The threads of a recently closed sled instance may

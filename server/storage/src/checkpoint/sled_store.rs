@@ -43,8 +43,8 @@ const BUFFER_BYTES: usize = 8 << 20;
 const BATCH_BYTES: usize = 2 << 20;
 /// When there are more runs than this, they are merged into one, because startup must read every run.
 const RUNS_MAX: usize = 12;
-/// When the runs' total size exceeds this multiple of the blocks' total size, the runs are compacted into the
-/// blocks directly, without first being merged into one run.
+/// The ratio of run file bytes to block bytes above which the runs are compacted into the blocks immediately,
+/// skipping the usual step of merging them into one run.
 const RUNS_SHARE: u64 = 2;
 /// During a scan, the thread that reads from sled may be this many blocks ahead of the thread that processes
 /// the records.

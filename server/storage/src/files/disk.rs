@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use super::{File, Files};
 
-/// The number of bytes of a deleted file that are freed at a time. A file system that discards freed blocks blocks
-/// syncs of the Raft log meanwhile, for about a millisecond per MiB.
+/// A deleted file is truncated in steps of this many bytes. If the file system discards (TRIMs) freed blocks,
+/// freeing space stalls syncs of the Raft log for about a millisecond per MiB. Small steps keep each stall
+/// short.
 const FREE_STEP: u64 = 4 << 20;
 
 /// The real file system. `File::sync` calls fdatasync, which on Linux also persists an increased file length.
@@ -67,7 +68,8 @@ impl Files for DiskFiles {
     }
 }
 
-/// An open file. If it has been deleted, the last handle frees its space gradually when it is dropped.
+/// An open file. When the last handle to a deleted file is dropped, it truncates the file in small steps, so
+/// that freeing the space does not stall syncs of other files.
 struct DiskFile(fs::File);
 
 impl DiskFile {

@@ -214,9 +214,9 @@ impl LogStore {
     /// crash between installing a snapshot and purging the log. If the log has a different entry at
     /// `applied.index`, that entry and all later ones conflict with the committed snapshot and are removed.
     ///
-    /// If the log ends before `applied.index`, Raft normally purges it. But Raft compares terms first, so it
-    /// would keep a log whose last entry has a later term than `applied`, and then append at the wrong index.
-    /// Such a log is purged here.
+    /// If the log ends before `applied.index`, openraft normally purges it. But openraft compares log ids by
+    /// term first, so it would keep a log whose last entry has a later term than `applied`, and then append
+    /// at the wrong index. This method therefore purges such a log itself.
     pub async fn reconcile_with_checkpoint(&mut self, applied: LogId) -> io::Result<()> {
         let state = lock(&self.view).state.clone();
         if applied.index < state.first_index() {
@@ -335,9 +335,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.send(job, move |view| view.append(&seen)).await
     }
 
-    /// Returns before the truncation is durable. This is safe because the writer keeps the order of jobs: no
-    /// later append becomes durable before the truncation. An earlier crash only restores entries that the
-    /// leader will truncate again.
+    /// Removes the entries after `last_log_id`, and returns before the truncation is durable. This is safe
+    /// because the writer keeps the order of jobs: no later append becomes durable before the truncation. A
+    /// crash before then only restores entries that the leader will truncate again.
     async fn truncate_after(&mut self, last_log_id: Option<LogId>) -> io::Result<()> {
         self.send(Job::Truncate { after: last_log_id }, |view| view.truncate(last_log_id)).await
     }

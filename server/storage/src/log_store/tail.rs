@@ -9,10 +9,10 @@
 //! intact, only data after the end of its body is considered. Otherwise, a later batch counts only if its
 //! checksums are valid and its sequence number is possible at its offset.
 //!
-//! There are two limitations. Corruption is mistaken for a torn write if it zeroes a whole sector of the last
-//! batch. The same happens if the last batch is torn and corruption zeroes the sector with the preceding
-//! batch's header. Conversely, a torn batch is reported as corrupt if it lost its header and its client data
-//! contains a batch with valid checksums and a possible sequence number.
+//! There are two limitations. First, corruption is mistaken for a torn write if it zeroes a whole sector of
+//! the last batch, or if the last batch is torn and corruption zeroes the sector with the preceding batch's
+//! header. Second, a torn batch is reported as corrupt if it lost its header and its client data contains a
+//! batch with valid checksums and a possible sequence number.
 
 use std::ops::Range;
 

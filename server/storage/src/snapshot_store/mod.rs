@@ -107,7 +107,8 @@ impl SnapshotStore {
         Ok(SnapshotFile { path, meta })
     }
 
-    /// Removes the complete files if less than `free_min` bytes are free. Open readers are not affected.
+    /// Removes all complete snapshot files if the disk has less than `free_min` bytes free. Readers that
+    /// already have a file open are not affected.
     pub fn make_room(&self, free_min: u64) -> Result<(), CheckpointError> {
         if self.has_free(free_min) { Ok(()) } else { self.remove_complete(None) }
     }

@@ -89,7 +89,8 @@ fn released_peer_messages_round_trip() {
     }
 }
 
-/// Covers messages that healthy members rarely send. The variant numbers are those of release b77a135.
+/// Checks the encoding of messages that healthy members rarely send. The expected enum variant numbers are
+/// those of the release built from commit b77a135.
 #[test]
 fn rare_peer_messages_keep_their_encoding() {
     let envelope = Envelope { cluster: 1, from: 2, to: 3 };

@@ -109,7 +109,7 @@ impl Acceptor {
         Acceptor { is_closed, ..self }
     }
 
-    /// Returns `limit`, with its rejections counted for this port.
+    /// Returns `limit`, configured to count its rejections in the metrics under this port's label.
     pub(crate) fn counting(&self, limit: ConnectionLimit) -> ConnectionLimit {
         limit.counted_as(self.port.name(), self.rejections.clone())
     }

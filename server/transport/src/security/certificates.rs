@@ -179,8 +179,8 @@ impl Certificates {
     /// Reloads the files and activates their contents if they have changed.
     ///
     /// # Errors
-    /// The files are unreadable or invalid. If only this member's own certificate is, new CAs and revocation
-    /// lists still take effect.
+    /// The files are unreadable or invalid. If the error concerns only this member's own certificate, new CAs
+    /// and revocation lists still take effect.
     pub fn reload(&self) -> Result<(), TlsError> {
         let (active, trust_contents) = (self.active(), self.shared.files.read_trust()?);
         let (contents, outcome) = match self.read_own(&active) {

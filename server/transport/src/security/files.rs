@@ -128,7 +128,7 @@ impl TlsFiles {
         Contents::read(&[self.certificate.clone(), self.key.clone(), peers.certificate, peers.key])
     }
 
-    /// Returns these settings with the certificate and key for connections between members.
+    /// Returns a copy of these settings in which `certificate` and `key` are those used between members.
     pub(super) fn for_peers(&self) -> TlsFiles {
         let own = || (self.certificate.clone(), self.key.clone());
         let (certificate, key) = self.peer_identity.clone().unwrap_or_else(own);

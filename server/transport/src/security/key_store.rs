@@ -1,6 +1,6 @@
 //! Reads Java's key stores, PKCS12 and JKS, in which ZooKeeper servers keep their certificates.
 //!
-//! As in ZooKeeper, a key has the password of its store.
+//! As in ZooKeeper, a private key must be encrypted with the same password as its key store.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -94,7 +94,8 @@ fn pkcs12(_contents: &[u8], _password: &str) -> Result<KeyStore, String> {
     Err("is PKCS12, but this quorated was built without the feature pkcs12; convert the file with openssl pkcs12 -nodes".into())
 }
 
-/// Reads a JKS file: a header, the entries, and a SHA-1 hash of the password and all that.
+/// Reads a JKS file. It consists of a header, the entries, and a SHA-1 hash over the password and the
+/// preceding bytes.
 fn jks(contents: &[u8], password: &str) -> Result<KeyStore, String> {
     let password: Vec<u8> = password.encode_utf16().flat_map(u16::to_be_bytes).collect();
     let (body, hash) = contents.split_last_chunk::<SHA1_BYTES>().ok_or(DAMAGED)?;
@@ -105,8 +106,8 @@ fn jks(contents: &[u8], password: &str) -> Result<KeyStore, String> {
     jks_entries(body, &password)
 }
 
-/// Returns whether `body` is a JKS file with the password `p`, without its final hash. This is the entry point of
-/// the fuzz target, whose inputs could not get past the hash.
+/// The entry point for fuzzing the JKS parser. Returns whether `body` parses as a JKS file with the password
+/// "p". `body` omits the file's trailing hash, because fuzzed inputs would never pass that check.
 pub fn is_jks_body(body: &[u8]) -> bool {
     jks_entries(body, b"\0p").is_ok()
 }

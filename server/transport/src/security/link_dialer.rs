@@ -1,5 +1,7 @@
-//! Dials linked clusters. With TLS, this member presents its own certificate as a client certificate. It
-//! trusts the CAs that are stored with the link, else those in the link's file, else its own CAs.
+//! Dials linked clusters: other Quorate clusters from which this one imports data. With TLS, this member
+//! presents its own certificate as a client certificate. To verify the server, it uses the first of these
+//! that exists: the CAs stored with the link, the CAs in the link's `LINK.pem` file, or this member's own
+//! CAs.
 
 use std::io;
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use x509_parser::revocation_list::CertificateRevocationList;
 /// The first byte of a DER document.
 const DER_SEQUENCE: u8 = 0x30;
 
-/// The certificates that a set of revocation lists names.
+/// The certificates that a set of certificate revocation lists (CRLs) has revoked.
 #[derive(Debug, Default)]
 pub struct Revocations {
     lists: Vec<List>,

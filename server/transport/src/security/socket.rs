@@ -124,7 +124,8 @@ impl Socket {
         self.put_back = Bytes::copy_from_slice(bytes);
     }
 
-    /// Lets the permit turn a pending read or write into an error, if the connection must end.
+    /// Passes the result of a read or write through the connection's permit, which turns a pending result
+    /// into an error if the connection has timed out or was replaced.
     fn supervise<T>(
         &mut self,
         context: &mut Context<'_>,

@@ -23,7 +23,7 @@ use super::revocation::Revocations;
 pub enum Remote {
     /// A client.
     Client,
-    /// The named linked cluster, which has connected in order to import.
+    /// A linked cluster that has connected to this member to import data. Holds the link's name.
     Importer(String),
     /// A member that has connected to this one.
     DialingPeer,
@@ -71,7 +71,8 @@ impl TlsFiles {
         Contents::read(&paths)
     }
 
-    /// Returns the name of the link whose CAs are in `path`, if that is such a file.
+    /// Returns `LINK` if `path` is a linked cluster's CA file, `LINK.pem` in the `link_authorities`
+    /// directory.
     fn link_name<'a>(&self, path: &'a Path) -> Option<&'a str> {
         let name = path.file_name()?.to_str()?.strip_suffix(".pem")?;
         (path.parent() == self.link_authorities.as_deref() && !name.starts_with('.')).then_some(name)
@@ -160,8 +161,9 @@ impl Trust {
         link.map_or(Remote::Client, |(link, _)| Remote::Importer(link.clone()))
     }
 
-    /// Returns the CAs that verify the linked cluster of a link that stores none: those in the link's file, or
-    /// else those of this cluster's clients and members.
+    /// Returns the CAs for verifying the server of a linked cluster when no CAs are stored with the link
+    /// itself. These are the CAs in the link's `LINK.pem` file or, without that file, this cluster's client
+    /// and member CAs.
     pub(super) fn exporter_authorities(&self, link: &str) -> Option<Arc<RootCertStore>> {
         if let Some(authorities) = self.links.get(link) {
             return Some(authorities.roots.clone());

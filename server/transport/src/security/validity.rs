@@ -17,7 +17,8 @@ use tokio::time::{Instant, sleep_until};
 use super::names::Names;
 use super::trust::{Remote, Trust};
 
-/// The longest time between two verifications. It keeps timers within the runtime's range.
+/// The maximum time between two verifications of a chain. The cap keeps a distant certificate expiry from
+/// exceeding the range of tokio's timers.
 const INTERVAL_MAX: Duration = Duration::from_secs(30 * 24 * 3600);
 
 /// Tracks whether the certificate chain of one connection is still trusted.
@@ -93,8 +94,8 @@ async fn until_due(mut trust: watch::Receiver<Arc<Trust>>, due: Instant) {
     }
 }
 
-/// Returns when the first of the certificates that are valid at `since` (Unix seconds) expires. A chain may
-/// also contain expired certificates that verification does not need.
+/// Returns the time of the next certificate expiry in `chain`. Ignores certificates that expired before
+/// `since` (Unix seconds), because a chain may contain expired certificates that verification does not need.
 fn next_expiry(chain: &[CertificateDer<'_>], since: u64) -> Instant {
     let ends = chain.iter().filter_map(|certificate| u64::try_from(Names::of(certificate)?.valid.1).ok());
     // A certificate is valid through the whole second of its expiry.

@@ -1,4 +1,5 @@
-//! Applies [`Trust`] and the checks of names during TLS handshakes.
+//! Verifies the remote end's certificate during TLS handshakes: its chain against [`Trust`] and, for a
+//! member, its names.
 
 use std::sync::Arc;
 
@@ -26,7 +27,7 @@ pub(super) struct Verifier {
     pub accepts_links: bool,
     /// Whether clients may connect without a certificate.
     pub is_optional: bool,
-    /// The CAs that are named to clients, so that they can choose a certificate.
+    /// The CA names that the handshake advertises to clients, so that they can choose a certificate.
     pub ca_names: Vec<DistinguishedName>,
 }
 
