@@ -1,4 +1,4 @@
-//! What a migration needs from a Quorate cluster.
+//! The interface through which a migration reads and writes the destination Quorate cluster.
 
 use std::collections::BTreeMap;
 
@@ -11,28 +11,30 @@ use crate::error::Error;
 /// at most once.
 #[expect(async_fn_in_trait, reason = "a migration runs on one thread")]
 pub trait Cluster {
-    /// A failure of the cluster or of the migration.
+    /// The error type, which covers both failed cluster requests and the migration's own errors.
     type Error: From<Error>;
-    /// A position in the cluster's tree. The default is before the root.
+    /// A cursor for scanning the cluster's nodes. The default value starts the scan at the root.
     type Cursor: Default;
 
     /// Returns whether a request failed because of its [guard](Cluster::set_guard).
     fn is_guard_failure(error: &Self::Error) -> bool;
 
-    /// Returns the subtrees that were being imported when the connection was made.
+    /// Returns the root paths of the subtrees that had an unfinished import when this connection was opened.
     fn imports(&self) -> &[String];
 
-    /// Returns why the cluster cannot store a node, with its path.
+    /// Returns a message with the node's path and the reason why the cluster cannot store it, or `None` if
+    /// the cluster can store it.
     fn rejection(&self, node: &NodeImage) -> Option<String>;
 
-    /// Discards the queued operations, and makes `guard` the first operation of each later request.
+    /// Discards the queued operations, and sets `guard` as a precondition: it is sent as the first operation
+    /// of each later request, which fails if the guard does.
     fn set_guard(&mut self, guard: BulkOperation);
 
     /// Queues an operation. Sends the earlier ones first if they fill a request.
     async fn push(&mut self, operation: BulkOperation) -> Result<(), Self::Error>;
 
-    /// Sends the queued operations in a request whose zxid is above `zxid_floor`. Returns the paths of the
-    /// operations that were skipped since the previous call.
+    /// Sends the queued operations in one request, which must commit with a zxid above `zxid_floor`. Returns
+    /// the paths of the operations that the cluster has skipped since the previous flush.
     async fn flush(&mut self, zxid_floor: Zxid) -> Result<Vec<String>, Self::Error>;
 
     /// Reads one node.

@@ -1,10 +1,12 @@
-//! Completes the copy of a stopped ensemble from its files, and lets clients in.
+//! Cutover, the last step of a live migration: completes the cluster's copy from the data files of the
+//! stopped ZooKeeper ensemble, and then opens the cluster to clients.
 //!
-//! The observer learns of a commit without acknowledging it, so the last writes that clients saw succeed may
-//! be missing from the copy. A server's files contain all of them in two cases:
-//! - the server is the most recent of a set that includes one from every quorum, as in an election;
-//! - the server was the last leader, and was stopped after its followers. The observer witnesses that no
-//!   other server led later, and the operator confirms the order.
+//! Until then, the migration follows the ensemble as a ZooKeeper observer. The leader does not wait for
+//! observers, so the copy may lack the last committed writes. A server's files are known to contain all of
+//! those writes in two cases:
+//! - the server is the most up-to-date of a set of servers that intersects every quorum, as in an election;
+//! - the server was the last leader, and was stopped after its followers. The observer must have seen no
+//!   later leader, and the operator must confirm the shutdown order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,8 +23,8 @@ use crate::record::{Phase, Record};
 use crate::replica::{Replica, is_transaction};
 use crate::target::{Target, check_nodes, no_migration};
 
-/// The name that the operator gives `myid`. ZooKeeper reads that file only when it starts, and does not start
-/// without it.
+/// The name to which the operator renames each ZooKeeper server's `myid` file before the cutover. A running
+/// server is unaffected, but a stopped one cannot restart without `myid`.
 const RETIRED_ID_FILE: &str = "myid.retired";
 /// How long to wait for the observer to notice that the ensemble has stopped.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -109,7 +111,8 @@ fn check_stopped(ensemble: &Ensemble, options: CutoverOptions) -> Result<(), Err
     }
 }
 
-/// Checks that none of the servers can start again, and returns them by id.
+/// Checks that each server's `myid` file has been renamed, so that it cannot restart. Returns the servers'
+/// files by server id.
 fn retired_servers<'a>(
     servers: &'a [ServerFiles],
     ensemble: &Ensemble,

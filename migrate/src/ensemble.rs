@@ -24,9 +24,9 @@ pub struct Ensemble {
 pub struct Voter {
     pub id: u64,
     pub host: String,
-    /// The port on which the server listens while it leads.
+    /// The port on which the server accepts followers and observers while it is the leader.
     pub quorum_port: u16,
-    /// The port on which the server listens while it runs.
+    /// The leader election port. It is open whenever the server is running.
     pub election_port: u16,
 }
 
@@ -54,7 +54,7 @@ impl Ensemble {
         (!voters.is_empty()).then_some(Ensemble { voters, is_hierarchical })
     }
 
-    /// Returns a number of voters that includes one from every quorum.
+    /// Returns how many voters a set must have to be certain to intersect every quorum.
     pub fn blocking_count(&self) -> usize {
         if self.is_hierarchical { self.voters.len() } else { self.voters.len().div_ceil(2) }
     }
@@ -70,11 +70,11 @@ impl Ensemble {
 
     /// Checks that no voter accepts connections.
     ///
-    /// A voter that cannot be reached counts as stopped, because its host or container may be gone. That
-    /// cannot be distinguished from a firewall, so the result lists those voters.
+    /// A voter that cannot be reached counts as stopped, because its host or container may be gone. But it
+    /// could also be running behind a firewall, so the ids of the unreachable voters are returned.
     ///
     /// # Errors
-    /// Names a voter that is running.
+    /// Fails if a voter is running. The error names that voter.
     pub fn check_stopped(&self) -> Result<Vec<u64>, Error> {
         let probe = |voter: &Voter| connect((voter.host.as_str(), voter.election_port)).map(drop);
         let results: Vec<io::Result<()>> = thread::scope(|scope| {

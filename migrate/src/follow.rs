@@ -1,4 +1,5 @@
-//! Keeps the cluster equal to a running ensemble, until another command takes over.
+//! Continuously replicates a running ZooKeeper ensemble into the Quorate cluster, until another `quorate
+//! migrate` command takes over the migration.
 //!
 //! Transactions are applied to a replica in memory. The nodes that they changed are then written in batches,
 //! so a node that changes often is written once per batch.
@@ -18,9 +19,10 @@ use crate::{Report, Stage};
 
 /// How long transactions are collected before they are written.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
-/// How often the record is written while nothing changes, to show that the observer is alive.
+/// How often the migration record is rewritten while there are no changes, to show that this process is still
+/// following the ensemble.
 const HEARTBEAT: Duration = Duration::from_secs(5);
-/// How often a takeover is checked for once the ensemble has stopped.
+/// How often to check, once the ensemble has stopped, whether another command has taken over the migration.
 const TAKEOVER_POLL: Duration = Duration::from_millis(500);
 
 /// The options of [`follow`].
@@ -28,7 +30,7 @@ const TAKEOVER_POLL: Duration = Duration::from_millis(500);
 pub struct FollowOptions {
     /// The quorum addresses of the ensemble's servers.
     pub addresses: Vec<String>,
-    /// How long to look for the first leader.
+    /// How long to search for the ensemble's leader at startup.
     pub timeout: Duration,
     /// Continue if the tree does not match ZooKeeper's digest.
     pub ignore_digest: bool,
@@ -38,7 +40,8 @@ pub struct FollowOptions {
 /// stopped and another command has taken over.
 ///
 /// # Errors
-/// Fails if no first leader is found, a node exceeds a limit, the digests differ, or the cluster fails.
+/// Fails if no leader is found at startup, a node exceeds one of the cluster's limits, the copy does not
+/// match ZooKeeper's digest, or a request to the cluster fails.
 ///
 /// # Cancel safety
 /// The cluster keeps the partial copy and serves no clients. A later call resumes.
@@ -142,7 +145,8 @@ impl<C: Cluster> Follower<'_, C> {
         Ok(())
     }
 
-    /// Writes what has changed since the last complete position.
+    /// Writes the nodes and sessions that have changed since the previous batch to the cluster, and updates
+    /// the migration record.
     async fn write_changes(&mut self) -> Result<(), C::Error> {
         let seen = self.target.record.seen;
         let Some(replica) = self.replica.as_mut().filter(|replica| replica.zxid > seen) else {

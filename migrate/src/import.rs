@@ -70,7 +70,8 @@ pub async fn import_files<C: Cluster>(
     complete(target, &replica, epoch, report).await
 }
 
-/// Lets clients in. The cluster's zxid continues in the epoch after ZooKeeper's last, as after an election.
+/// Finishes the migration and opens the cluster to clients. The cluster's zxids continue in the epoch after
+/// ZooKeeper's last one, as they would after a ZooKeeper election.
 pub(crate) async fn complete<C: Cluster>(
     target: Target<'_, C>,
     replica: &Replica,
@@ -100,7 +101,7 @@ pub async fn status<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, C::Er
     Ok(read_record(cluster).await?.map(|(record, _)| record))
 }
 
-/// Removes what an unfinished migration has written, and lets clients in.
+/// Removes what an unfinished migration has written, and opens the cluster to clients again.
 ///
 /// # Errors
 /// Fails if no migration is in progress.

@@ -14,10 +14,10 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Why a stream could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The stream ends within a record.
+    /// The stream ends in the middle of a record.
     #[error("truncated at byte {0}")]
     Truncated(u64),
-    /// The bytes before this offset are not what the format requires.
+    /// The bytes just before this stream offset are invalid. The string describes the problem.
     #[error("corrupt at byte {0}: {1}")]
     Corrupt(u64, &'static str),
     /// The source failed.
@@ -28,13 +28,13 @@ pub enum ReadError {
 /// A buffered reader of big-endian values.
 pub struct Input<R> {
     source: R,
-    /// `buffer[start..end]` is unread.
+    /// The read buffer. `buffer[start..end]` holds the bytes that have not been consumed yet.
     buffer: Vec<u8>,
     start: usize,
     end: usize,
     /// The number of bytes that precede the buffer in the stream.
     discarded: u64,
-    /// The checksum of the discarded bytes, if one is kept.
+    /// The running checksum of the bytes that precede the buffer, or `None` if checksumming is off.
     checksum: Option<Adler32>,
 }
 

@@ -1,11 +1,11 @@
-//! The password of a ZooKeeper session.
+//! Computes the password of a ZooKeeper session, so that its client can resume it after the migration.
 //!
-//! ZooKeeper stores no passwords. It seeds `java.util.Random` with the session id and a constant, so anyone
-//! who knows an id can compute its password. Members never do: they store this password for each imported
-//! session, and give their own sessions random ones.
+//! ZooKeeper stores no passwords. It derives them from `java.util.Random`, seeded with the session id and a
+//! constant, so anyone who knows an id can compute its password. Quorate members do not derive passwords:
+//! they store the one computed here for each imported session, and give new sessions random ones.
 
 const SEED_MASK: u64 = 0xb341_5c00;
-/// The linear congruential generator that the Java specification prescribes.
+/// The multiplier of the linear congruential generator in `java.util.Random`.
 const MULTIPLIER: u64 = 0x5_deec_e66d;
 const INCREMENT: u64 = 0xb;
 

@@ -1,4 +1,5 @@
-//! A [`Tree`] at a zxid. Checks that transactions arrive without gaps, and compares ZooKeeper's digests.
+//! An in-memory replica of ZooKeeper's state: a [`Tree`] and its last applied zxid. It checks that
+//! transactions arrive without gaps, and verifies the tree against ZooKeeper's digests.
 
 use serde::{Deserialize, Serialize};
 
@@ -42,13 +43,13 @@ pub enum DigestCheck {
 pub struct Replica {
     pub tree: Tree,
     pub zxid: u64,
-    /// The last transaction that the snapshot is known to contain a part of. The tree is inconsistent until
-    /// it has been applied.
+    /// The zxid from which the tree is consistent. ZooKeeper writes snapshots while the tree changes, so a
+    /// snapshot may contain partial effects of transactions up to this zxid.
     pub consistent_from: u64,
     pub digest_check: DigestCheck,
     /// The last applied transaction that changed the ensemble's servers, or 0.
     pub reconfigured: u64,
-    /// The digest that ends a snapshot file.
+    /// The digest stored at the end of the snapshot file, if any, with the zxid at which it was computed.
     snapshot_digest: Option<Position>,
 }
 

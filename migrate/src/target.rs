@@ -1,4 +1,5 @@
-//! Writes a [`Tree`] to the cluster, on behalf of the one command that owns the migration.
+//! Writes a [`Tree`] to the destination cluster. Only one `quorate migrate` command at a time owns the
+//! migration and may write.
 //!
 //! Every request is guarded by the version of the [`Record`] that this command last wrote. Another command
 //! takes over by writing the record, after which this one's requests fail.
@@ -20,27 +21,29 @@ use crate::{Report, Stage};
 
 /// An error lists at most this many paths.
 const LISTED_MAX: usize = 20;
-/// How often a takeover is attempted while the current owner keeps writing the record.
+/// The maximum number of attempts to take over the migration while its current owner keeps updating the
+/// migration record.
 const TAKEOVER_ATTEMPTS: usize = 50;
 /// Progress is reported after this many nodes.
 const PROGRESS_NODES: u64 = 1024;
 
-/// The cluster, while this command owns its migration.
+/// A handle for writing to the destination cluster. Its writes succeed only while this command owns the
+/// migration.
 pub struct Target<'a, C> {
     cluster: &'a mut C,
     report: &'a dyn Report,
-    /// The record as it will be written next.
+    /// The local copy of the migration record, which the next `save` writes to the cluster.
     pub record: Record,
-    /// The version of the record's node.
+    /// The version of the node that stores the record, as last written by this command.
     version: i32,
 }
 
-/// What the cluster must change to equal a tree.
+/// The changes that would make the cluster's contents equal to a source tree.
 #[derive(Default)]
 struct Difference<'a> {
     written: BTreeSet<&'a str>,
     deleted: BTreeSet<String>,
-    /// Sessions that only one side has.
+    /// The sessions that exist in only one of the cluster and the tree, or whose timeouts differ.
     sessions: BTreeSet<u64>,
 }
 
@@ -72,7 +75,8 @@ pub async fn check_available<C: Cluster>(cluster: &mut C) -> Result<Option<Recor
     }
 }
 
-/// Describes the first node or session that an empty cluster does not have, apart from `ignored` paths.
+/// Returns a description of the first node or session that makes the cluster non-empty, or `None` if it is
+/// empty. Built-in nodes and the `ignored` paths do not count.
 async fn first_content<C: Cluster>(cluster: &mut C, ignored: &[&str]) -> Result<Option<String>, C::Error> {
     let mut cursor = C::Cursor::default();
     while let Some(NodeImage { path, data, .. }) = cluster.next_node(&mut cursor).await? {
@@ -111,7 +115,7 @@ pub fn check_nodes<'a>(
         ))
 }
 
-/// Returns whether a node is one that a migration leaves alone.
+/// Returns whether `path` belongs to Quorate itself, so that a migration must not copy or delete it.
 fn is_clusters_own(path: &str) -> bool {
     is_within(path, "/quorate") || is_within(path, RECORD_PATH) || path == "/zookeeper/config"
 }
@@ -167,13 +171,14 @@ impl<'a, C: Cluster> Target<'a, C> {
         Ok(self.cluster.node(RECORD_PATH).await?.is_none_or(|node| node.version != self.version))
     }
 
-    /// Sends the queued operations, followed by the record.
+    /// Sends the queued operations to the cluster, followed by a write of the migration record.
     pub async fn save(&mut self) -> Result<(), C::Error> {
         let saved = self.write_record().await;
         saved.map_err(explain::<C>)
     }
 
-    /// Makes the cluster equal to `tree`, whatever it contains, and verifies that by reading it back.
+    /// Makes the cluster's contents equal to `tree`, regardless of what the cluster held before. Then reads
+    /// them back to verify the copy.
     pub async fn copy_all(&mut self, tree: &Tree) -> Result<(), C::Error> {
         let Difference { written, deleted, sessions } = self.compare(tree).await?;
         if written.is_empty() && deleted.is_empty() && sessions.is_empty() {
@@ -205,7 +210,7 @@ impl<'a, C: Cluster> Target<'a, C> {
         queued.map_err(explain::<C>)
     }
 
-    /// Removes everything that the migration has written, and lets clients in.
+    /// Removes everything that the migration has written, and opens the cluster to clients again.
     pub async fn roll_back(mut self) -> Result<(), C::Error> {
         self.copy_all(&Tree::initial()).await?;
         for node in self.record.originals.clone() {
@@ -215,14 +220,16 @@ impl<'a, C: Cluster> Target<'a, C> {
         self.finish(Zxid(0)).await
     }
 
-    /// Removes the record, raises the zxid and lets clients in, all in one transaction. Nothing may be queued.
+    /// Ends the migration in one transaction, which deletes the migration record, raises the cluster's zxid
+    /// above `zxid_floor` and opens the cluster to clients. The caller must have sent all queued operations.
     pub async fn finish(self, zxid_floor: Zxid) -> Result<(), C::Error> {
         self.cluster.push(BulkOperation::Delete { path: RECORD_PATH.into(), updates_parent: false }).await?;
         self.cluster.push(BulkOperation::EndImport { path: "/".into() }).await?;
         self.cluster.flush(zxid_floor).await.map(drop).map_err(explain::<C>)
     }
 
-    /// Queues operations in an order in which none conflicts. Both lists of paths must be sorted.
+    /// Queues the operations that copy the given sessions and nodes from `tree` and delete the `deleted`
+    /// nodes, in an order that avoids conflicts. `deleted` and `written` must be sorted.
     async fn write(
         &mut self,
         tree: &Tree,
@@ -300,7 +307,8 @@ impl<'a, C: Cluster> Target<'a, C> {
     }
 }
 
-/// Returns whether `copy` equals `source`. The cluster computes the usage of quotas itself.
+/// Returns whether `copy` equals `source`. Ignores the data of quota usage nodes, which the cluster computes
+/// itself.
 fn is_copy(source: &NodeImage, copy: &NodeImage) -> bool {
     let is_usage = source.path.starts_with("/zookeeper/quota/") && source.path.ends_with("/zookeeper_stats");
     source == copy || (is_usage && NodeImage { data: copy.data.clone(), ..source.clone() } == *copy)
@@ -310,7 +318,8 @@ pub fn no_migration() -> Error {
     Error::conflict("no migration is in progress")
 }
 
-/// Replaces the failure of a guard with its meaning.
+/// Converts a failed version check on the migration record into an error that says that another command has
+/// taken over. Returns other errors unchanged.
 fn explain<C: Cluster>(error: C::Error) -> C::Error {
     match C::is_guard_failure(&error) {
         true => Error::conflict("another command has taken over the migration").into(),

@@ -7,7 +7,7 @@ use quorate_proto::zookeeper::records::{opcode, read_acl};
 
 use crate::tree::{CONTAINER_OWNER, DIGEST_VERSION, TTL_OWNER};
 
-/// Transaction types that have no request of the same code.
+/// The type code of a transaction that creates a session. No client request has this opcode.
 const CREATE_SESSION: i32 = -10;
 const DELETE_CONTAINER: i32 = 20;
 /// The size of the digest that ends a transaction since ZooKeeper 3.6: its version and its value.
@@ -82,7 +82,7 @@ impl Transaction {
     }
 }
 
-/// Reads the end of a session. Since 3.6 it may list the ephemeral nodes that are deleted.
+/// Decodes a close-session transaction. Since ZooKeeper 3.6, it may list the ephemeral nodes to delete.
 fn read_close(reader: &mut Reader, session: u64, rest: &[u8]) -> Result<Vec<Change>, Malformed> {
     // A digest without a list is not a list of two paths: those would need more than twelve bytes.
     let is_only_digest = rest.len() == DIGEST_BYTES && rest.starts_with(&DIGEST_VERSION.to_be_bytes());

@@ -17,9 +17,10 @@ use crate::transaction::Change;
 
 /// The version of ZooKeeper's digest that [`Tree`] computes.
 pub const DIGEST_VERSION: i32 = 2;
-/// The owner that ZooKeeper stores for a container.
+/// The special `ephemeralOwner` value with which ZooKeeper marks a container node.
 pub const CONTAINER_OWNER: u64 = 1 << 63;
-/// The owner that ZooKeeper stores for a TTL node, apart from the TTL in [`TTL_BITS`].
+/// The high bits of `ephemeralOwner` with which ZooKeeper marks a TTL node. The bits in [`TTL_BITS`] hold the
+/// TTL.
 pub const TTL_OWNER: u64 = 0xff << 56;
 const TTL_BITS: u64 = (1 << 40) - 1;
 
@@ -37,7 +38,8 @@ pub struct Node {
     pub aversion: i32,
     /// The number of children ever created.
     pub sequence: i32,
-    /// The owning session, a mark of the node's kind, or 0.
+    /// ZooKeeper's `ephemeralOwner`: the session id for an ephemeral node, a special value for a container or
+    /// TTL node, and 0 otherwise.
     pub owner: u64,
 }
 
@@ -51,14 +53,14 @@ pub struct Dirty {
 /// ZooKeeper's replicated state.
 #[derive(Debug, Default)]
 pub struct Tree {
-    /// In this order, every parent precedes its children.
+    /// The nodes by path. Sorting by path puts every parent before its children.
     nodes: BTreeMap<Box<str>, Node>,
     /// The timeout of each session, in milliseconds.
     sessions: BTreeMap<u64, u32>,
     paths_by_owner: BTreeMap<u64, BTreeSet<String>>,
     acls: HashSet<Arc<[AclEntry]>>,
     digests: Digests,
-    /// What has changed, if that is being tracked.
+    /// The nodes and sessions changed since the last `take_dirty` call. `None` before the first call.
     dirty: Option<Dirty>,
 }
 
@@ -123,7 +125,8 @@ impl Tree {
         self.digests.utf8
     }
 
-    /// Returns whether a ZooKeeper server with this tree may have computed `digest`.
+    /// Returns whether `digest` matches this tree. ZooKeeper's digest depends on the server's character set,
+    /// so both the UTF-8 and the ASCII variant are accepted.
     pub fn has_digest(&self, digest: u64) -> bool {
         digest == self.digests.utf8 || digest == self.digests.ascii
     }
@@ -214,7 +217,8 @@ impl Tree {
         }
     }
 
-    /// Edits a node, except its owner. Returns whether the node exists.
+    /// Applies `edit` to a node, and returns whether the node exists. `edit` must not change the node's
+    /// owner.
     fn update(&mut self, path: &str, edit: impl FnOnce(&mut Node)) -> bool {
         let Some(node) = self.nodes.get_mut(path) else { return false };
         self.digests.subtract(path, node);
@@ -232,7 +236,7 @@ impl Tree {
         self.mark(path);
     }
 
-    /// Removes a node that has left the tree from the digest and from the index of owners.
+    /// Updates the digest and the index of paths by owner after `node` was removed from the tree.
     fn forget(&mut self, path: &str, node: &Node) {
         self.digests.subtract(path, node);
         if let Some(paths) = self.paths_by_owner.get_mut(&node.owner) {
@@ -267,7 +271,8 @@ impl Tree {
     }
 }
 
-/// The wrapping sum of the CRC-32 of all nodes outside `/zookeeper/`. ACLs and sessions are not covered.
+/// ZooKeeper's tree digest: the wrapping sum of the CRC-32 checksums of all nodes outside `/zookeeper/`. It
+/// does not cover ACLs or sessions.
 ///
 /// ZooKeeper encodes paths in the JVM's default character set. Before Java 18 that is ASCII in the POSIX
 /// locale, where every other character becomes a question mark. So there are two possible sums.

@@ -182,7 +182,7 @@ fn instance(number: u64) -> Instance {
     Instance::new(number.to_string(), "10.0.0.1", 80)
 }
 
-/// Returns the numbers of a service's instances.
+/// Returns the ids of a service's instances, parsed as numbers.
 fn numbers(service: &quorate::registry::Service) -> Vec<u64> {
     let ids = service.entries().iter().map(|entry| entry.instance.id.parse());
     // Map an unparsable id to an instance that was never registered, so that the checker reports it.

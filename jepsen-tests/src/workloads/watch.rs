@@ -158,7 +158,8 @@ impl Watch {
     }
 }
 
-/// Records a watch gap and returns the current position to resume from, or `None` if the read fails.
+/// Records in the history that a watcher has missed events. Returns the cluster's current position, from
+/// which the watcher resumes, or `None` if reading it fails.
 async fn resume_after_gap(recorder: &Recorder, client: &Client, process: Process) -> Option<Position> {
     let zxid = client.get(PARENT).await.ok()?.zxid;
     recorder.ok(process, Operation::Gap, Some(zxid.0));

@@ -38,7 +38,8 @@ fn during(impairment: Impairment, observed: impl IntoIterator<Item = Entry>) -> 
     HistoryBuilder(History { entries })
 }
 
-/// Returns one acknowledged write for each of `seconds`. Each write uses its second as its write number.
+/// Returns the history entries of one acknowledged write at each time in `seconds`. That time also serves as
+/// the write's number.
 fn writes(member: u64, is_pinned: bool, seconds: impl IntoIterator<Item = u64>) -> Vec<Entry> {
     let write = |number| {
         let write = Operation::Probe(Observation::Write { member, is_pinned, number });

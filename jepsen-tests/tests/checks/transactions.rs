@@ -579,7 +579,7 @@ fn follow(instances: Option<&[u64]>, ring: u64) -> Operation {
     Operation::Follow { instances: instances.map(<[u64]>::to_vec), ring: instances.map(|_| ring) }
 }
 
-/// Returns an entry with the instance list as read from the members.
+/// Returns the operation that records the cluster's own instance list, as opposed to a subscriber's copy.
 fn have(instances: &[u64]) -> Operation {
     Operation::Follow { instances: Some(instances.to_vec()), ring: None }
 }

@@ -142,7 +142,8 @@ fn certify(quorate: &Path, directory: &Path, days: &str) -> Result<[PathBuf; 2],
     Ok(paths)
 }
 
-/// Fills a member's disk until less than twice the reserve is free. Returns the path of the filler file.
+/// Fills a member's disk until the free space is less than twice `RESERVE_MIB`. Returns the path of the
+/// filler file.
 fn fill(directory: &Path) -> Result<PathBuf, Failure> {
     let ballast = directory.join("ballast");
     let disk = rustix::fs::statvfs(directory).map_err(std::io::Error::from)?;

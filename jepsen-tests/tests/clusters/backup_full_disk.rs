@@ -12,8 +12,8 @@ use crate::backup::output_text;
 use crate::backup_ownership::{expect, until_printed};
 use crate::quotas::administer;
 
-/// Runs `quorate` with files limited to `kib` KiB, and checks that it fails because of that. A write beyond the
-/// limit is cut short like one on a full disk, and the limit needs no privileges.
+/// Runs `quorate` with a file size limit of `kib` KiB, and checks that the limit makes it fail. The limit
+/// simulates a full disk without requiring privileges.
 fn fail_to_write(cluster: &Cluster, kib: u64, line: &str) -> Result<(), Failure> {
     let script = format!("trap '' XFSZ; ulimit -f {} && exec \"$0\" \"$@\"", 2 * kib);
     let mut shell = Command::new("sh");

@@ -1,4 +1,5 @@
-//! A backup belongs to one cluster: through restores, upgrades, and for clusters that share an id.
+//! Tests that a backup stays tied to one cluster, even after a restore or an upgrade, and when two clusters
+//! have the same id.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -15,7 +16,8 @@ use crate::backup::{Archiver, output_text, quorate, wait_for_snapshot};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Runs `quorate` with the words of `line`, checks its exit code, and returns all its output.
+/// Runs `quorate` with the arguments in `line`, asserts that it exits with `code`, and returns all its
+/// output.
 pub async fn expect(cluster: &Cluster, code: i32, line: &str) -> String {
     let output = cluster.quorate(&line.split(' ').collect::<Vec<_>>()).await.expect("quorate starts");
     assert_eq!(output.status.code(), Some(code), "{line}: {}", output_text(&output));
@@ -47,7 +49,8 @@ fn unpack(archive: &str, directory: &str, into: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Starts the two clusters that release 0.1.0 bootstrapped with the default name.
+/// Starts two clusters that have the same id, from data directories that release 0.1.0 created. That release
+/// derived the id from the cluster name, and both clusters use the default name.
 async fn twins() -> Result<[Cluster; 2], Failure> {
     let mut twins = [Cluster::prepare(Options::members(1))?, Cluster::prepare(Options::members(1))?];
     for (cluster, directory) in twins.iter_mut().zip(["stopped", "killed"]) {

@@ -167,8 +167,9 @@ async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf
     Ok(copy)
 }
 
-/// Stops a member and copies its data directory. Writes `starts` to the copy's boot counter file, to simulate
-/// a copy taken before the first boot was recorded. In a real run, that state lasts only milliseconds.
+/// Stops a member, copies its data directory, and writes `starts` to the copy's boot counter file. This
+/// simulates a copy taken before the cluster recorded the member's first boot, a window that normally lasts
+/// only milliseconds.
 fn copy_with_boot_counter(cluster: &mut Cluster, id: u64, starts: &str) -> Result<PathBuf, Failure> {
     let copy = cluster.base_dir().join(starts);
     cluster.kill(id)?;

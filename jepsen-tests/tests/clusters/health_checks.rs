@@ -239,7 +239,8 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// Raises the reserve above the free space instead of filling a disk.
+/// Simulates a nearly full disk by raising the disk reserve (the space that a member keeps free) above the
+/// actual free space.
 #[test]
 fn statuses_change_below_the_disk_reserve_and_lookups_survive_a_full_disk() -> Result<(), Failure> {
     run_local(async {
@@ -358,8 +359,9 @@ fn a_registered_command_drains_before_it_is_stopped() -> Result<(), Failure> {
     })
 }
 
-/// A 0.2.0 member decodes records and builds rings with the same code as the 0.2.0 SDK, so it stands in for that
-/// SDK: it gets a copy of the stored records, and must find the same owners.
+/// Checks that after an upgrade, the 0.2.0 SDK still maps each key to the same instance on the hash ring. In
+/// place of that SDK, it uses a 0.2.0 member with a copy of the registry's records, because both decode
+/// records and build rings with the same code.
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn release_0_2_0_finds_the_same_owners_after_the_upgrade() -> Result<(), Failure> {

@@ -29,7 +29,7 @@ pub fn bulk_client(cluster: &Cluster) -> BulkClient<Channel> {
     BulkClient::new(endpoint.connect_lazy())
 }
 
-/// Returns an ACL that lets everyone read, and only an identity that no test has do more.
+/// Returns an ACL that lets everyone read, and grants all permissions to an identity that no test client has.
 pub fn foreign_acl() -> Vec<AclEntry> {
     let owner = AclEntry { permissions: Permissions::ALL, scheme: "sasl".into(), id: "kafka".into() };
     [vec![owner], AclEntry::readable()].concat()

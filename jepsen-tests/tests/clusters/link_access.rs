@@ -1,4 +1,5 @@
-//! Both sides of a link decide what it carries, and keep deciding while it is connected.
+//! Tests access control on a link between two clusters. Both clusters restrict what the link replicates, and
+//! changes to those restrictions also apply to a link that is already connected.
 
 use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::run_local;

@@ -1,4 +1,5 @@
-//! A client without permission must not use up the watches or registrations of a path's owners.
+//! Tests that requests denied for lack of permission do not count against the quotas on watches and
+//! registrations.
 
 use std::process::Command;
 

@@ -1,4 +1,4 @@
-//! A TCP proxy in front of a member that can delay responses.
+//! A TCP proxy that sits in front of a member and can delay the member's responses.
 
 use std::time::Duration;
 

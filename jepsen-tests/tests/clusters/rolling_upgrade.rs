@@ -1,5 +1,5 @@
-//! Upgrades each release to this build under load, rolls back and raises the cluster version, without losing
-//! data.
+//! Tests that a rolling upgrade from each release to this build loses no data under load. Also covers rolling
+//! back to the release, and raising the cluster version.
 
 use jepsen_tests::cluster::Release;
 use jepsen_tests::run::{Plan, RunError, run};

@@ -83,7 +83,8 @@ impl Cluster {
         MemberId(leader)
     }
 
-    /// Spawns a create through `coordinator`. Its request id makes it safe to propose again.
+    /// Spawns a task that creates a node through `coordinator`. The create has a request id, so it can safely
+    /// be proposed again.
     fn write(&self, writes: &mut JoinSet<()>, coordinator: &Coordinator, number: u128) {
         let (coordinator, issued) = (coordinator.clone(), self.clock.wall_clock());
         let request = RequestId { issued, nonce: number.to_be_bytes() };

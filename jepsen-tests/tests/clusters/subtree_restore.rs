@@ -1,4 +1,5 @@
-//! `quorate backup restore --subtree` into a running cluster, with and without the right to make bulk writes.
+//! Tests `quorate backup restore --subtree` on a running cluster, with and without permission for bulk
+//! writes.
 
 use jepsen_tests::cluster::admin::status;
 use jepsen_tests::cluster::{Cluster, Options};

@@ -31,13 +31,15 @@ const INSTANCES_MAX: usize = 10;
 const ZONES: [&str; 3] = ["a", "b", "c"];
 const LINKS: [&str; 2] = ["west", "north"];
 const VERSIONS: [&str; 3] = ["v1", "v2", "v3"];
-/// The number of picks that measure the SDK's shares. The tolerance is six standard deviations.
+/// The number of instances picked from the SDK's balancer to measure each instance's share of the traffic.
+/// The comparison tolerates a sampling error of six standard deviations.
 const PICKS: u32 = 4000;
 const TOLERANCE: f64 = 0.05;
-/// How long the frontends may take to agree. The SDK must connect to the instances first.
+/// How long the SDK, xDS, DNS and the CLI may take to agree. This includes the time that the SDK needs to
+/// connect to the instances.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The share of the traffic that each instance receives, by its port.
+/// The share of the traffic that each instance receives, keyed by the instance's port.
 type Shares = BTreeMap<u16, f64>;
 
 #[test]

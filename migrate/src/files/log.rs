@@ -12,11 +12,11 @@ use crate::transaction::Transaction;
 const RECORD_HEADER_BYTES: usize = 12;
 const END_OF_RECORD: u8 = b'B';
 
-/// What a log contains next.
+/// The result of reading the next record of a transaction log.
 #[derive(Debug, PartialEq, Eq)]
 pub enum LogEntry {
     Transaction(Transaction),
-    /// Only zeros remain.
+    /// The normal end of the log: only the zero padding remains.
     End,
     /// The file ends after a record, without zeros. ZooKeeper leaves such a file when it truncates its log.
     UnpaddedEnd,

@@ -32,7 +32,7 @@ pub struct ServerFiles {
     /// The directory with the snapshots and epochs, normally `version-2` in `data_dir`.
     snapshot_dir: PathBuf,
     log_dir: PathBuf,
-    /// Oldest first.
+    /// The snapshot files, oldest first.
     snapshots: Vec<NumberedFile>,
     logs: Vec<NumberedFile>,
 }
@@ -90,7 +90,8 @@ impl ServerFiles {
         self.snapshots.last().map_or(0, |snapshot| snapshot.zxid)
     }
 
-    /// Returns whether a log starts after the newest snapshot. ZooKeeper starts one with the first write after it.
+    /// Returns whether a log file starts after the newest snapshot. ZooKeeper opens a new log file at the
+    /// first write after a snapshot.
     pub(crate) fn has_newer_log(&self) -> bool {
         self.logs.last().is_some_and(|log| log.zxid > self.snapshot_zxid())
     }
@@ -126,8 +127,9 @@ impl ServerFiles {
 
     /// Returns the state after the last logged transaction.
     ///
-    /// If the replay passes the zxid `since` with a consistent tree, the tree tracks its changes from there,
-    /// and the position there is returned too.
+    /// If `since` is given and the replay reaches that zxid with a consistent tree, also returns the position
+    /// (zxid and digest) at that point. The returned tree then tracks which nodes and sessions changed after
+    /// it.
     pub(crate) fn load(
         &self,
         since: Option<u64>,
@@ -186,8 +188,8 @@ impl ServerFiles {
         Ok((replica, passed))
     }
 
-    /// Falls back to older snapshots, as ZooKeeper does: a server that stops while it writes one leaves it
-    /// truncated.
+    /// Loads the newest snapshot that can be read. Like ZooKeeper, it falls back to older ones, because a
+    /// server that stops while writing a snapshot leaves the file truncated.
     fn newest_readable_snapshot(&self, report: &dyn Report) -> Result<Replica, Error> {
         let mut failures = Vec::new();
         for snapshot in self.snapshots.iter().rev() {
@@ -225,7 +227,7 @@ pub(crate) fn read_number(path: &Path) -> Result<u64, Error> {
     text.trim().parse().map_err(|_| Error::in_file(path, "does not contain a number"))
 }
 
-/// Lists the files named `prefix`, a hexadecimal zxid, and optionally the suffix of a compression.
+/// Lists the files whose name consists of `prefix`, a hexadecimal zxid and an optional compression suffix.
 fn list(directory: &Path, prefix: &str) -> Result<Vec<NumberedFile>, Error> {
     let mut files = Vec::new();
     for entry in fs::read_dir(directory).map_err(|error| Error::in_file(directory, error))? {

@@ -3,8 +3,8 @@
 //! ```text
 //! header | sessions | ACLs | nodes | seal | digest, seal (since 3.6) | last zxid, seal (since 3.9)
 //! ```
-//! A seal holds the Adler-32 of all uncompressed bytes before it. The two trailing parts can be switched off
-//! separately. A leader sends only the sessions, ACLs and nodes.
+//! A *seal* holds the Adler-32 checksum of all uncompressed bytes before it. The digest and the last zxid are
+//! each optional. A snapshot that a leader sends over the network has only the sessions, ACLs and nodes.
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -19,9 +19,9 @@ use crate::input::{Input, ReadError};
 use crate::replica::{Position, Replica, is_transaction};
 use crate::tree::{DIGEST_VERSION, Node, Tree};
 
-/// The key of the open ACL, which the snapshot does not list.
+/// The ACL id by which a node refers to the open ACL. The snapshot's ACL table has no entry for it.
 const OPEN_ACL: u64 = u64::MAX;
-/// The size of the last zxid with its seal.
+/// The size in bytes of a snapshot's optional last section: the last zxid and the checksum record after it.
 const LAST_ZXID_BYTES: usize = 8 + 13;
 /// Progress is reported after this many nodes.
 const PROGRESS_NODES: usize = 4096;

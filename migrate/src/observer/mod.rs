@@ -1,8 +1,8 @@
-//! Observes a running ensemble across elections.
+//! Follows a running ZooKeeper ensemble as a non-voting observer, and reconnects after each leader election.
 //!
-//! A thread of its own reads from the leader, and never waits for the cluster. Otherwise a slow cluster would
-//! make the leader queue transactions in its own memory. If the queue here fills up, the observer disconnects
-//! and starts again from a snapshot.
+//! A dedicated thread reads transactions from ZooKeeper's leader into a queue, and never waits for the
+//! Quorate cluster. Otherwise a slow cluster would make that leader buffer transactions in its own memory. If
+//! the queue fills up, the observer disconnects and starts again from a snapshot.
 
 pub(crate) mod protocol;
 
@@ -26,7 +26,8 @@ const QUEUE_BYTES: usize = 512 << 20;
 const EVENT_BYTES: usize = 256;
 /// The delay between attempts to find the leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
-/// A leader pings twice per tick, so one that sends nothing for this long is gone.
+/// How long the leader may send nothing before it counts as dead. A live leader pings twice per ZooKeeper
+/// tick.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the observer has seen.
@@ -42,8 +43,8 @@ pub enum Event {
     Committed(Transaction),
     /// The connection to the leader has ended, for this reason.
     Disconnected(String),
-    /// No server accepts connections. `last_leader` is unknown if a later leader than the one that last
-    /// synchronized the observer was seen.
+    /// The ensemble has stopped: no server accepts connections. `last_leader` is the id of the final leader,
+    /// or `None` if the observer cannot be sure that it followed the final one.
     Stopped {
         last_leader: Option<u64>,
     },
@@ -53,14 +54,15 @@ pub enum Event {
 
 /// The handle of the observer's thread. The thread ends at its next event after the handle is dropped.
 pub struct Observer {
-    /// The permits bound the channel. Events other than transactions are few: the thread does not connect
-    /// again until the queue is empty.
+    /// The event queue. The channel is unbounded, but queued transactions hold semaphore permits, which limit
+    /// their total size. Other events cannot pile up, because the thread reconnects only when the queue is
+    /// empty.
     events: mpsc::UnboundedReceiver<(Event, Option<OwnedSemaphorePermit>)>,
 }
 
 impl Observer {
-    /// Starts observing the ensemble with these quorum addresses. Gives up if it finds no first leader within
-    /// `timeout`.
+    /// Starts observing the ensemble with these quorum addresses. The observer gives up if it finds no leader
+    /// within `timeout` of starting.
     pub fn start(addresses: Vec<String>, timeout: Duration, report: Arc<dyn Report>) -> Observer {
         let (sender, events) = mpsc::unbounded_channel();
         let space = Arc::new(Semaphore::new(QUEUE_BYTES));
@@ -93,9 +95,9 @@ struct ObserverThread {
     sender: mpsc::UnboundedSender<(Event, Option<OwnedSemaphorePermit>)>,
     space: Arc<Semaphore>,
     report: Arc<dyn Report>,
-    /// The configuration of the last leader that synchronized the observer.
+    /// The ensemble's configuration, as received from the leader in the latest synchronization.
     ensemble: Option<Ensemble>,
-    /// The id and epoch of the last leader, if it synchronized the observer.
+    /// The id and epoch of the most recent leader, or `None` if the observer has not synchronized with it.
     leader: Option<(u64, u64)>,
     is_stopped: bool,
 }
@@ -123,7 +125,8 @@ impl ObserverThread {
         }
     }
 
-    /// Follows each server that leads, for as long as it does. Returns why the servers could not be followed.
+    /// Tries each server in turn until one accepts the observer as its leader, and follows that server until
+    /// the connection ends. Returns the failure message of each server that was tried without success.
     fn try_servers(&mut self) -> Result<Vec<String>, Error> {
         let mut failures = Vec::new();
         for address in self.addresses.clone() {
@@ -141,7 +144,8 @@ impl ObserverThread {
         Ok(failures)
     }
 
-    /// Follows one leader. Returns `Ok` with the reason if the connection ends after it has synchronized.
+    /// Synchronizes with one leader and queues its transactions until the connection ends. If that happens
+    /// after the synchronization, returns `Ok` with the reason for the disconnect.
     fn follow(&mut self, stream: &TcpStream) -> Result<String, Interruption> {
         let configured = stream.set_read_timeout(Some(SILENCE_TIMEOUT)).and(stream.set_nodelay(true));
         let address = configured

@@ -42,9 +42,9 @@ const SERVER_ID: u64 = 1_000_000_007;
 /// Why a connection to the leader ended.
 #[derive(Debug)]
 pub enum Interruption {
-    /// Another connection may succeed.
+    /// The connection was lost or rejected, for this reason. A retry may succeed.
     Disconnected(String),
-    /// The leader sent something that cannot be followed.
+    /// The leader sent data that the observer cannot handle, so the observer gives up.
     Fatal(Error),
 }
 

@@ -1,7 +1,7 @@
-//! Tests of whole migrations, from files that ZooKeeper wrote into the real state machine.
+//! Tests of whole migrations. They import files written by a real ZooKeeper into Quorate's state machine.
 //!
-//! compat-tests/zookeeper/write_fixture.py wrote the files, and takeover_test.py there tests against a real
-//! ensemble and a real cluster.
+//! compat-tests/zookeeper/write_fixture.py generated the files. takeover_test.py, in the same directory,
+//! tests a migration between a real ensemble and a real cluster.
 
 mod files;
 mod support;

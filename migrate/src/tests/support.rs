@@ -1,4 +1,5 @@
-//! A cluster that is one state machine in memory, and copies of the fixtures.
+//! Test helpers: a fake cluster backed by one in-memory state machine, and temporary copies of the ZooKeeper
+//! data files that serve as fixtures.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -17,7 +18,8 @@ use tempfile::TempDir;
 
 use crate::{Cluster, Error, Report, Stage};
 
-/// Requests are small, so that even the fixtures need several.
+/// The maximum number of operations per request. It is small, so that even the small fixtures need several
+/// requests.
 const REQUEST_OPERATIONS: usize = 4;
 
 #[derive(Debug, thiserror::Error)]
@@ -28,13 +30,13 @@ pub enum Failure {
     Cluster(#[from] CoreError),
 }
 
-/// A connection to a state machine.
+/// A connection to a fake cluster that consists of one in-memory state machine.
 pub struct Memory {
     pub state: Rc<RefCell<State>>,
     /// The connection fails after this many more requests.
     pub requests_left: usize,
     pub data_bytes_max: usize,
-    /// Whether writes that grow the tree are rejected, as below the disk reserve.
+    /// Whether writes that grow the tree are rejected, as they are when a member is low on disk space.
     pub is_low_on_disk: bool,
     /// The number of nodes that have been read through a cursor.
     pub scanned: usize,
@@ -98,7 +100,7 @@ impl Memory {
         self.state.replace(loaded);
     }
 
-    /// Lists the nodes in the format of a fixture's file `nodes`.
+    /// Lists the cluster's nodes in the format of the `nodes` file, which holds a fixture's expected tree.
     pub fn dump(&self) -> String {
         let is_listed =
             |path: &str| !["/zookeeper", "/zookeeper/config"].contains(&path) && !path.ends_with("_stats");

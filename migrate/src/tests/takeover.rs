@@ -1,4 +1,5 @@
-//! Following and cutting over, with a scripted leader that sends a fixture's snapshot and transactions.
+//! Tests `follow` and `cut_over` against a fake ZooKeeper leader that sends a fixture's snapshot and
+//! transactions.
 
 use std::fs;
 use std::io::{Read, Write};
@@ -14,11 +15,11 @@ use super::support::{Failure, Fixture, Memory, Warnings, bodies};
 use crate::{CutoverOptions, FollowOptions, Phase, Record, ServerFiles, abort, cut_over, follow, status};
 
 const CONFIRMED: CutoverOptions = CutoverOptions { is_stop_confirmed: true, ignore_digest: false };
-/// The size of a snapshot file's header, and of its seals, digest and last zxid.
+/// The size in bytes of a snapshot file's header.
 const HEADER_BYTES: usize = 16;
 const TRAILER_BYTES: usize = 3 * 13 + 20 + 8;
 
-/// Three servers: the quorum port and the election port of each.
+/// A fake ZooKeeper ensemble of three servers, each with a quorum port and an election port.
 struct Ensemble {
     ports: Vec<[TcpListener; 2]>,
     fixture: Fixture,
@@ -35,7 +36,8 @@ impl Ensemble {
         FollowOptions { addresses, timeout: Duration::from_secs(60), ignore_digest: false }
     }
 
-    /// Lets server 1 accept the observer, and send the snapshot at `first` and the transactions up to `last`.
+    /// Acts as leader on server 1: accepts the observer's connection, then sends the snapshot at zxid `first`
+    /// and the transactions up to zxid `last`.
     async fn lead(&self, first: u64, last: u64) -> TcpStream {
         let listener = self.ports[0][0].try_clone().expect("a listener");
         let mut stream = tokio::task::spawn_blocking(move || listener.accept())

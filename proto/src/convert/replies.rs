@@ -1,4 +1,5 @@
-//! Converts the session stream's replies: a result or an error, with a write's number or a read's xid.
+//! Converts the replies on a session's gRPC stream. Each holds a result or an error, and identifies its
+//! request by sequence number (for a write) or by xid (for a read).
 
 use quorate_core::error::Error;
 use quorate_core::id::{WriteNumber, Zxid};

@@ -1,4 +1,4 @@
-//! Converts rings.
+//! Converts a service's consistent hash ring to its wire form.
 
 use quorate_core::registry::{Service, Status};
 use quorate_core::ring::Placement;

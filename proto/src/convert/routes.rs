@@ -1,4 +1,4 @@
-//! Converts the routes of a policy. Core validates them afterwards.
+//! Converts the routes in a service's traffic policy. `quorate_core` validates them after the conversion.
 
 use quorate_core::registry::routes::{HeaderMatch, Route};
 

@@ -53,9 +53,9 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// Returns the settings for a request with these headers. Many clients advertise support for compression
-    /// by default, so that header does not show that they want it. A client opts in to compressed responses
-    /// by compressing its request instead.
+    /// Returns the settings for a request with these headers, enabling response compression if the request
+    /// itself is compressed. The `grpc-accept-encoding` header alone is not treated as an opt-in, because
+    /// many clients send it by default.
     fn for_request(mut self, request: &http::HeaderMap) -> Limits {
         let Some(request_encoding) = request.get("grpc-encoding") else { return self };
         while let Some(encoding) = self.mirrored.pop() {

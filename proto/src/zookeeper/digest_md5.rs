@@ -87,8 +87,8 @@ pub fn verify(
     Err(format!("wrong password for user {name:?}"))
 }
 
-/// Returns the digest in the client's response, and the server's last token. `secret` is the hash of the user's
-/// name, the realm and the password.
+/// Computes the digest that the client must send, and the `rspauth` token with which the server replies.
+/// `secret` is the hash of the user name, realm and password.
 fn digests(
     secret: [u8; 16],
     nonce: &[u8],

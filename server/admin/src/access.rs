@@ -135,7 +135,8 @@ impl AccessAdmin {
         Ok(users.filter_map(|child| Some((child.name, child.stat?.mtime))).collect())
     }
 
-    /// Creates a token. Returns its id, its text and its record. The node expires together with the token.
+    /// Creates an authentication token. Returns its id, the text that a client presents, and the stored
+    /// record. The record is kept in a TTL node that expires together with the token.
     ///
     /// # Errors
     /// `BadArguments` for an invalid name or lifetime.
@@ -179,7 +180,8 @@ impl AccessAdmin {
         Ok(tokens.filter(|(_, token)| now < token.expiry).collect())
     }
 
-    /// Catches up with the leader, and rejects a change early that the state machine would reject.
+    /// Waits until this member's state is current, then checks that the cluster version supports `feature`
+    /// and that `caller` has the admin role. This rejects a change before it is proposed.
     async fn prepare(&self, caller: &[Identity], feature: &str) -> Result<(), Error> {
         self.coordinator.wait_first_upgrade().await?;
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
@@ -251,7 +253,8 @@ fn needs_admin() -> Error {
     )
 }
 
-/// Returns a function that makes an error name the account instead of its node.
+/// Returns a function that rewrites `NoNode` and `NodeExists` errors to name the user or token instead of the
+/// node that stores it.
 fn about(kind: &str, name: &str) -> impl FnOnce(Error) -> Error {
     move |error| match error.kind {
         ErrorKind::NoNode | ErrorKind::NodeExists => Error::new(error.kind, format!("{kind} {name}")),

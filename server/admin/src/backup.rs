@@ -48,7 +48,8 @@ pub struct LogPart {
 pub struct ClusterIds {
     /// The cluster id.
     pub id: String,
-    /// The random id that exists since cluster version 3.
+    /// A random id that distinguishes clusters with the same `id`. A cluster has one from cluster version 3
+    /// on.
     pub unique_id: String,
 }
 
@@ -102,7 +103,8 @@ impl Backups {
     /// Checks that a request which is meant for the cluster `expected` has reached that cluster.
     ///
     /// # Errors
-    /// `BadArguments` if an id is set in both and differs.
+    /// `BadArguments` if one of the ids in `expected` differs from this cluster's. Empty ids are not
+    /// compared.
     pub fn check_cluster(&self, expected: &ClusterIds) -> Result<(), Error> {
         let own = self.cluster_ids();
         for (field, expected, own) in

@@ -126,7 +126,7 @@ impl ClusterAdmin {
     /// Compares digests once, and stops the members whose digest differs from the majority's.
     ///
     /// # Errors
-    /// The digest mark could not be committed.
+    /// Fails if the `DigestMark` command that starts the comparison cannot be committed.
     pub async fn stop_diverged_members(&self) -> Result<(), Error> {
         let compared = self.compare_digests(false, RECOMPUTE_TIMEOUT).await?;
         if let Some((majority, others)) = compared.minority()
@@ -137,8 +137,8 @@ impl ClusterAdmin {
         Ok(())
     }
 
-    /// Commits a digest mark and collects each member's digest at it. With `recompute`, members also hash
-    /// their whole state again.
+    /// Commits a `DigestMark` command, and collects the state digest that each member recorded when it
+    /// applied that command. With `recompute`, members also hash their whole state again.
     pub async fn compare_digests(&self, recompute: bool, timeout: Duration) -> Result<Comparison, Error> {
         let ticket = self.coordinator.next_ticket();
         let reply = self.coordinator.call(ticket, Vec::new(), Operation::DigestMark, None, None).await?;

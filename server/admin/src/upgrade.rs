@@ -14,8 +14,9 @@ use tokio::time::sleep;
 
 use crate::ClusterAdmin;
 
-/// The oldest cluster version that every member supports if the cluster has a unique id. Only release 0.1.0
-/// lacks it, and that release cannot join such a cluster.
+/// The cluster version that a member is assumed to support if it does not respond during a new cluster's
+/// first upgrade. Only release 0.1.0 lacks this version, and that release cannot join a cluster that has a
+/// unique id.
 const OWN_ID_SINCE: ClusterVersion = ClusterVersion(2);
 /// The retry interval of a new cluster's first upgrade.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

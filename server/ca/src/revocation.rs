@@ -9,9 +9,9 @@ use x509_parser::pem::{Pem, parse_x509_pem};
 use crate::{BACKDATE, CaError, CertificateAuthority, parameters};
 
 impl CertificateAuthority {
-    /// Returns a revocation list that names `certificates` and everything in the `previous` list. The next
-    /// update is due in `days` days. All texts are PEM. Every certificate in a text is revoked, except for
-    /// the CA certificates of a chain.
+    /// Returns a revocation list that contains `certificates` and all entries of the `previous` list, with
+    /// its next update due in `days` days. The inputs and the result are PEM. If an input holds several
+    /// certificates, all are revoked except for CA certificates.
     ///
     /// # Errors
     /// [`CaError::Foreign`] if this CA has not issued `previous` or one of the certificates.

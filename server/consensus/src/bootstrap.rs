@@ -196,8 +196,8 @@ pub struct Bootstrapped {
     /// Whether the data directory is known not to be an old copy of a voter's directory. That holds if this
     /// process created it, or if a quorum has just confirmed that the member is a learner.
     pub is_verified: bool,
-    /// The latest boot that the cluster recorded for this member id while it used an earlier disk. Set only
-    /// for a member that has just joined.
+    /// The latest boot that the cluster recorded for this member id before the member got its current disk.
+    /// Set only for a member that has just joined.
     pub earlier_boot: Option<Boot>,
 }
 
@@ -605,8 +605,8 @@ impl Bootstrap {
         })
     }
 
-    /// Returns whether a peer's cluster id is known from its handshake. Always true for release 0.1.0, which
-    /// derives the id from the cluster name.
+    /// Returns whether peer `member` has reported its cluster id in a handshake. Always true for a peer on
+    /// release 0.1.0, whose id can be derived from the cluster name.
     fn has_reported_id(&self, member: u64) -> bool {
         match self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).get(&member) {
             Some(HandshakeResponse::Greeting(theirs)) => !theirs.cluster.is_empty(),

@@ -124,8 +124,8 @@ impl ClusterClock {
         self.sample_added.notify_waiters();
     }
 
-    /// If the cluster has no time yet, waits briefly for the clocks of a majority, so that a new cluster
-    /// starts with the correct time.
+    /// If no log entry has set the cluster time yet, waits briefly for clock samples from a majority of
+    /// `voters`, so that a new cluster starts with the correct time.
     pub async fn settle(&self, voters: &[u64]) {
         if self.local.time().0 != Timestamp(0) {
             return;
@@ -196,8 +196,8 @@ impl ClusterClock {
         clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
     }
 
-    /// Returns the timestamp of the last applied entry, preceded by its offset from the monotonic clock. If
-    /// no entry has been applied, the offset is that of this member's wall clock.
+    /// Returns the cluster time's offset from the monotonic clock according to the last applied entry, and
+    /// that entry's timestamp. If no entry has been applied, the offset is that of this member's wall clock.
     fn applied_offset(&self) -> (i64, Timestamp) {
         let (time, applied) = self.local.time();
         match time {

@@ -11,8 +11,9 @@ use crate::handshake::{self, HandshakeResponse};
 use crate::messages::Envelope;
 
 impl Replica {
-    /// Returns whether this member bootstrapped a cluster of one that never had another member, although it is
-    /// now configured to be part of a larger one. A restored cluster does not count: it always starts with one member.
+    /// Returns whether this member is configured as part of a larger cluster, but runs a single-member
+    /// cluster that has never had another member. Returns false for a cluster restored from a backup, which
+    /// always starts with one member.
     pub fn is_alone_by_accident(&self) -> bool {
         let (inner, own) = (&self.inner, self.inner.member.0);
         !inner.peer_table.configured_members().keys().eq([&own])

@@ -66,7 +66,7 @@ struct Response {
     agrees: Option<bool>,
 }
 
-/// The leader's vote and read index, which a majority has yet to confirm.
+/// A leadership claim that a majority has yet to confirm: this member's Raft vote and the read index.
 #[derive(Clone, Debug)]
 struct Claim {
     vote: Vote,

@@ -84,7 +84,8 @@ impl Topology {
 pub enum Scope {
     /// Runs every probe.
     All,
-    /// Runs only the sessions and streams. Omits the log stream, whose volume depends on other clients.
+    /// Runs only the probes in sessions.rs and streams.rs. Omits the stream that follows the cluster's log,
+    /// because its volume depends on other clients.
     Connections,
 }
 

@@ -1,4 +1,4 @@
-//! SDK clients that write numbered changes, which every probe stream must deliver.
+//! SDK clients that write numbered changes. The other probes' streams must deliver each of those changes.
 //!
 //! Each member has two clients. One is pinned to the member. The other starts on that member but can fail
 //! over, and has a watch and a service subscription that the SDK must move with its session. Between faults,
@@ -19,8 +19,8 @@ use crate::history::Operation;
 use crate::observation::Observation;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
-/// A znode that each change also fills with more than one network packet of data, so that dropping large
-/// packets affects every write. No probe watches this znode, so watch events stay small.
+/// The znode to which every probe write adds more than one network packet of padding, so that a fault that
+/// drops large packets affects every write. No probe watches this znode, so watch events stay small.
 const PADDED: &str = "/probes";
 const PADDING: &[u8] = &[b' '; 2000];
 /// The prefix of the change number in a znode's data.

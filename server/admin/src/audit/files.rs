@@ -30,7 +30,7 @@ struct QueueState {
     bytes: AtomicUsize,
     /// Counts the entries that were dropped because the queue was full or a write failed.
     lost: IntCounter,
-    /// The lost entries that the file does not report yet.
+    /// The number of dropped entries that no `lost` line in the audit file has reported yet.
     unreported: AtomicU64,
 }
 
@@ -186,7 +186,8 @@ impl Files {
         }
     }
 
-    /// Writes the entries, and reports the ones that were lost earlier. On failure, these count as lost too.
+    /// Appends `batch` to the file, followed by a `lost` line if entries were dropped earlier. If the write
+    /// fails, the entries of `batch` are counted as lost too.
     fn write_batch(&mut self, batch: &[Vec<u8>], waiting: &QueueState) -> io::Result<()> {
         let (mut lines, lost) = (batch.concat(), waiting.unreported.load(Ordering::Relaxed));
         if lost > 0 {
@@ -218,7 +219,8 @@ impl Files {
         Ok(())
     }
 
-    /// Switches to an empty file. If an earlier attempt has failed, continues it without deleting another file.
+    /// Renames the current file and opens an empty one. If an earlier rotation failed halfway, resumes it
+    /// without deleting a second old file.
     fn rotate(&mut self) -> io::Result<()> {
         if self.path.try_exists()? {
             let free = (1..FILES).find(|number| !numbered(&self.path, *number).exists());

@@ -33,9 +33,11 @@ use serde::Serialize;
 use self::files::{LogPosition, Writer};
 use self::names::{AccessChanges, Who};
 
-/// A path that no limit has been applied to is truncated to this many bytes.
+/// The maximum length in bytes at which a path is recorded if the request's size limits were never checked.
+/// Longer paths are truncated.
 const UNCHECKED_PATH_BYTES_MAX: usize = 4096;
-/// Only this many operations of a transaction that was not proposed are recorded.
+/// The maximum number of operations recorded for a transaction that was rejected before it reached the Raft
+/// log.
 const REJECTED_PARTS_MAX: usize = 100;
 
 /// One line of the audit log.
@@ -132,7 +134,8 @@ impl Audit {
                 && self.repeated.fetch_add(1, Ordering::Relaxed) < self.written.lines
     }
 
-    /// Sets the roles against which callers are verified, and returns the previous ones.
+    /// Sets the access roles that are used to verify callers' passwords for audit entries. Returns the
+    /// previous roles.
     pub fn set_access(&self, access: &Arc<Access>) -> Arc<Access> {
         std::mem::replace(&mut self.access.lock().unwrap_or_else(PoisonError::into_inner), access.clone())
     }

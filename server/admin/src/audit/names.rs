@@ -13,7 +13,8 @@ use serde::Serialize;
 pub(super) struct Who {
     /// The caller's identities in ACL syntax, including its IP address.
     who: Vec<String>,
-    /// The names in `who` that any password would have produced, because no role has a hash to compare with.
+    /// The `digest` users in `who` whose password could not be verified, because no role stores a password
+    /// hash for them. Any client could have claimed these names.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unverified: Vec<String>,
 }
@@ -24,7 +25,8 @@ impl Who {
         Who { who: vec!["cluster".into()], unverified: Vec::new() }
     }
 
-    /// Names a caller. A digest whose password differs from the one in a role is not attributed to its user.
+    /// Formats a caller's identities. A `digest` identity whose password does not match the hash stored in a
+    /// role is shown as `unverified:USER`.
     pub(super) fn of(identities: &[Identity], access: &Access) -> Who {
         let mut caller = Who::default();
         for identity in identities {
@@ -49,10 +51,12 @@ impl Who {
 /// How a transaction has changed the roles and the policy.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct AccessChanges {
-    /// The holders and rules that were added, each as `ROLE LINE`.
+    /// The holders (identities) and access rules that were added to roles, each prefixed with its role's
+    /// name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     granted: Vec<String>,
-    /// The holders and rules that were removed, each as `ROLE LINE`.
+    /// The holders (identities) and access rules that were removed from roles, each prefixed with its role's
+    /// name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     revoked: Vec<String>,
     /// The new policy, each key as `KEY=VALUE`.
@@ -77,7 +81,7 @@ impl AccessChanges {
     }
 }
 
-/// Returns the lines of `role` that are in `present` but not in `absent`.
+/// Returns the holders and access rules that `role` has in `present` but not in `absent`.
 fn missing(role: &str, present: &Access, absent: &Access) -> Vec<String> {
     let known: BTreeSet<String> = absent.lines_of(role).iter().map(Line::to_string).collect();
     let lines = present.lines_of(role).iter().filter(|line| !known.contains(&line.to_string()));

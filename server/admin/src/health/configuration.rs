@@ -15,7 +15,8 @@ const REMEDY: &str = "initial_cluster applies only to an empty data directory. T
      data, start the others with empty data directories and join = true, and run `quorate cluster add` for each";
 
 impl Monitor {
-    /// Returns a description of the conflict, if there is one.
+    /// Returns a description of how `initial_cluster` contradicts the stored membership, or `None` if it does
+    /// not.
     pub(super) fn configuration_conflict(&self) -> Option<String> {
         // A member that is not current may not know the latest membership.
         if !self.is_serving() {

@@ -85,7 +85,8 @@ struct Observed {
 struct Peer {
     /// The outcome of the last request for this peer's health report.
     health: v1::MemberHealth,
-    /// Whether the peer responded to the last small request. `None` before the first one.
+    /// Whether the peer responded to the latest report request or empty probe message. `None` until the first
+    /// such request completes.
     is_reachable: Option<bool>,
     /// The network fault that the last large probe message found, if any.
     transfer_fault: Option<v1::PeerPath>,

@@ -56,7 +56,8 @@ impl Monitor {
         let _ = timeout(PROBE_TIMEOUT, rounds.subscribe().wait_for(|rounds| rounds.completed > before)).await;
     }
 
-    /// Collects the members' digests. Returns an empty list if the digest mark cannot be committed in time.
+    /// Collects the members' state digests at a common log index. Returns an empty list if the `DigestMark`
+    /// command that selects that index cannot be committed in time.
     pub(super) async fn probe_digests(&self) -> Vec<v1::MemberDigest> {
         if !self.is_writable() {
             return Vec::new();
