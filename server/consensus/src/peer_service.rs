@@ -348,8 +348,8 @@ fn is_raft_request(request: &PeerRequest) -> bool {
     matches!(request, Append(_) | Vote(_) | PreVote(_) | TransferLeader(_) | Confirm(_))
 }
 
-/// Returns whether the consensus thread handles a request itself. Such a request must not lock the state. All
-/// other requests go to the workers.
+/// Returns whether a peer's request is handled directly on the thread that runs Raft, and so must not lock
+/// the replicated state. All other requests go to the worker threads.
 fn is_for_consensus_thread(request: &PeerRequest) -> bool {
     use PeerRequest::{Echo, Handshake, Hello, ReadIndex, Status, Touch};
     is_raft_request(request)

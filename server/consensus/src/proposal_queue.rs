@@ -56,8 +56,9 @@ pub struct ProposalReceiver {
     pub(super) leader_only: mpsc::Receiver<LeaderCommand>,
 }
 
-/// The channel of command groups. Its receiver is woken through a [`Handoff`], so that the writes of all sessions
-/// that a worker has just served share a log entry.
+/// The receiver of the channel that carries groups of commands to the proposer. Its wakeup is deferred (see
+/// [`Handoff`]) until the sending worker thread has run its other ready tasks, so that writes from many
+/// sessions share one log entry.
 pub(super) struct Groups {
     channel: mpsc::Receiver<Group>,
     handoff: Arc<Handoff>,
@@ -110,7 +111,7 @@ impl ProposalQueue {
     /// Queues a leader-only command for `term` without waiting.
     ///
     /// # Errors
-    /// `Overloaded` if the queue is full. The caller should decide again later.
+    /// `Overloaded` if the queue is full. The caller should check later whether the command is still needed.
     pub fn try_push_as_leader(&self, term: u64, command: Bytes) -> Result<(), Error> {
         self.leader_only.try_send(LeaderCommand { term, command }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::new(
@@ -149,8 +150,8 @@ impl ProposalReceiver {
         self.permits.add_permits(bytes);
     }
 
-    /// Dequeues in round-robin order. First moves all waiting commands to the fair queues, to avoid
-    /// head-of-line blocking.
+    /// Dequeues commands into `taken`, in round-robin order across tenants. First moves all waiting commands
+    /// from the channel to the per-tenant queues, to avoid head-of-line blocking.
     fn take_fairly(&mut self, tenants: &Tenants, taken: &mut Vec<Group>) {
         loop {
             for group in taken.drain(..) {

@@ -75,7 +75,7 @@ pub fn survivor(config: &ReplicaConfig, scratch: &Path) -> Result<Survivor, Stor
     read(&ReplicaConfig { data_dir: copy.path().into(), ..config.clone() }, directory).map_err(in_original)
 }
 
-/// Reads the copy in `config.data_dir` of the data directory `directory`.
+/// Recovers the state from `config.data_dir`, which is a temporary copy of the data directory `directory`.
 fn read(config: &ReplicaConfig, directory: &Path) -> Result<Survivor, StorageError> {
     let record = bootstrap_file::read(&DiskFiles, &config.data_dir).map_err(BootstrapError::from)?;
     let record = record.filter(|record| record.is_member);

@@ -77,7 +77,7 @@ pub(crate) struct Inner {
     /// The latest boot of each member that was found in the unapplied log at startup.
     pub(crate) boots_in_log: BTreeMap<u64, Boot>,
     pub(crate) boot_counter_file: BootCounterFile,
-    /// The cluster id derived from the name alone, which bootstrapping and joining members use.
+    /// A cluster id derived from the cluster's name alone. Members use it while they bootstrap or join.
     pub(crate) name_id: u128,
     /// Set to the reason when this member must stop.
     pub(crate) fatal: watch::Sender<Option<String>>,
@@ -116,13 +116,13 @@ pub struct Wiring {
     pub touches: Arc<dyn SessionTouches>,
     /// The local state to which committed entries are applied.
     pub local: Arc<LocalState>,
-    /// The threads that serve the requests of peers that need the state lock.
+    /// The worker threads, which serve those peer requests that must lock the replicated state.
     pub workers: Executor,
     /// The manager of checkpoints and snapshot transfers.
     pub snapshots: Arc<Snapshots>,
     /// The incarnation ids of the initial members.
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
-    /// The cluster id derived from the name alone.
+    /// A cluster id derived from the cluster's name alone. Members use it while they bootstrap or join.
     pub name_id: u128,
     /// The handshake state and addresses of each peer.
     pub peer_table: Arc<PeerTable>,

@@ -1,7 +1,8 @@
 //! Rejects writes that grow the tree while the leader is low on disk space or memory.
 //!
-//! Changes of an instance's status are still accepted, because rejecting them would keep traffic on instances that
-//! have failed or are about to stop. So are the markers that make imported instances stale.
+//! Changes of a service instance's status are still accepted, because rejecting them would keep traffic on
+//! instances that have failed or are about to stop. For the same reason, instances imported from a linked
+//! cluster can still be marked as stale.
 
 use std::sync::Arc;
 
@@ -49,7 +50,8 @@ fn reject_if_growing(local: &LocalState, encoded: &mut Bytes, why: &'static str)
     }
 }
 
-/// Returns whether the command is the superuser's, and only creates the stale markers of imports.
+/// Returns whether the command comes from the superuser, and only creates the marker nodes that flag services
+/// imported from a linked cluster as stale.
 fn marks_imports_stale(command: &Command) -> bool {
     let Operation::Multi(operations) = &command.operation else { return false };
     let is_marker = |operation: &MultiOperation| match operation {
@@ -61,7 +63,8 @@ fn marks_imports_stale(command: &Command) -> bool {
     command.identities.contains(&Identity::superuser()) && operations.iter().all(is_marker)
 }
 
-/// Returns whether the command is authorized, and writes only the status of one instance and its maintenance node.
+/// Returns whether the command is authorized and changes only the status of one service instance. It may also
+/// write the node that records the instance's maintenance.
 fn changes_only_status(state: &State, command: &Command) -> bool {
     let Operation::Multi(operations) = &command.operation else { return false };
     let [MultiOperation::Guard(_), MultiOperation::SetData { path, data: Some(new), .. }, further @ ..] =

@@ -49,8 +49,8 @@ pub fn restore(
     begin(config, environment, || read(config, snapshot), cluster_id::by_name(&config.cluster_name))
 }
 
-/// Creates a data directory from another cluster's state. `old` is that cluster's id, used if the state does
-/// not record it.
+/// Creates the data directory of a new cluster from another cluster's state, which the `state` callback
+/// loads. `old` is the other cluster's id, used if the state does not record it.
 ///
 /// # Errors
 /// The data directory is not empty or cannot be written, or the `state` callback fails. What was written is
@@ -101,7 +101,8 @@ fn write(
     Ok(restored)
 }
 
-/// Removes what a failed [`write()`] has left. The bootstrap file goes first, because a member could start from it.
+/// Removes the files left by a failed [`write()`]. The bootstrap file is removed first, so that no member can
+/// start from the incomplete directory.
 fn remove_written(directory: &Path) {
     let bootstrap = directory.join(bootstrap_file::NAME);
     let temporary = temporary_name(&bootstrap);

@@ -52,10 +52,12 @@ const ENTRIES_BYTES: usize = 1 << 20;
 /// multiple of [`Checkpoints::log_bytes`].
 const HELD_MAX: u64 = 16;
 
-/// An export leaves the disk reserve divided by this number free. That is more than the quarter below which all
-/// writes are rejected.
+/// Building a snapshot file for an export must leave `reserve / EXPORT_RESERVE_DIVISOR` bytes of disk space
+/// free, where `reserve` is the configured disk reserve. This keeps the free space above `reserve / 4`, below
+/// which all writes are rejected.
 const EXPORT_RESERVE_DIVISOR: u64 = 3;
-/// The same for a peer's snapshot. It may use more of the reserve, because the quorum may depend on that peer.
+/// Building a snapshot file for a peer must leave `reserve / PEER_RESERVE_DIVISOR` bytes of disk space free.
+/// It may use more of the disk reserve than an export, because the quorum may depend on that peer.
 const PEER_RESERVE_DIVISOR: u64 = 8;
 
 /// The snapshot data type that openraft passes around.
@@ -247,7 +249,8 @@ impl Snapshots {
         Ok(Export { applied_index: meta.applied.index, zxid: meta.zxid.0, digest: meta.digest.0, chunks })
     }
 
-    /// Builds and opens a snapshot file, leaving the disk reserve divided by `divisor` free.
+    /// Builds and opens a snapshot file. At least `1 / divisor` of the configured disk reserve must stay
+    /// free.
     async fn open_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
         let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
         let built = self.checkpointer.run(move |store| {

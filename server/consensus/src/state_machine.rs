@@ -1,9 +1,9 @@
 //! Applies committed entries to the local state, in log order.
 //!
-//! openraft calls the state machine from one task, so applying entries and freezing a checkpoint never race.
-//! That task is on the consensus thread, and passes all work on the state, except small entries, to the state thread.
-//! After a restart, the state machine reports the durable checkpoint's index as applied, and later entries
-//! are replayed from the log.
+//! openraft calls the state machine from one task, so applying entries never races with freezing the state
+//! for a checkpoint. That task runs on the consensus thread, which drives Raft. It applies small entries
+//! itself, and passes all other work on the state to a separate state thread. After a restart, the state
+//! machine reports the durable checkpoint's index as applied, and later entries are replayed from the log.
 
 use std::io;
 use std::sync::Arc;
@@ -21,11 +21,14 @@ use quorate_storage::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeC
 
 use crate::snapshots::{Snapshot, SnapshotHandle, Snapshots};
 
-/// Entries that are ready are passed to the state thread together, until they have this many bytes.
+/// The size, in bytes, at which a batch of committed entries is closed and passed to the state thread to be
+/// applied.
 const BATCH_BYTES: usize = 1 << 20;
-/// A larger entry is not even decoded on the consensus thread.
+/// The maximum size, in bytes, of an entry that may be applied directly on the thread that runs Raft. Larger
+/// entries are decoded and applied on the state thread.
 const SMALL_ENTRY_BYTES: usize = 4 << 10;
-/// The maximum number of entries that the consensus thread applies in a row.
+/// The maximum number of entries in a batch that may be applied directly on the thread that runs Raft. Longer
+/// batches go to the state thread.
 const SMALL_ENTRIES_MAX: usize = 2;
 
 /// The state machine that openraft drives, as an adapter for [`LocalState`].

@@ -1,8 +1,9 @@
 //! Enforces write rate quotas. The leader applies them, so each limit holds for the whole cluster.
 //!
-//! A write that the caller is not authorized to make does not use the quota of the path's owners. It is still
-//! proposed, because a write in flight may be about to grant the permission. Such writes share a second bucket
-//! of the same size. When that is empty, they are rejected with the error that the leader's state predicts.
+//! An unauthorized write must not use up a path's quota. It is still proposed, because a write in flight may
+//! be about to grant the permission. So each quota has a second token bucket of the same size for
+//! unauthorized writes. When that bucket is empty, they are rejected with the authorization error that they
+//! would get in the leader's current state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -9,15 +9,16 @@ use std::time::Duration;
 /// The usual number of entries in flight: one being synced and one being sent, while new commands accumulate. A
 /// higher limit would produce more and smaller entries, and each entry has a fixed cost on every member.
 pub(super) const ENTRIES_IN_FLIGHT: usize = 2;
-/// How long the window must be full of committed entries before it gains a slot.
+/// How long all slots of the window must be held by committed but unapplied entries before an extra slot is
+/// added.
 pub(super) const APPLY_WAIT: Duration = Duration::from_millis(10);
 /// The maximum number of slots.
 const SLOTS_MAX: usize = 512;
-/// The window gains no slot once this many bytes have been proposed since it was last below its usual size. A
-/// backlog belongs in the proposal queue, which is fair to clients.
+/// Limits the bytes proposed while the window stays full. Beyond this, the window gains no extra slot, so
+/// that a backlog waits in the proposal queue, which schedules clients fairly.
 const EXTRA_BYTES_MAX: usize = 512 << 10;
 
-/// The number of entries that may be in flight.
+/// The limit on the leader's log entries in flight (proposed but not yet applied). Each entry takes one slot.
 #[derive(Debug)]
 pub(super) struct Window {
     slots: usize,

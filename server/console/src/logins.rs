@@ -114,8 +114,9 @@ pub async fn me(principal: Principal, frontend: ConsoleFrontend) -> JsonResult<M
 /// An empty response that sets a cookie.
 type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 
-/// Logs in with a `name:password` request body. If that is not an account's password or a token, it counts as a
-/// `digest` credential: as in ZooKeeper, a wrong password logs in as an identity to which no ACL or role refers.
+/// Logs in with the credential in the request body, and sets the login cookie. The credential is a token or
+/// `name:password`. If it matches no token or account, it is treated as a ZooKeeper `digest` credential. A
+/// wrong password therefore succeeds, but yields an identity to which no ACL or role refers.
 pub async fn log_in(
     principal: Principal,
     frontend: ConsoleFrontend,

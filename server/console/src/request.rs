@@ -194,10 +194,10 @@ impl ApiRequest {
     }
 }
 
-/// A route's handler, with its arguments other than the caller.
+/// A route's handler with its request arguments already bound. It still needs the authenticated caller.
 type Handler = Box<dyn FnOnce(Principal) -> ResponseFuture + Send>;
 
-/// Runs a handler as the request's caller, and audits it if it is a read.
+/// Authenticates the request's caller and runs the handler. Read requests are reported to the audit log.
 async fn authenticate_and_run(frontend: ConsoleFrontend, head: Parts, run: Handler) -> Response {
     let principal = match Principal::of(&frontend, &head).await {
         Ok(principal) => principal,

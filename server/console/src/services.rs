@@ -83,7 +83,8 @@ struct InstanceJson {
     version: String,
     metadata: BTreeMap<String, String>,
     tags: Vec<String>,
-    /// The share of the traffic of a caller in an unknown zone, from 0 to 1.
+    /// The share of requests, from 0 to 1, that this instance is expected to receive from a client whose zone
+    /// is unknown.
     traffic: f64,
     checks: Vec<CheckJson>,
     owner: Option<String>,
@@ -93,7 +94,8 @@ struct InstanceJson {
 struct CheckJson {
     id: String,
     health: Health,
-    /// The last result, or else the reason for the last change of health.
+    /// The output of the check's last run or, if that is unavailable, the reason for its last change of
+    /// health.
     output: String,
 }
 

@@ -1,4 +1,5 @@
-//! The reads that do not block: what the caller's node has registered, and descriptions of the node and the cluster.
+//! Consul's non-blocking read endpoints. They list what the calling host (its Consul node) has registered,
+//! and describe that node and the cluster.
 //!
 //! The lists contain only the caller's own instances, because clients such as Nomad deregister listed instances that
 //! they do not know.
@@ -82,7 +83,8 @@ pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
     Ok(Json(checks).into_response())
 }
 
-/// Returns the instances of the caller's node that it may read: all of them, or those registered as `id`.
+/// Returns the instances that the calling host has registered and that the caller may read. With `id`,
+/// returns only those registered under that service id.
 async fn own_instances(call: &Call<'_>, id: Option<&str>) -> Result<Vec<Found>, Failure> {
     let (discovery, node) = (call.discovery(), call.node()?);
     discovery.wait_directory(call.consistency()?).await?;

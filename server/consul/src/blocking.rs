@@ -26,13 +26,14 @@ use crate::views::{Encoded, View};
 const WAIT: Duration = Duration::from_secs(5 * 60);
 /// Consul's maximum for `wait`. A longer one is lowered to it.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
-/// How long a query that accepts stale data waits on a stale member. It limits the rate of a client that has no
-/// other member to move to.
+/// How long a blocking query that accepts stale data is held once this member is stale (out of date). The
+/// delay limits the request rate of a client that has no other member to move to.
 const STALE_WAIT: Duration = Duration::from_secs(1);
-/// After a change that left its result the same, a query pauses for this multiple of the time that it took to find
-/// that out, within [`PAUSE`]. This limits the cost of queries over a large registry that changes constantly.
+/// When a registry change wakes a blocking query but leaves its result the same, the query pauses for this
+/// multiple of the time spent recomputing the result, clamped to [`PAUSE`]. This limits the cost of queries
+/// over a large registry that changes constantly.
 const PAUSE_FACTOR: u32 = 10;
-/// The minimum and maximum of that pause.
+/// The minimum and maximum pause of a blocking query after a registry change that left its result the same.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// Returns the result of `query`, after waiting for a change if the request has an index.

@@ -20,10 +20,12 @@ const INTERVAL_MS_MIN: u32 = 1000;
 const TIMEOUT_MS: u32 = 10_000;
 /// The registry's minimum timeout of a probe.
 const TIMEOUT_MS_MIN: u32 = 10;
-/// Consul's minimum for `DeregisterCriticalServiceAfter`. Services that set less rely on it to survive their startup.
+/// Consul's minimum for `DeregisterCriticalServiceAfter`. Smaller values are raised to it, as in Consul, so
+/// that a service is not deregistered while it is still starting.
 const REMOVE_AFTER_MS_MIN: u32 = 60_000;
 
-/// Returns a check of the instance at `address`. Its id and name are empty unless the definition has them.
+/// Parses a Consul check definition for the instance at `address`. The check's id and name are empty unless
+/// the definition sets them.
 pub fn parse(mut fields: Fields, address: &str) -> Result<HealthCheck, Failure> {
     fields.reject(&["Args", "ScriptArgs", "Script", "Shell", "DockerContainerID"], "script checks")?;
     fields.reject(&["AliasNode", "AliasService"], "alias checks")?;
@@ -58,7 +60,7 @@ fn consecutive_results(fields: &mut Fields, name: &str) -> Result<u32, Failure> 
     }
 }
 
-/// Takes the fields that select the kind of check and configure it.
+/// Consumes the fields that select the kind of probe, such as HTTP or TCP, and configures `check` from them.
 fn set_probe(check: &mut HealthCheck, fields: &mut Fields, address: &str) -> Result<(), Failure> {
     let (http, tcp, grpc) = (fields.text("HTTP")?, fields.text("TCP")?, fields.text("GRPC")?);
     let (ttl_ms, interval_ms) = (fields.milliseconds("TTL")?, fields.milliseconds("Interval")?);
@@ -110,7 +112,7 @@ fn set_probe(check: &mut HealthCheck, fields: &mut Fields, address: &str) -> Res
     Ok(())
 }
 
-/// Takes the settings of an HTTP probe, except its path.
+/// Consumes the fields that configure an HTTP probe, and returns the probe's settings without its path.
 fn http_request(fields: &mut Fields) -> Result<HttpProbe, Failure> {
     let mut request = HttpProbe::default();
     (request.method, request.body) = (fields.text("Method")?.to_ascii_uppercase(), fields.text("Body")?);

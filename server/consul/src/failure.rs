@@ -4,7 +4,8 @@ use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use quorate_core::error::{Error, ErrorKind};
 
-/// The registry's field names and their names in Consul's API. A name precedes the names that are its prefixes.
+/// Maps the registry's field names to their names in Consul's API, for error messages. If one name is a
+/// prefix of another, the longer one must come first.
 const FIELD_NAMES: [(&str, &str); 16] = [
     ("instance.address", "Address"),
     ("instance.alias.id", "ID"),

@@ -80,7 +80,8 @@ impl Fields {
         u32::try_from(milliseconds).map_err(|_| self.invalid(name, "must be at most 49 days"))
     }
 
-    /// Rejects the fields that ask for `feature`. Clients often send such fields with empty values, which pass.
+    /// Fails if any of the fields in `names` is set, because they need the unsupported `feature`. Empty
+    /// values are accepted, because clients often send them.
     pub fn reject(&mut self, names: &[&str], feature: &str) -> Result<(), Failure> {
         for name in names {
             if self.value(name).is_some_and(|value| !is_empty(&value)) {

@@ -52,7 +52,8 @@ pub struct ConsulSettings {
     pub datacenter: String,
     /// The networks of the proxies whose `X-Forwarded-For` header is trusted, as `ip` identities.
     pub proxies: Vec<Identity>,
-    /// Whether all callers share one node, so that ids are unique in the cluster instead of on a host.
+    /// Whether all callers are treated as one Consul node, so that service and check ids are unique across
+    /// the cluster instead of per host.
     pub has_shared_ids: bool,
     /// The maximum number of blocking queries that wait on this member.
     pub blocking_queries_max: usize,

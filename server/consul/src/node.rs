@@ -1,4 +1,5 @@
-//! Derives the caller's node from its address. All members derive the same node, so any of them can serve it.
+//! Derives the caller's Consul node (the host that owns its registrations) from its IP address. All members
+//! derive the same node, so a client can use any of them.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
@@ -16,7 +17,7 @@ const SHARED: &str = "shared";
 
 /// A host that registers instances.
 pub struct Node {
-    /// The scope of the host's service ids and check ids.
+    /// The node's name. Service ids and check ids are unique within it.
     pub name: String,
     /// The address of instances that register without one.
     pub address: String,
@@ -47,7 +48,8 @@ pub fn id_of(name: &str) -> String {
     [&hash[..8], &hash[8..12], &hash[12..16], &hash[16..20], &hash[20..]].join("-")
 }
 
-/// Follows `X-Forwarded-For` from the right for as long as the sender is a trusted proxy.
+/// Returns the client's IP address. Starts at `remote`, and follows `X-Forwarded-For` from right to left for
+/// as long as the address is that of a trusted proxy.
 fn client_address(settings: &ConsulSettings, remote: IpAddr, headers: &HeaderMap) -> Result<IpAddr, Failure> {
     let values = headers.get_all("x-forwarded-for").iter().map(|value| value.to_str().unwrap_or_default());
     let mut address = remote;

@@ -73,7 +73,8 @@ impl Query {
         }
     }
 
-    /// Removes those of a service's `entries` that add nothing to the result if the others are included.
+    /// Drops the entries that cannot affect the result. Only the list of services has such entries: it needs
+    /// just one instance for each combination of service name and tags.
     pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<&Arc<Entry>>) {
         if self.selection == Selection::Services {
             let mut seen = BTreeSet::new();
@@ -142,8 +143,8 @@ fn tags_by_service<'a>(records: &'a [Record<'a>]) -> BTreeMap<&'a str, BTreeSet<
     services
 }
 
-/// Lists one node's instances by id. Ids from other APIs are unique only in their service, so a repeated one is
-/// prefixed with the service's name.
+/// Builds the response that lists one node's instances by id. An instance that was not registered through
+/// Consul's API may share its id with one of another service, so a repeated id becomes `SERVICE/ID`.
 fn node_services<'a>(records: &'a [Record<'a>], datacenter: &'a str) -> NodeServicesJson<'a> {
     let mut services = BTreeMap::new();
     for record in records {

@@ -1,7 +1,7 @@
 //! Presents an instance as Consul's node, service and check objects.
 //!
-//! An instance that was registered through another API has no alias. Its node is its own address, and one synthetic
-//! check reports its health.
+//! An instance that was registered through another API has no Consul names (`Alias`). Its address serves as
+//! its node name, and one synthetic check reports its health.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ pub fn health_name(health: Health) -> &'static str {
     }
 }
 
-/// An instance with its names decoded.
+/// A registry instance together with its Consul names: service name, service id and node.
 pub struct Record<'a> {
     pub entry: &'a Entry,
     pub alias: Alias,
@@ -204,7 +204,8 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Returns the instance's checks, including those that represent its reported health and for its mode.
+    /// Returns the instance's checks in Consul's format. A synthetic check stands for its health if no other
+    /// check does, and a critical check is added while it is draining or in maintenance.
     pub fn checks(&self) -> Vec<CheckJson<'_>> {
         let (instance, id) = (&self.entry.instance, &self.alias.id);
         let own = if self.is_native { Vec::new() } else { instance.checks() };

@@ -45,7 +45,8 @@ pub struct Call<'a> {
     pub components: &'a Components,
     pub caller: Caller,
     pub identities: Vec<Identity>,
-    /// The roles as they were before the caller was authenticated.
+    /// The roles and access policy, captured before the caller was authenticated so that any later change can
+    /// be detected.
     pub access: Arc<Access>,
     pub namespace: String,
     headers: HeaderMap,
@@ -151,7 +152,8 @@ impl<'a> Call<'a> {
         self.nonempty(name).map(|text| duration::parse(name, text)).transpose()
     }
 
-    /// Returns the consistency that a read needs at this moment.
+    /// Returns the consistency level for a read. It is linearizable unless the request accepts stale data and
+    /// this member's data is currently no older than `max_stale`, if given.
     pub fn consistency(&self) -> Result<Consistency, Failure> {
         let has = |name| self.values(name).next().is_some();
         let age_max = self.duration("max_stale")?;

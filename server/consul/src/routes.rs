@@ -1,7 +1,8 @@
-//! Maps a request to its endpoint, and keeps web pages out.
+//! Routes a request to its endpoint, and rejects writes from web browsers.
 //!
-//! Every write is a PUT. Browsers add `Origin` to each PUT, even one that DNS rebinding makes look same-origin, and a
-//! page cannot remove that header. So rejecting it keeps pages from changing anything.
+//! Every write is a PUT. Browsers add an `Origin` header to each PUT, even one that DNS rebinding makes look
+//! same-origin, and a page cannot remove it. Rejecting writes with that header therefore prevents cross-site
+//! request forgery.
 
 use std::sync::Arc;
 
@@ -24,8 +25,9 @@ use crate::record::parse_health;
 use crate::request::Call;
 use crate::{Components, Shared, agent, blocking, registration};
 
-/// Asks clients to drop an idle connection before the server does, after 20 s. Otherwise a heartbeat with that period
-/// would often be sent on a connection that is just closing.
+/// The value of the `Keep-Alive` header. It asks clients to close an idle connection before the server does,
+/// which is after 20 s. Otherwise a client that sends a heartbeat every 20 s would often send it on a
+/// connection that is just closing.
 const KEEP_ALIVE: &str = "timeout=15";
 
 #[derive(Clone, Copy)]
@@ -147,7 +149,8 @@ fn unsupported(path: &str) -> Failure {
     Failure::new(StatusCode::NOT_IMPLEMENTED, message)
 }
 
-/// Checks what does not depend on the caller's identity.
+/// Validates a request's host, method and path, and rejects writes from web browsers. These checks do not
+/// depend on the caller's identity.
 fn check_request(
     shared: &Shared,
     route: &str,
@@ -249,7 +252,7 @@ async fn write(call: &mut Call<'_>, endpoint: Write, id: &str, body: Body) -> Re
     }
 }
 
-/// Reads a definition. Its `Namespace` field takes precedence over the request's namespace.
+/// Parses the request's JSON body. Its `Namespace` field, if set, overrides the request's namespace.
 async fn namespaced_body(call: &mut Call<'_>, body: Body) -> Result<Fields, Failure> {
     let mut fields = call.json(body).await?;
     let namespace = fields.text("Namespace")?;

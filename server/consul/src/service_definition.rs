@@ -12,7 +12,7 @@ use crate::failure::{Failure, quoted};
 use crate::fields::{Fields, is_empty};
 use crate::node::Node;
 
-/// Returns the instance that `node` registers, and the names that it gave.
+/// Parses a service registration from the host `node`. Returns the instance and its Consul names.
 pub fn parse(mut fields: Fields, node: &Node) -> Result<(Instance, Alias), Failure> {
     let name = fields.text("Name")?;
     if name.is_empty() {
@@ -59,7 +59,8 @@ pub fn parse(mut fields: Fields, node: &Node) -> Result<(Instance, Alias), Failu
     Ok((instance, alias))
 }
 
-/// Takes `Meta`. Consul's rule for keys also excludes the registry's reserved keys, which contain a colon.
+/// Consumes the `Meta` field and validates its keys by Consul's rule. That rule forbids colons, so a client
+/// cannot set the registry's reserved keys, which contain one.
 fn metadata(fields: &mut Fields) -> Result<BTreeMap<String, String>, Failure> {
     let metadata: BTreeMap<String, Option<String>> = fields.take("Meta", "an object with string values")?;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');

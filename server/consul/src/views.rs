@@ -26,16 +26,18 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::query::Query;
 use crate::request::Call;
 
-/// How long a view is kept after its last request began. It must outlast the pause between a client's queries.
+/// How long a query's cached results (its view) are kept after its last request began. This must exceed the
+/// pause between a client's queries.
 const RETENTION: Duration = Duration::from_secs(60);
-/// After the views have grown by this many bytes, all that are not in use are evicted.
+/// When the cache has grown by this many bytes, all cached queries that no request is using are evicted.
 const GROWTH_BYTES_MAX: usize = 64 << 20;
-/// The assumed size of a view without its query and results.
+/// The estimated fixed overhead of one cached query, in bytes, excluding the query itself and its results.
 const VIEW_BYTES: usize = 1024;
-/// The maximum number of results of one query, for callers with different permissions. Beyond it, all are dropped.
+/// The maximum number of cached results per query. Callers with different permissions need different results.
+/// Beyond this limit, all of the query's results are dropped.
 const RESULTS_MAX: usize = 64;
 
-/// The views of all recent queries.
+/// The cache of the results of recent queries, with one `View` per query.
 #[derive(Default)]
 pub struct Views {
     /// Each view, and when it was last seen in use.
@@ -52,13 +54,16 @@ pub struct View(tokio::sync::Mutex<Cached>);
 
 #[derive(Default)]
 struct Cached {
-    /// The version of the data that `services` has, or 0 before the first load.
+    /// The version of the registry and permissions that `services` reflects, as a zxid; 0 before the first
+    /// load.
     version: u64,
-    /// What the last load saw, or `None` before the first.
+    /// The state of the registry and permissions when `services` was last loaded; `None` before the first
+    /// load.
     inputs: Option<Inputs>,
     /// The services that the query reads, sorted by name.
     services: Vec<Arc<Loaded>>,
-    /// The results, by a hash of the restricted instances that they include.
+    /// The encoded results, keyed by a hash of the access-restricted instances that the caller may read.
+    /// Callers with the same permissions thus share a result.
     results: HashMap<u128, Encoded>,
 }
 
@@ -120,7 +125,8 @@ impl Views {
         }
     }
 
-    /// Returns a zxid that increases when roles change, which can change results while the registry does not.
+    /// Returns a version number (a zxid) that increases when roles change. It is needed because a role change
+    /// can alter a query's result without any change to the registry.
     fn roles_version(&self, call: &Call<'_>) -> Zxid {
         let (now, mut known) = (call.coordinator().access(), lock(&self.roles));
         let (access, version) = known.get_or_insert_with(|| (now.clone(), Zxid(0)));
@@ -184,7 +190,8 @@ impl View {
 }
 
 impl Cached {
-    /// Loads the services and determines their restricted instances, unless both are current.
+    /// Reloads the query's services, and determines which instances an anonymous caller may not read. Skips
+    /// services for which neither the data nor the permissions have changed.
     fn refresh(&mut self, call: &Call<'_>, query: &Query) {
         let (discovery, coordinator) = (call.discovery(), call.coordinator());
         let (access, acl_changes) =
@@ -255,7 +262,8 @@ fn readable<'a>(
     }
 }
 
-/// Hashes a result without the values of `ModifyIndex`, which also increases with changes that the result omits.
+/// Hashes a response body, ignoring its `ModifyIndex` values. They also increase with changes that the
+/// response does not show, which must not count as a new result.
 fn digest_of(body: &str) -> u128 {
     let mut digest = Xxh3::new();
     for part in body.split("\"ModifyIndex\":") {

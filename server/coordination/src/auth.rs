@@ -65,7 +65,8 @@ impl Authenticator {
         identities
     }
 
-    /// Returns `identity`, followed by the superuser if this member's configuration makes it one.
+    /// Returns `identity`, plus the superuser identity if this member's configuration grants it superuser
+    /// rights.
     pub fn with_superuser(&self, identity: Identity) -> Vec<Identity> {
         let has_digest =
             identity.scheme == "digest" && self.super_digest.as_ref().is_some_and(|own| own.0 == identity.id);
@@ -82,8 +83,9 @@ impl Authenticator {
     /// identities so far. Failures are audited.
     ///
     /// # Errors
-    /// `AuthFailed` for an invalid credential; `Throttled` or `Overloaded` after too many passwords;
-    /// `Unavailable` if this member cannot rule out that the credential is newer than its state.
+    /// `AuthFailed` for an invalid credential; `Throttled` or `Overloaded` after too many password attempts;
+    /// `Unavailable` if the credential does not match and this member cannot catch up to see whether it was
+    /// just created.
     pub async fn log_in(
         &self,
         coordinator: &Coordinator,
@@ -138,8 +140,9 @@ impl Authenticator {
         coordinator.with_state(|state| Token::authenticate(state, credential, now))
     }
 
-    /// Authenticates a Basic credential. A digest that holds a role keeps its meaning even if an account of
-    /// the same name is added, so that adding the account cannot lock an admin out.
+    /// Authenticates an HTTP Basic credential as an account, or else as a ZooKeeper digest. A digest that
+    /// holds a role takes precedence over an account of the same name, so that adding the account cannot lock
+    /// an admin out.
     async fn basic(
         &self,
         coordinator: &Coordinator,
@@ -232,8 +235,8 @@ async fn verify_password(
         .ok_or_else(|| Error::new(ErrorKind::AuthFailed, "wrong user name or password"))
 }
 
-/// Audits a failed login. A name is recorded only if it is an account's, because clients sometimes send a
-/// password in its place.
+/// Records a failed login in the audit log. The user name is included only if such an account exists, because
+/// clients sometimes send a password in place of the name.
 fn audit_failure(
     coordinator: &Coordinator,
     known: &[Identity],

@@ -35,9 +35,9 @@ use crate::read::{check_paths, required_consistency};
 
 /// Maximum number of requests taken from an inbox in one batch.
 const BATCH_MAX: usize = 512;
-/// A session that has served reads for this long lets the other connections of its worker thread run.
+/// How long a session may serve reads before it yields to the other connections on its worker thread.
 const TIME_SLICE: Duration = Duration::from_millis(1);
-/// The number of a reconnecting client's watches that are restored while the state is locked once.
+/// The maximum number of a reconnecting client's watches that are restored per acquisition of the state lock.
 const REARM_STEP: usize = 1024;
 /// How long a connecting client waits for this member to apply the last zxid that the client has seen.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,7 +1,8 @@
-//! Decides who may change what this cluster exports to linked clusters, and what those may add to it.
+//! Authorizes changes to this cluster's exports to linked clusters, and checks what an import from a linked
+//! cluster may create here.
 //!
-//! An export is an ordinary node, but it acts on a service or on configuration values that are stored
-//! elsewhere. So every write of such a node also needs the right to change what it exports.
+//! An export is recorded in an ordinary znode, but it exposes a service or configuration values that are
+//! stored elsewhere. Writing that znode therefore also requires permission to change the exported data.
 
 use quorate_core::acl::{self, Identity, Permissions};
 use quorate_core::command::Operation;
@@ -16,7 +17,8 @@ use quorate_core::roles::Role;
 
 use crate::Coordinator;
 
-/// The parent of the nodes `TO/PREFIX`, which record the configuration that is exported.
+/// The root of the znodes that record configuration exports. Below it, `TO/PREFIX` exports the values under
+/// `PREFIX` to the linked cluster `TO`.
 pub const CONFIGURATION_EXPORTS: &str = "/quorate/config-exports";
 
 /// Returns whether `name` is the configuration value `prefix`, or one of the values `prefix.*`.

@@ -11,15 +11,15 @@ use tokio::time::timeout;
 
 use crate::Coordinator;
 
-/// How long a write to roles or links waits for the first upgrade of a new cluster.
+/// How long a write to roles or links waits for a newly created cluster to set its cluster version.
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Coordinator {
-    /// Authorizes and validates a write to roles or links. The authorization is needed at cluster version 1, whose state machine
-    /// lets every client write those nodes.
+    /// Authorizes and validates a write to roles or cluster links. The member must authorize it here at
+    /// cluster version 1, because the state machine then lets every client write those nodes.
     ///
-    /// In a new cluster the write waits for the first upgrade, so that a role is enforced by the time its
-    /// write returns.
+    /// In a newly created cluster, the write first waits until the cluster version has been set (the first
+    /// upgrade), so that a role is enforced by the time its write returns.
     ///
     /// # Errors
     /// `Unavailable` if the first upgrade does not complete in time; `NoAuth` if the caller is not an admin

@@ -59,8 +59,8 @@ impl Coordinator {
         self.read(identities, request, Consistency::Session).await?.result
     }
 
-    /// Runs `read`. Expensive requests take turns outside the worker threads, and those that scan a whole
-    /// subtree are also [throttled](Self::run_long_read).
+    /// Runs `read`, which executes `request`. An expensive request runs outside the worker threads. One that
+    /// scans a whole subtree is also [throttled](Self::run_long_read).
     pub(super) async fn run_read<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
         match request {
             ReadRequest::CountDescendants { .. } => self.run_long_read(read).await,

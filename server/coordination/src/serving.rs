@@ -14,8 +14,8 @@ use quorate_runtime::log_throttle::StateLog;
 /// How long a stale member waits for its own recovery before it rejects a request. The wait lets requests
 /// succeed at the end of an outage, and slows down clients that retry without backoff.
 const RECOVERY_GRACE: Duration = Duration::from_millis(300);
-/// How often readiness is refreshed. A stale member also disconnects, at this interval, any session that has
-/// added a watch since.
+/// How often this member's readiness is recomputed. At the same interval, a stale member disconnects any
+/// session that has added a watch in the meantime.
 const REFRESH: Duration = Duration::from_secs(1);
 
 impl Coordinator {

@@ -29,8 +29,9 @@ impl Coordinator {
         self.with_state(|state| state.cluster().unique_id)
     }
 
-    /// Returns the id by which linked clusters know this cluster. It is the cluster id, unless other clusters
-    /// may share that id and a unique id exists.
+    /// Returns the id by which linked clusters know this cluster. This is normally the cluster id. If that
+    /// was derived from the cluster's name alone, and so may not be unique, the random `unique_id` is used
+    /// once it exists.
     pub fn link_id(&self) -> u128 {
         self.unique_id().filter(|_| !self.shared.replica.has_own_id()).unwrap_or_else(|| self.cluster_id())
     }

@@ -34,8 +34,8 @@ const CALL_GRACE: Duration = Duration::from_secs(2);
 /// Pending writes are proposed again when no entry has been applied and no command has been in flight for
 /// this long.
 const RESEND_AFTER: Duration = Duration::from_secs(2);
-/// How often the resend conditions are checked. The check slows down once nothing has been applied for
-/// [`RESEND_AFTER`].
+/// How often the member checks whether pending writes must be proposed again. It checks less often once
+/// nothing has been applied for [`RESEND_AFTER`].
 const RESEND_TICK: Duration = Duration::from_millis(100);
 
 impl Coordinator {

@@ -7,7 +7,8 @@ use quorate_core::registry::{Entry, Instance, ServiceName, registration};
 use crate::Discovery;
 
 impl Discovery {
-    /// Returns whether the cluster version supports tags, several checks and withheld instances.
+    /// Returns whether the cluster version supports the extended registry: tags, several checks per instance,
+    /// and withholding instances (keeping critical ones out of load balancing even in panic mode).
     pub fn is_extended(&self) -> bool {
         self.coordinator.with_state(|state| state.cluster_version().supports_extended_registry())
     }
@@ -25,8 +26,9 @@ impl Discovery {
         self.coordinator.limits().check_targets.check(instance)
     }
 
-    /// Checks that the caller has the READ and WRITE permissions needed to update an instance's record. Use this
-    /// before a change that is not written at once, or not at all.
+    /// Checks that the caller has the READ and WRITE permissions needed to update an instance's record. Use
+    /// this for changes that are deferred or may cause no write, since the state machine does not authorize
+    /// those for the caller.
     pub(crate) fn check_changeable(
         &self,
         service: &ServiceName,

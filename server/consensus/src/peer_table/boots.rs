@@ -1,8 +1,8 @@
 //! Counts this member's boots, to detect a data directory that was rolled back to an older copy.
 //!
-//! Once a majority has accepted it, the member increments its boot counter: first on disk, then through the
-//! log. A rollback goes undetected if the copy was made since the latest boot, or if the peers have not
-//! learned of that boot; see docs/operations.md.
+//! Once a majority of the voters has accepted its handshake, the member increments its boot counter: first on
+//! disk, then through the Raft log. A rollback goes undetected if the copy was made since the latest boot, or
+//! if the peers have not learned of that boot; see docs/operations.md.
 //!
 //! A directory with no recorded boot comes from an interrupted bootstrap, or is a copy made during bootstrap.
 //! Unless this process created the directory, the member exchanges no Raft messages until enough peers have
@@ -20,7 +20,8 @@ use super::LocalMember;
 use crate::Inner;
 use crate::bootstrap::BootstrapError;
 
-/// How often the record of this member's boot is proposed again until it has been applied locally.
+/// The interval between attempts to commit the record of this member's boot. They continue until the record
+/// has been applied locally.
 const BOOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// The minimum pause before rechecking whether the cluster version supports boot records.
 const VERSION_POLL_DELAY: Duration = Duration::from_millis(20);
@@ -73,7 +74,8 @@ impl Inner {
     }
 }
 
-/// Increments the boot counter once a majority has accepted this member: first on disk, then through the log.
+/// Records this member's current boot. Waits until a majority of the voters has accepted its handshake, then
+/// writes the incremented boot counter to disk, and then proposes it to the Raft log.
 pub(crate) async fn record_boot(inner: Arc<Inner>) {
     let mut changes = inner.peer_table.changes.subscribe();
     while !inner.is_accepted_by_majority() {

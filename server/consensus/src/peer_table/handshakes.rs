@@ -245,9 +245,9 @@ impl Inner {
         trusting * 2 > voters.len() || voters.is_empty()
     }
 
-    /// Checks that Raft messages from `member` may be accepted, which normally requires a handshake with it.
-    /// That is impossible if its address is unknown. Such a sender is accepted once a majority of the known
-    /// voters has completed a handshake.
+    /// Checks that Raft messages from `member` may be accepted, which normally requires a completed handshake
+    /// with it. No handshake can be sent to a member whose address is unknown, so such a sender is accepted
+    /// once a majority of the known voters has accepted this member's handshake.
     pub(crate) async fn check_sender(&self, member: u64) -> Result<(), PeerError> {
         match self.peer_table.check(member).await {
             Err(_) if self.is_accepted_by_majority() && !self.others().contains_key(&member) => Ok(()),

@@ -59,13 +59,15 @@ impl Coordinator {
         self.shared.access.auditor.get_or_init(|| auditor);
     }
 
-    /// Makes [`Coordinator::wait_policy_known`] hold clients back until this joining member has caught up.
+    /// Marks this member as joining an existing cluster, so that [`Coordinator::wait_policy_known`] holds
+    /// clients back until it has applied the cluster's access policy.
     pub fn await_policy(&self) {
         self.shared.access.awaits_policy.store(true, Ordering::Relaxed);
     }
 
-    /// Returns once this member has applied the roles and the policy that were in force when it joined. A
-    /// joining member replays the log from its start, and passes through states that protect nothing.
+    /// Waits until this member has applied the roles and the access policy that were in force when it joined.
+    /// A joining member replays the log from its start, so until then its state may lack the cluster's access
+    /// restrictions.
     ///
     /// # Errors
     /// `Unavailable` if the member has not caught up yet.
@@ -125,8 +127,9 @@ impl Coordinator {
         }
     }
 
-    /// Audits a read of the registry below the path that `path` returns, if reads are audited. The outcome is
-    /// whether roles let the caller read that path. Must not be called while the state is locked.
+    /// Records a read of the service registry in the audit log, if reads are audited. The record has the path
+    /// that `path` returns, and whether roles let the caller read it. Must not be called while the state is
+    /// locked.
     pub fn audit_registry_read(&self, path: impl FnOnce() -> String, caller: &[Identity]) {
         if let Some(auditor) = self.auditor().filter(|auditor| auditor.has_reads()) {
             let path = path();

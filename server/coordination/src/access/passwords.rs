@@ -3,8 +3,9 @@
 //! One hash takes 19 MiB and tens of milliseconds, so hashes run one at a time on a blocking thread, behind a
 //! bounded queue. Results are cached, so a client that sends its password with every call pays only once.
 //!
-//! Each new guess is charged to its address and account before it is verified. Once the allowance is used up,
-//! even the right password is rejected. Otherwise the cache would let a client test guesses at no cost.
+//! Attempts are rate-limited per client address and account, and each new guess is counted before it is
+//! verified. Over the limit, even the right password is rejected. Otherwise the cache would let a client test
+//! guesses at no cost.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -21,14 +22,16 @@ use tokio::time::Instant;
 const GUESSES_BURST: u32 = 5;
 /// After the burst, one more guess is allowed per interval.
 const GUESS_INTERVAL: Duration = Duration::from_secs(2);
-/// The maximum number of cached results, and of sources with recent wrong guesses.
+/// The maximum number of cached verification results, and also of (address, account) pairs whose wrong
+/// guesses are tracked.
 const ENTRIES_MAX: usize = 10_000;
 /// The maximum number of hashes that wait or run. Further requests get `Overloaded`.
 const QUEUED_MAX: usize = 128;
 /// The share of the queue that one address may fill.
 const QUEUED_PER_ADDRESS_MAX: usize = 8;
 
-/// A client's address and the account that it tries. All unknown accounts share the empty name.
+/// The key by which password attempts are rate-limited: the client's address and the account name. All
+/// unknown accounts share the empty name.
 type Source = (Option<IpAddr>, String);
 
 /// A member's password hasher.
@@ -40,9 +43,11 @@ pub struct Passwords {
 
 #[derive(Debug, Default)]
 struct Tables {
-    /// Whether a password is right, by the fingerprint of the stored hash, the name and the password.
+    /// Caches whether a password is correct. The key is a fingerprint of the stored hash, the account name
+    /// and the password.
     results: HashMap<[u8; 32], Arc<OnceCell<bool>>>,
-    /// When each source has its full allowance again.
+    /// For each (address, account) pair, the time at which its rate limit allows a full burst of guesses
+    /// again.
     recovered_at: HashMap<Source, Instant>,
     queued: HashMap<Option<IpAddr>, usize>,
 }
@@ -126,7 +131,8 @@ impl Passwords {
 }
 
 impl Tables {
-    /// Returns the cell for the result of a guess, and whether the guess is new and was charged to `source`.
+    /// Applies the rate limit of `source` to a password attempt. Returns the cache cell for the attempt's
+    /// result, and whether the attempt is new and was counted against the limit.
     fn admit(&mut self, source: &Source, key: [u8; 32]) -> Result<(Arc<OnceCell<bool>>, bool), Error> {
         let now = Instant::now();
         let recovered_at = self.recovered_at.get(source).map_or(now, |known| now.max(*known));

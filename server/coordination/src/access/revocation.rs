@@ -18,23 +18,26 @@ use crate::Coordinator;
 
 /// How often the passwords and tokens of open streams and sessions are checked.
 const CREDENTIAL_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum interval between two checks for changed roles, so that they cost nothing under load.
+/// The minimum interval between two checks for changed roles. It keeps their cost negligible under heavy
+/// write load.
 const ROLES_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What a stream depends on, besides the caller's credentials and connection.
+/// The part of a caller's permissions that an open stream relies on, besides its credentials and connection.
+/// It determines which changes of roles end the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dependency {
     /// Nothing else: each of its requests is authorized separately.
     None,
     /// The caller's built-in role. The stream ends when the caller is demoted.
     Role,
-    /// The caller's rules. The stream ends when the caller loses one.
+    /// The path rules of the caller's roles. The stream ends when the caller loses a rule.
     Rules,
-    /// A filtered view, which was computed from the caller's rules. The stream ends when they change.
+    /// The exact set of the caller's path rules, because the stream's content was filtered by them. The
+    /// stream ends when the caller loses or gains a rule.
     View,
 }
 
-/// The basis on which a stream was opened.
+/// The caller and permissions with which a stream was authorized, kept so that they can be rechecked.
 #[derive(Debug)]
 pub struct Grant {
     /// The caller's connection.

@@ -50,11 +50,13 @@ use crate::Discovery;
 
 /// How often the leader scans the registry for changes and overdue instances.
 const SCAN_INTERVAL: Duration = Duration::from_millis(100);
-/// A scan that is this late means that the leader was paused, and could not receive heartbeats.
+/// If a periodic scan runs at least this late, the leader assumes that its process was paused and missed
+/// heartbeats, and extends the deadlines of TTL checks.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent result writes. Further results are queued, at most one per instance.
 const WRITES_MAX: usize = 64;
-/// Maximum number of concurrent requests for the leader's last results. Further requests wait.
+/// Maximum number of concurrent requests that fetch the latest health check results from the leader. Further
+/// requests wait.
 const RESULT_REQUESTS_MAX: usize = 8;
 
 /// Identifies an instance by service and instance id.
@@ -194,7 +196,8 @@ impl Discovery {
         key
     }
 
-    /// Writes new states of checks, and withholds the instance if it has never passed.
+    /// Writes new health check states to an instance's record. If the instance has never passed its checks,
+    /// also marks it as withheld, so that load balancers do not use it even in panic mode.
     async fn write_states(
         &self,
         (service, id): &InstanceKey,
@@ -245,8 +248,9 @@ impl Discovery {
     }
 }
 
-/// Returns whether `state` must be written over the check's stored state. A different reason alone is not
-/// written. The first failure of a TTL check is, because its removal timer starts only then.
+/// Returns whether `state` must replace the check's stored state. That is the case if the health differs, but
+/// not if only the reason does. The first failure of a TTL check is always written, because it starts the
+/// timer for removing the instance.
 fn is_change(check: &HealthCheck, state: &CheckState) -> bool {
     let is_critical = state.health == quorate_core::registry::Health::Critical;
     check.state.health != state.health || is_critical && check.state.is_initial && check.ttl_ms().is_some()

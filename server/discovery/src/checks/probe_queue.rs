@@ -1,8 +1,9 @@
 //! Shares the leader's concurrent probes between namespaces and services.
 //!
-//! A probe of a hung instance keeps its slot until it times out, so taking turns is not enough: slots must stay
-//! free for others. A service may start a probe only while the free slots outnumber its own probes plus its
-//! namespace's. So one service takes at most a third of the slots, and one namespace at most half.
+//! A probe of a hung instance keeps its concurrency slot until it times out, so round-robin scheduling alone
+//! would let one service fill all slots. A service may therefore start a probe only while the free slots
+//! outnumber its own running probes plus its namespace's. So one service takes at most a third of the slots,
+//! and one namespace at most half.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -16,9 +16,11 @@ use super::peers::{PEER_TIMEOUT, PeerRequest};
 use super::scheduler::{DueProbe, milliseconds};
 use crate::Discovery;
 
-/// The longest timeout of a repeated probe. A batch of them takes as long as its slowest one.
+/// The maximum timeout of a probe that another member repeats to confirm a failure. It is capped because such
+/// probes are batched, and a batch takes as long as its slowest probe.
 const CONFIRMATION_TIMEOUT_MS: u32 = 5_000;
-/// Maximum number of batches of repeated probes in flight. Further probes join the next batch.
+/// Maximum number of batches in flight that ask other members to repeat failed probes. Further probes join
+/// the next batch.
 const BATCHES_MAX: usize = 16;
 /// How many other members repeat a failed probe. With two, one of them may be down or share the leader's fault.
 const CONFIRMING_MEMBERS: usize = 2;
@@ -101,7 +103,7 @@ impl Target {
 }
 
 impl Discovery {
-    /// Runs a probe on the leader, and has a failure confirmed.
+    /// Runs a probe on the leader. If it fails, asks other members to repeat it to confirm the failure.
     pub(super) async fn run_probe(&self, prober: &dyn Prober, probe: DueProbe) -> (DueProbe, ProbeResult) {
         let mut target =
             Target { address: probe.check.endpoint(&probe.entry.instance), check: probe.check.clone() };
@@ -121,8 +123,8 @@ impl Discovery {
         (probe, overruling.unwrap_or(result))
     }
 
-    /// Has other members repeat the leader's failed probes. Responds with `None` if a failure is upheld, or else with
-    /// the result that replaces it.
+    /// Serves the queue of probes that failed on the leader, by asking other members to repeat them. Each
+    /// request gets `None` if the failure stands, or else the result that replaces it.
     pub(super) async fn request_confirmations(&self, probes_max: usize) {
         // Each batch occupies one of the calls to a peer. Their limit also follows from the limit on open files,
         // and this leaves half of them to others.
@@ -160,8 +162,9 @@ impl Discovery {
     }
 }
 
-/// Returns the result that replaces the leader's failure, given the other members' results. Any success does.
-/// Without a confirmation the probe is skipped, if one `is_required`.
+/// Returns the result that replaces the leader's failed probe, or `None` if the failure stands. A healthy or
+/// degraded result from any other member replaces it. If `is_required` is set and no member confirms the
+/// failure, the result is `Skipped`.
 fn overrule<'a>(
     results: impl Iterator<Item = (MemberId, &'a ProbeResult)>,
     is_required: bool,

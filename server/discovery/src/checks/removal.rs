@@ -1,9 +1,10 @@
 //! Decides when the leader removes an instance: after its drain window, or after a check has been critical for
 //! its `remove_after_ms`.
 //!
-//! When most instances fail at once, the network or a shared dependency is the likelier cause, and nothing would
-//! register persistent instances again. During such a *mass failure*, removal is suspended for a long time and
-//! then proceeds slowly. When the mass failure eases or ends, the removal timers restart.
+//! When most instances fail at once, the network or a shared dependency is the likelier cause. Removing them
+//! would do lasting harm, because persistent instances do not register again by themselves. So during a mass
+//! failure, removal is suspended for a long time and then proceeds slowly. When the mass failure eases or
+//! ends, the removal timers restart.
 
 use std::time::Duration;
 
@@ -24,18 +25,20 @@ const TOTAL_FAILURE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The minimum time between two removals from a service during a mass failure.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Counts of the instances that have passed their checks at some time.
+/// Instance counts for detecting a mass failure. They include only instances that have passed their health
+/// checks at least once.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Failures {
     established: usize,
-    /// Those that are critical, or whose last result was a failure.
+    /// The number of instances with a check that is critical, or whose last result was a failure.
     failing: usize,
-    /// Those that will be removed if they keep failing.
+    /// The number of failing instances that will be removed if they keep failing.
     removable: usize,
 }
 
 impl Failures {
-    /// Counts the failures among `established` instances. `watched` includes all that are failing.
+    /// Counts the failing instances in `watched`, which must include all of them. `established` is the total
+    /// number of instances that have passed their checks at least once; only such instances are counted.
     pub(super) fn count<'a>(
         established: usize,
         watched: impl Iterator<Item = &'a TrackedInstance>,

@@ -17,9 +17,11 @@ use super::removal::{Failures, RemovalGuard};
 use super::tracked::{TrackedCheck, TrackedInstance, is_same_target};
 use super::{InstanceKey, ProbeResult, is_change};
 
-/// How long after a TTL expiry the leader verifies that it was written.
+/// How long after a TTL check expires the leader checks that the new health was stored, and retries if it was
+/// not.
 const EXPIRY_RETRY: Duration = Duration::from_secs(1);
-/// How long no update is written after the cluster has rejected one as overloaded, for example for a full disk.
+/// How long the leader pauses its writes of instance updates after one was rejected as `Overloaded`, for
+/// example because a disk is full.
 const OVERLOAD_BACKOFF: Duration = Duration::from_secs(1);
 
 /// Schedules the leader's health checks and collects the resulting updates.
@@ -29,7 +31,7 @@ pub(super) struct Scheduler {
     due: DueChecks,
     /// The instances that have an update to write. For a removal, also the zxid of the record that caused it.
     updates: VecDeque<(InstanceKey, Option<Zxid>)>,
-    /// Updates wait until the first scan after this time.
+    /// After a write was rejected as `Overloaded`, updates are paused until the first scan after this time.
     backoff_until: Option<Instant>,
 }
 
@@ -41,9 +43,11 @@ struct TrackedService {
     /// The version of the service that `instances` reflects.
     synced: Arc<Service>,
     instances: BTreeMap<String, TrackedInstance>,
-    /// The instances that each scan examines. Includes all that [need it](TrackedInstance::needs_attention).
+    /// The ids of the instances that each periodic scan examines. Includes all that are
+    /// [draining or failing](TrackedInstance::needs_attention).
     watched: BTreeSet<String>,
-    /// The number of [established](TrackedInstance::is_established) instances.
+    /// The number of instances that have [passed their checks](TrackedInstance::is_established) since they
+    /// registered.
     established: usize,
     guard: RemovalGuard,
 }
@@ -209,8 +213,9 @@ impl Scheduler {
         }
     }
 
-    /// Queues the removal of overdue instances. If `may_withhold`, also queues an update for each instance that
-    /// has never passed and is not withheld yet.
+    /// Queues the removal of instances that have been draining or critical for too long. If `may_withhold` is
+    /// set, also queues updates that mark instances which have never passed their checks as withheld
+    /// (excluded from load balancing even in panic mode).
     pub(super) fn queue_overdue(&mut self, may_withhold: bool, now: Instant) {
         self.backoff_until.take_if(|until| *until <= now);
         let mut total = Failures::default();

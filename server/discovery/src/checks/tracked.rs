@@ -88,7 +88,8 @@ impl TrackedInstance {
         !self.checks.is_empty() && !self.entry.instance.has_never_passed()
     }
 
-    /// Returns whether the instance may have to be removed or withheld soon.
+    /// Returns whether the instance is draining, critical or has a failing check, so that the leader's
+    /// periodic scans must examine it.
     pub(super) fn needs_attention(&self) -> bool {
         self.draining_since.is_some()
             || self.entry.instance.health == Health::Critical

@@ -15,7 +15,8 @@ use crate::Discovery;
 /// An instance and its service.
 pub type Found = (ServiceName, Arc<Entry>);
 
-/// For each lowercase node and id, the services and ids of the instances that claim it.
+/// Maps a Consul node name and a service or check id, both in lowercase, to the matching instances, each as
+/// its service name and instance id.
 type Index = BTreeMap<(String, String), Vec<(ServiceName, String)>>;
 
 /// The local instances that have an alias.

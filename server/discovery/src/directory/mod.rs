@@ -235,7 +235,8 @@ impl Discovery {
         self.readable_entries(name, entries, identities)
     }
 
-    /// Returns the instances that every client may read. No client has asked for them, so this is not audited.
+    /// Returns the instances that every client may read. The read is not audited, because it is not made on
+    /// behalf of a client.
     pub fn public_entries<'a>(&self, service: &'a Service) -> Vec<&'a Arc<Entry>> {
         match self.check_roles(service.name(), &[]) {
             Ok(()) => self.readable_entries(service.name(), service.entries(), &[]),

@@ -1,8 +1,9 @@
 //! The importer's side of authorization: what a link accepts, and who may read it.
 //!
-//! - A link accepts what its `accept` list names. With an empty list, it accepts whatever the identity
-//!   `link:NAME` could create here.
-//! - What not every client of the exporter may read is *restricted*. Here it is readable only through a role.
+//! - A link accepts the services and configuration values that its `accept` list names. With an empty list,
+//!   it accepts whatever the identity `link:NAME` could create in this cluster.
+//! - An item is *restricted* if some clients of the exporting cluster may not read it. In the importing
+//!   cluster, it is readable only through a role.
 //! - A link that was created before cluster version 3 has no list. It imports everything and restricts nothing,
 //!   and its status warns where that differs from the rules above.
 //!
@@ -32,7 +33,8 @@ const REVIEW_INTERVAL: Duration = Duration::from_secs(4);
 /// A review lets other tasks run after this many items.
 const REVIEW_SLICE: usize = 128;
 
-/// Something that a link carries. It is displayed as the entry of an `accept` list that matches it.
+/// A service or configuration value that is imported through a link. It is displayed in the syntax of the
+/// link's `accept` list: `service:NAME` or `config:NAME`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Item {
     Service(ServiceName),
@@ -87,9 +89,10 @@ pub(super) fn check_pattern(pattern: &str) -> Result<(), String> {
 /// Applies the importer's rules to what one link receives and has stored.
 #[derive(Debug, Default)]
 pub(super) struct Acceptance {
-    /// What the exporter has offered on the current stream, and whether it is restricted.
+    /// The items that the exporting cluster has sent on the current stream, each with whether it is
+    /// restricted (not readable by all clients there).
     offered: BTreeMap<Item, bool>,
-    /// What was offered, and is not imported.
+    /// The items that the exporting cluster has offered, but that the link does not accept.
     rejected: BTreeSet<Item>,
     reviewed: Option<Instant>,
     /// The first finding of the last review that needs an operator's attention.
@@ -97,8 +100,8 @@ pub(super) struct Acceptance {
 }
 
 impl Acceptance {
-    /// Turns the offers in `message` that the link does not accept into removals. Updates the ACLs of the other
-    /// offers, before their new data is written.
+    /// Filters `message` from the exporting cluster: each service or value that the link does not accept is
+    /// turned into a removal. Also updates the ACLs of the accepted items, before their new data is written.
     pub async fn screen(
         &mut self,
         links: &Links,
@@ -149,8 +152,9 @@ impl Acceptance {
         links.protect(link, &item, is_restricted).await.map(|()| true)
     }
 
-    /// If a review is due, removes the stored imports that are no longer accepted and updates the ACLs of the
-    /// others. Returns whether a rejected offer has become acceptable, which needs a new stream.
+    /// Periodically rechecks the stored imports: removes those that are no longer accepted, and updates the
+    /// ACLs of the others. Does nothing until the next review is due. Returns whether a previously rejected
+    /// item is now accepted, in which case the stream must be reopened to receive it.
     pub async fn review(&mut self, links: &Links, link: &Link) -> Result<bool, Error> {
         if self.reviewed.is_some_and(|reviewed| reviewed.elapsed() < REVIEW_INTERVAL) {
             return Ok(false);
@@ -207,8 +211,8 @@ impl Links {
         }
     }
 
-    /// Returns whether roles decide who may access the item, which is so if they deny an anonymous client
-    /// anything.
+    /// Returns whether roles restrict access to the item, that is, whether they deny an anonymous client
+    /// READ, WRITE or ADMIN on it.
     fn is_under_roles(&self, link: &Link, item: &Item) -> bool {
         let path = item.path(link);
         let permissions = [Permissions::READ, Permissions::WRITE, Permissions::ADMIN];

@@ -77,8 +77,8 @@ impl Links {
     }
 }
 
-/// Returns the error for stopping an export under a name to which nothing is exported. The name is probably
-/// misspelt, and success would hide that the export continues.
+/// Returns the error for a request to stop an export to the cluster `to`, when nothing is exported to it. The
+/// name is probably misspelt, and reporting success would hide that the real export continues.
 pub(super) fn unknown_importer(exported: &str, to: &str) -> Error {
     let detail = format!(
         "no export to {to}; {exported} is still exported to another cluster: see `quorate link list`"
@@ -92,9 +92,11 @@ pub struct ExportStream {
     links: Links,
     name: String,
     identities: Vec<Identity>,
-    /// What the importer had before this stream, until the first batch has been computed.
+    /// The versions that the importer already had when the stream started. `None` once the first batch has
+    /// been computed.
     known: Option<Known>,
-    /// The last computed view of each exported service, with the service's version. `None` if it is withheld.
+    /// For each exported service, its version and the part that the importer may see, as last computed. That
+    /// part is `None` if the importer may read nothing of the service.
     views: BTreeMap<ServiceName, (Zxid, Option<View>)>,
     /// The values that the importer has, each with its version and whether it is restricted.
     sent_values: BTreeMap<String, (Zxid, bool)>,
@@ -115,9 +117,9 @@ struct Known {
 pub struct View {
     /// The local instances that the importer may read.
     pub instances: Vec<Arc<Entry>>,
-    /// Whether some clients of this cluster may not read them.
+    /// Whether some clients of this cluster may not read the service or some of `instances`.
     pub is_restricted: bool,
-    /// Whether these are all local instances.
+    /// Whether `instances` has all of the service's local instances, with none hidden from the importer.
     is_complete: bool,
 }
 

@@ -39,7 +39,8 @@ pub struct ImportTask {
     acceptance: Acceptance,
     /// When the last message from the linked cluster arrived. It does not advance while `is_behind` is set.
     last_contact: watch::Sender<Instant>,
-    /// Whether a message could not be stored, and no sync has completed since.
+    /// Whether a message from the linked cluster could not be stored, and the imports have not been fully
+    /// resynchronized since.
     is_behind: bool,
 }
 
@@ -104,8 +105,9 @@ impl ImportTask {
         }
     }
 
-    /// Streams changes from the remote member at `endpoint` until the stream fails. Returns `Ok` if something
-    /// that was left out can now be imported, because only a new stream sends it again.
+    /// Streams changes from the remote member at `endpoint` until the stream fails. Returns `Ok` to restart
+    /// the stream when a previously skipped item can now be imported, because only a new stream sends that
+    /// item again.
     async fn follow(&mut self, endpoint: &str) -> Result<(), StreamError> {
         let known = self.links.imports_of(&self.link.name);
         let mirrored = self.links.mirrored(&self.link);

@@ -21,7 +21,8 @@ use super::{Links, delete, parts};
 const NODES_MAX: usize = 500;
 /// Maximum bytes of instance data written in one transaction.
 const BYTES_MAX: usize = 1 << 20;
-/// The bytes of a request that are reserved for paths and ACLs, when it carries one large node.
+/// The bytes of the request size limit that are reserved for paths and ACLs. A large imported node may fill
+/// the rest with data.
 const REQUEST_OVERHEAD_BYTES: usize = 4096;
 /// Maximum attempts for a transaction that conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 8;
@@ -129,7 +130,8 @@ impl Links {
         Ok(incomplete)
     }
 
-    /// Returns the names of the stored nodes of an import, by part.
+    /// Returns the names of the znodes that store a service imported through `link`, keyed by part number. A
+    /// large service is split across several znodes.
     pub(super) fn part_nodes(&self, service: &ServiceName, link: &str) -> BTreeMap<u32, String> {
         let nodes = self.children(&format!("{}/imports", service.path()), false).into_iter();
         let part =
