@@ -45,7 +45,7 @@ injected_bugs! {
     InterruptedChangeNotResumed = "interrupted_change_not_resumed",
     /// A leader confirms its leadership with openraft's read index instead of Quorate's own quorum check.
     TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
-    /// A leader ignores members of release 0.1.0 when it confirms its leadership.
+    /// When a leader checks that it still has a quorum, it ignores members that run Quorate 0.1.0.
     OldMembersIgnored = "old_members_ignored",
     /// A lock guard succeeds with any fencing token.
     GuardsIgnoreToken = "guards_ignore_token",
@@ -101,8 +101,7 @@ injected_bugs! {
     OneVoterConfirms = "one_voter_confirms",
     /// Each member applies entries with its own clock instead of the time in the entry header.
     TimeByMember = "time_by_member",
-    /// A deposed leader forwards queued writes that only a leader may issue to the new leader, instead of
-    /// dropping them.
+    /// A deposed leader forwards its queued leader-only commands to the new leader, instead of dropping them.
     UnfencedLeaderWrites = "unfenced_leader_writes",
     /// A peer connection that receives nothing stays open forever.
     NoPeerIdleTimeout = "no_peer_idle_timeout",

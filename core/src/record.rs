@@ -15,7 +15,8 @@ use crate::tree::node::Slot;
 /// Stored values are split into parts of this many bytes.
 pub(crate) const PART_BYTES: usize = 32 * 1024;
 
-/// The maximum key length in bytes: tag, time, nonce and part number.
+/// The maximum key length in bytes. The longest key is that of a request id's record: a tag byte, the id's
+/// issue time and nonce, and the part number.
 const KEY_BYTES_MAX: usize = 1 + 8 + 16 + 2;
 
 /// One stored record, or a part of one.

@@ -5,11 +5,12 @@
 //! `OutcomeUnknown`, and new ids are rejected while the table is full. The start of the window (`floor`)
 //! never moves backwards, so an evicted id is never mistaken for a new one, even if the window is extended.
 //!
-//! Since cluster version 3, each entry has an [`Owner`], and no owner can fill the table:
-//! - An owner may hold a fixed multiple of the space that is still free. One busy owner therefore leaves space
-//!   for all others, and several busy owners get equal shares.
-//! - Large replies may take half of the table. Beyond that, the owner with the most of them loses its oldest.
-//!   The id stays, so a retry still cannot take effect twice.
+//! Since cluster version 3, each entry is charged to an [`Owner`] (a client), and no client can fill the
+//! table:
+//! - An owner's entries may take at most a fixed multiple of the space that is still free. One busy owner
+//!   therefore leaves space for all others, and several busy owners get equal shares.
+//! - Large replies may take at most half of the table. Beyond that, the owner whose large replies take the
+//!   most space loses its oldest one. The request id is kept, so a retry still cannot take effect twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,20 +27,24 @@ use crate::tree::node::Mark;
 /// The estimated overhead of a table entry in bytes. It counts towards the table's size limit, in addition to
 /// the reply.
 const ENTRY_BYTES: u64 = 64;
-/// An entry of more bytes than this has a large reply.
+/// The size in bytes above which a table entry counts as a large reply. Large replies may be dropped early to
+/// save space.
 const SMALL_ENTRY_BYTES_MAX: u64 = 512;
-/// A principal may hold this multiple of the free space, which is at most 3/4 of the table.
+/// Limits one principal's share of the table: its entries may take at most this multiple of the space that is
+/// still free. A single principal can therefore fill at most 3/4 of the table.
 const PRINCIPAL_SHARE: u64 = 3;
-/// All principals at one address may hold this multiple of the free space, which is at most 7/8 of the table.
-/// The limit exists because any client can make up new `digest` identities.
+/// Limits one IP address's share of the table: the entries of all its principals may take at most this
+/// multiple of the space that is still free, so at most 7/8 of the table. A limit per principal is not
+/// enough, because any client can make up new `digest` (user and password) identities.
 const ADDRESS_SHARE: u64 = 7;
-/// Administrators may exceed the table's size limit by the limit divided by this number.
+/// Sets the extra table space that is reserved for administrators: the table's size limit divided by this
+/// number.
 const RESERVE_DIVISOR: u64 = 8;
 
 /// The client that an entry is charged to, as hashes of its identities.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
-    /// The authenticated identities, or the address of a client that has none.
+    /// A hash of the client's authenticated identities, or of its IP address if it has not authenticated.
     principal: u64,
     address: u64,
 }
@@ -61,7 +66,7 @@ impl Owner {
         Owner { principal: if is_anonymous { address } else { hash(false) }, address }
     }
 
-    /// Appends the owner, which follows the reply in an entry's record.
+    /// Appends the encoded owner to `out`. In a stored table entry, the owner follows the reply.
     pub fn encode(self, out: &mut Vec<u8>) {
         out.extend(self.principal.to_le_bytes());
         out.extend(self.address.to_le_bytes());
@@ -119,12 +124,14 @@ struct LargeReplies {
     /// The entries by principal, oldest first.
     ids: BTreeSet<(u64, RequestId)>,
     principals: Usage,
-    /// The pairs of `principals`, ordered by the number of bytes.
+    /// (bytes of large replies, principal) pairs in ascending order, to find the principal that uses the most
+    /// space.
     ranking: BTreeSet<(u64, u64)>,
 }
 
 impl LargeReplies {
-    /// Adds an entry if `bytes` is positive, and removes it otherwise.
+    /// Updates the index for a large reply of `principal`. `bytes` is the reply's size: positive to add the
+    /// reply, negative to remove it.
     fn update(&mut self, principal: u64, id: &RequestId, bytes: i64) {
         self.bytes = self.bytes.saturating_add_signed(bytes);
         if bytes > 0 {
@@ -191,8 +198,8 @@ impl RequestTable {
         self.principals.of(owner.principal) < free.saturating_mul(PRINCIPAL_SHARE)
     }
 
-    /// Returns the entry whose large reply must be dropped before `new` is inserted into a table that is
-    /// limited to `bytes_max`, if any.
+    /// Returns the id of a request whose large reply must be dropped to make space for `new`, if any. Large
+    /// replies may take at most half of the table's size limit, `bytes_max`.
     pub fn reply_to_drop(&self, new: &CachedRequest, bytes_max: u64) -> Option<RequestId> {
         if !new.is_large() || self.large.bytes + new.bytes() <= bytes_max / 2 {
             return None;

@@ -248,8 +248,8 @@ fn reply_element(id: SessionId, number: WriteNumber, reply: &[u8], scratch: &mut
     element_hash(scratch)
 }
 
-/// Writes the bytes that precede a cached reply when it is hashed for the digest to `scratch`, and returns
-/// their length.
+/// Starts the hash input for a cached reply: fills `scratch` with a tag byte, the session id and the write
+/// number, and returns their length. The caller appends the reply and hashes the result for the state digest.
 fn start_element(id: SessionId, number: WriteNumber, scratch: &mut Vec<u8>) -> usize {
     let mut head = [0; 17];
     head[0] = ELEMENT_REPLY;

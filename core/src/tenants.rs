@@ -89,8 +89,9 @@ pub fn covering<'a, V, T>(
     })
 }
 
-/// Returns whether a quota on `/` lets this write pass. An exhausted quota must not stop the administration of
-/// the cluster, which includes raising that quota.
+/// Returns whether a write to `path` by these identities is exempt from a quota on `/`. Administrative writes
+/// are exempt, because an exhausted quota must not block the administration of the cluster, including raising
+/// that quota.
 pub fn is_exempt_at_root(path: &str, identities: &[Identity]) -> bool {
     path == "/quorate"
         || is_within(path, QUOTA_ROOT)

@@ -37,8 +37,9 @@ pub fn escape_bytes(data: &[u8], kept: &[char]) -> String {
     text
 }
 
-/// Rewrites the [control characters](is_control) that JSON allows in strings as JSON escapes. The value of
-/// the compact document `json` does not change.
+/// Replaces the [control characters](is_control) in a JSON document with `\uXXXX` escapes, so that it is safe
+/// to print. `json` must be compact (without line breaks or tabs between tokens); its value is then
+/// unchanged.
 pub fn escape_json(json: String) -> String {
     if !json.contains(is_control) {
         return json;

@@ -157,8 +157,8 @@ impl Harness {
         }
     }
 
-    /// Empties the change log, which takes two transactions. The model has no change log, so it applies two
-    /// no-op transactions to keep its zxid equal to the state's.
+    /// Empties the real state's change log, which takes two transactions. The reference model has no change
+    /// log, so it applies two no-op transactions to keep its zxid equal to the real state's.
     fn clear_change_log(&mut self) {
         let header = quorate_core::command::EntryHeader::default();
         let set = |setting| Command {
@@ -270,7 +270,8 @@ impl Harness {
         watches.add(CLIENT, id, path, kind, false);
     }
 
-    /// Asserts that each watch received exactly the matching events outside its gaps.
+    /// Asserts that each watch received exactly the events that match it, except in the ranges for which it
+    /// got a gap error.
     fn check(&self) {
         for watch in &self.client_watches {
             let is_in_gap =

@@ -5,10 +5,10 @@
 //! [`Service`] for each service that changed.
 //!
 //! Invariants:
-//! - a service's version is the last transaction that modified it, and is derived from the tree alone:
-//!   max(pzxid of its node, pzxid of the parents of its instances, imports and exports, mzxid of each record,
-//!   pzxid of each import). So all members report the same version, whether they applied each change or just
-//!   loaded the tree;
+//! - a service's version is the zxid of the last transaction that modified it. It is computed from the tree
+//!   alone, as the highest `mzxid` (last data change) of the service's records and `pzxid` (last child
+//!   change) of its node, its `instances`, `imports` and `exports` nodes, and each import. So all members
+//!   report the same version, whether they applied each change or just loaded the tree;
 //! - a request for an older version never gets another version's instances.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -159,9 +159,9 @@ impl Catalog {
         self.advance(stat.mzxid);
     }
 
-    /// Records that transaction `zxid` set a node's data, for a change that does not include the data.
-    /// Reading the node afterwards is not enough to learn `zxid`, because the node may have been changed
-    /// again or deleted.
+    /// Records that transaction `zxid` changed the data at `path`, so that the service's version advances.
+    /// Use it for a change notification that carries no data. Reading the node later would not reveal `zxid`,
+    /// because the node may have been changed again or deleted by then.
     pub fn touch(&mut self, path: &str, zxid: Zxid) {
         // Only the data of instances, policies and imports is part of a service.
         if let RegistryPath::Instance(name, _)
@@ -334,7 +334,8 @@ impl Catalog {
 }
 
 impl Tracked {
-    /// Converts the pending changes of imports into pending changes of instance entries.
+    /// Applies the pending changes to imports (instances copied from linked clusters), and adds the resulting
+    /// instance additions and removals to `pending`.
     fn merge_imports(&mut self, pending: &mut Pending) {
         let mut stale = std::mem::take(&mut pending.stale);
         // The changed links, each with whether its main node has a child, if that node was read.

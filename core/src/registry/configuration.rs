@@ -30,7 +30,8 @@ pub const REVISIONS: u32 = 32;
 /// The maximum size of a configuration value in bytes. The limit is low because up to [`REVISIONS`] revisions
 /// of each value are stored too.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// The maximum number of times that one [`mirror`] transaction increments a value's version.
+/// The maximum number of writes to a value's node in one transaction built by [`mirror`]. Each write advances
+/// the local copy by one revision, so a copy that is further behind its source needs several transactions.
 const MIRROR_SETS_MAX: i32 = 5_000;
 
 /// Returns the path of a value's node. A name consists of DNS labels separated by dots.
@@ -111,8 +112,8 @@ pub struct MirrorStep {
 /// `revisions` lists the source's revisions, oldest first. `current` and `children` describe the local node,
 /// as for [`put`].
 ///
-/// A value's revision is derived from its node's version, and each write increments that version by one. To
-/// reach the source's revision, the copy must therefore be written as many times as the source was.
+/// A value's revision is derived from its node's version, which each write increments by one. To reach the
+/// source's revision number, the local node must therefore be written as many times as the source node was.
 ///
 /// # Errors
 /// The same as [`path()`].

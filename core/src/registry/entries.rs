@@ -49,7 +49,8 @@ impl Entries {
         }
     }
 
-    /// Returns the entries, except those of the leading and trailing chunks that `other` shares.
+    /// Returns the entries that may differ from those of `other`. Skips the chunks at the start and at the
+    /// end that both lists share in memory.
     pub(super) fn unshared<'a>(&'a self, other: &Entries) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
         let leading = self.0.iter().zip(&other.0).take_while(|(a, b)| Arc::ptr_eq(a, b)).count();
         let (own, others) = (&self.0[leading..], &other.0[leading..]);

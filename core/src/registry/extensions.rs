@@ -1,9 +1,10 @@
-//! Instance attributes that were added with cluster version 3: tags, an alias, a maintenance reason, the panic
-//! mode opt-out and [several health checks](super::health_check).
+//! Instance attributes that were added with cluster version 3: tags, a Consul alias, a maintenance reason,
+//! [several health checks](super::health_check), and an opt-out from panic mode (in which unhealthy instances
+//! receive traffic because too few are healthy).
 //!
-//! Released SDKs decode instance records themselves and reject any change to the layout. So these attributes
-//! are stored as metadata entries with reserved keys, which those SDKs accept and preserve. The entries count
-//! towards the metadata limits. Frontends show [`Instance::user_metadata`], which omits them.
+//! Older SDK releases decode instance records themselves and reject any change to the record format. So these
+//! attributes are stored as metadata entries with reserved keys, which those SDKs accept and preserve. The
+//! entries count towards the metadata limits. APIs show users [`Instance::user_metadata`], which omits them.
 //!
 //! Any client that may write an instance's node can store arbitrary text under a reserved key. The accessors
 //! treat a malformed value as absent, so that all clients still agree that the instance exists.
@@ -21,24 +22,27 @@ pub const TAGS_MAX: usize = 128;
 /// The maximum length of a tag in bytes.
 pub const TAG_BYTES_MAX: usize = 1024;
 
-/// The tags, each written as its length in bytes, a colon and its text.
+/// The metadata key for an instance's tags. In its value, each tag is written as its length in bytes, a colon
+/// and its text.
 pub(super) const TAGS: &str = "quorate:tags";
-/// The health checks and their states, as JSON.
+/// The metadata key for an instance's health checks and their states, as JSON.
 pub(super) const CHECKS: &str = "quorate:checks";
-/// The [`Alias`], as JSON.
+/// The metadata key for an instance's [`Alias`], as JSON.
 const ALIAS: &str = "quorate:alias";
-/// The operator's reason for maintenance.
+/// The metadata key for the reason that an operator gave for putting the instance into maintenance.
 const MAINTENANCE_REASON: &str = "quorate:maintenance";
-/// Present if the instance has opted out of panic mode.
+/// The metadata key that is present if the instance must not receive traffic while it is critical, even in
+/// panic mode.
 const NO_PANIC: &str = "quorate:no-panic";
-/// Present only in the stored record of a [withheld](super::withheld) instance.
+/// The metadata key that marks the stored record of a [withheld](super::withheld) instance: a critical
+/// instance that gets no traffic even in panic mode. Decoding removes the key.
 pub(super) const WITHHELD: &str = "quorate:withheld";
 
 const RESERVED_KEYS: [&str; 6] = [TAGS, CHECKS, ALIAS, MAINTENANCE_REASON, NO_PANIC, WITHHELD];
 
-/// How an instance was named by a registration through Consul's API, whose names need not be DNS labels. The
-/// registry stores the instance under the labels that [`super::names::to_label`] and
-/// [`super::names::scoped_label`] derive from these names.
+/// The original names of an instance that was registered through Consul's API. Consul's names need not be DNS
+/// labels, so the registry stores the instance under labels that [`super::names::to_label`] and
+/// [`super::names::scoped_label`] derive from them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -127,8 +131,9 @@ impl Instance {
         !self.metadata.contains_key(NO_PANIC)
     }
 
-    /// Sets whether panic mode may send traffic to the instance while it is critical. Turn this off if a
-    /// failing check is a normal state, as it is for the replicas of a primary.
+    /// Sets whether the instance may receive traffic while it is critical, if the service is in panic mode.
+    /// Turn this off if failing a check is normal, as for a database replica whose check passes only on the
+    /// primary.
     pub fn set_allows_panic(&mut self, allows_panic: bool) {
         self.set_extension(NO_PANIC, (!allows_panic).then(String::new));
     }
@@ -152,7 +157,8 @@ impl Instance {
         self.validate_headroom()
     }
 
-    /// Checks that the metadata will still be within its limits after the cluster has stored check results.
+    /// Checks that the metadata has enough space left for the longest possible health check results, which
+    /// the cluster later stores in it.
     fn validate_headroom(&self) -> Result<(), Error> {
         let mut largest = self.clone();
         let mut checks = self.checks();

@@ -1,8 +1,8 @@
 //! The health checks of an instance: how each one probes, and its stored state.
 //!
-//! An instance's health is the worst state of its checks. A single check without options is stored as the
-//! instance's [`Check`], which all releases understand. Any other set of checks is stored as an
-//! [extension](super::extensions).
+//! An instance's health is the worst state of its checks. A single check that uses only basic settings is
+//! stored in the instance's [`Check`] field, which all releases understand. Any other set of checks is stored
+//! under a reserved metadata key, as an [extension](super::extensions).
 
 use std::collections::BTreeSet;
 
@@ -59,7 +59,7 @@ pub struct HealthCheck {
     pub remove_after_ms: u32,
     /// The check's health until it has a result.
     pub initial_health: Health,
-    /// The check's current state. A registration ignores it.
+    /// The check's current state. The cluster maintains it, and ignores the value that a client registers.
     pub state: CheckState,
 }
 

@@ -1,5 +1,5 @@
-//! Instances imported from a linked cluster. One node holds a service's instances from one link, and numbered
-//! siblings hold those that do not fit:
+//! Service instances that are imported from a linked cluster. The instances of one service from one link are
+//! stored in one znode. If they do not all fit, the rest go into numbered sibling znodes:
 //!
 //! ```text
 //!   /quorate/registry/<namespace>/<service>/imports/<link>          an [`Import`]
@@ -113,8 +113,8 @@ impl Parts {
         self.source
     }
 
-    /// Returns the instances of all parts by id. An instance that is moving between two parts is taken from
-    /// the lower one.
+    /// Returns the imported instances by id, merged from all of the import's nodes (its parts). If an
+    /// instance appears in two parts because it is being moved, the lower-numbered part wins.
     pub(super) fn entries(&self, is_stale: bool) -> BTreeMap<String, Arc<Entry>> {
         let marked = |entry: &Arc<Entry>| match is_stale {
             true => Arc::new(Entry { is_stale, ..Entry::clone(entry) }),

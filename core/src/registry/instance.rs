@@ -188,7 +188,8 @@ impl Instance {
         }
     }
 
-    /// Sets the initial health for a registration. Deprecated name of [`Instance::init_health`].
+    /// Sets the health that a newly registered instance starts with. Deprecated alias of
+    /// [`Instance::init_health`].
     #[deprecated(note = "renamed to `init_health`")]
     pub fn begin(&mut self, existing: Option<&Instance>) {
         self.init_health(existing);
@@ -261,8 +262,9 @@ impl Instance {
         }
     }
 
-    /// Returns whether the instance is meant to be serving: it is usable, or is critical and not
-    /// [withheld](Instance::is_withheld). Only such instances count towards failover and the panic threshold.
+    /// Returns whether the instance is expected to serve traffic, even if it is currently unhealthy: it is
+    /// not draining, in maintenance or [withheld](Instance::is_withheld). Failover and panic mode depend on
+    /// the fraction of these instances that is healthy.
     pub fn is_in_rotation(&self) -> bool {
         self.mode == Mode::Serving && !self.is_withheld()
     }

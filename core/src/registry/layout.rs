@@ -148,7 +148,9 @@ pub enum RegistryPath<'a> {
     Routes(ServiceName),
     /// The parent of a service's imports, or of its exports.
     Links(ServiceName),
-    /// Instances imported over a link. The name is [that of the link or of a part](super::import::node_name).
+    /// A node with instances imported from a linked cluster. The string is the [node's
+    /// name](super::import::node_name): the link's name, plus a part number if the import spans several
+    /// nodes.
     Import(ServiceName, &'a str),
     /// The marker that the cluster at the other end of the named link is unreachable.
     Stale(ServiceName, &'a str),

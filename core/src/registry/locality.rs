@@ -1,5 +1,5 @@
-//! How near an instance is to a caller: by cluster, then by priority, then by zone. Instances of unreachable
-//! linked clusters come last. [`super::selection`] turns this order into failover tiers.
+//! Ranks instances by their distance from a caller: by cluster, then by priority, then by zone. Instances of
+//! unreachable linked clusters come last. [`super::selection`] turns this order into failover tiers.
 
 use super::{Entry, Policy};
 
@@ -12,7 +12,7 @@ pub struct Locale {
     pub cluster: String,
 }
 
-/// The sort key of an instance's group: cluster, priority, then zone. Lower is nearer.
+/// An instance's distance from a caller, as a sort key: (cluster rank, priority, zone rank). Lower is nearer.
 pub(super) type Rank = ((bool, usize), u32, usize);
 
 pub(super) fn rank(entry: &Entry, policy: &Policy, locale: &Locale) -> Rank {

@@ -30,8 +30,9 @@ pub fn check_label(field: &str, text: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the DNS label that represents any `name`, ignoring ASCII case. That is the lowercase name if it is a
-/// label. Otherwise it is a readable prefix, a hyphen and a hash: `Order_Service` becomes `order-service-…`.
+/// Converts any `name` to a DNS label, ignoring ASCII case. If the lowercased name is already a valid label,
+/// returns it. Otherwise returns a readable prefix, a hyphen and a hash: `Order_Service` becomes
+/// `order-service-…`.
 pub fn to_label(name: &str) -> String {
     let name = name.to_ascii_lowercase();
     match check_label("name", &name) {
@@ -47,7 +48,8 @@ pub fn scoped_label(scope: &str, name: &str) -> String {
     hashed_label(&name, &format!("{scope}\0{name}"))
 }
 
-/// Joins the letters and digits of the lowercase `name` with the first 48 bits of the SHA-256 of `hashed`.
+/// Builds a DNS label of the form `prefix-hash`. The prefix consists of the alphanumeric words of `name`,
+/// which must be lowercase. The hash is the first 48 bits of the SHA-256 of `hashed`, in hexadecimal.
 fn hashed_label(name: &str, hashed: &str) -> String {
     let hash = Sha256::digest(hashed)[..6].iter().fold(0u64, |hash, byte| (hash << 8) | u64::from(*byte));
     let words = name.split(|character: char| !character.is_ascii_alphanumeric());

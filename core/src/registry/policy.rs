@@ -1,7 +1,7 @@
 //! The policy of a service: how clients balance, retry and limit their requests.
 //!
-//! The policy is one node, and its version is the node's. A change replaces the whole policy, so that all
-//! parts of a traffic split change together.
+//! The policy is stored in one znode, and has that znode's version. A change replaces the whole policy, so
+//! that all weights of a traffic split change atomically.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +14,9 @@ use crate::ring::{RingSize, Sizing};
 pub const SPLIT_MAX: usize = 32;
 /// The maximum number of zones or clusters in a failover list.
 pub const FAILOVER_MAX: usize = 32;
-/// The upper limit for [`Policy::ring_points_min`]. Every member builds a ring with at least that many
-/// points, even for a service with one instance. The limit ensures that only a service with many instances
-/// can have a larger ring.
+/// The highest allowed value of [`Policy::ring_points_min`]. Every cluster member builds a hash ring of at
+/// least `ring_points_min` points, even for a service with one instance, so this limit bounds the cost of a
+/// small service's ring.
 pub const RING_POINTS_MIN_MAX: u64 = 1 << 17;
 /// The maximum weight of a target in a traffic split.
 pub const SPLIT_WEIGHT_MAX: u32 = 1_000_000;

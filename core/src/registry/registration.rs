@@ -40,8 +40,9 @@ pub fn check_supported(instance: &Instance, is_extended: bool) -> Result<(), Err
     }
 }
 
-/// Keeps `instance` in maintenance if an operator has put the registration that it replaces into maintenance.
-/// `marker` is the data of its [maintenance node](ServiceName::maintenance_path), if that exists.
+/// Carries maintenance mode over to a re-registered `instance`, so that a restart does not undo an operator's
+/// decision. The mode comes from the `existing` registration or else from `marker`, which is the data of the
+/// instance's [maintenance node](ServiceName::maintenance_path) if that node exists.
 pub fn inherit_maintenance(instance: &mut Instance, existing: Option<&Instance>, marker: Option<&[u8]>) {
     let reason = match existing.filter(|existing| existing.mode == Mode::Maintenance) {
         Some(existing) => Some(existing.maintenance_reason()),
@@ -188,11 +189,13 @@ fn guarded(
     Operation::Multi(std::iter::once(guard).chain(operations).collect())
 }
 
-/// Returns whether replacing the data `old` at `path` with `new` changes only the status of an instance: its
-/// health, mode, load or the states of its checks. Such a change is exempt from byte quotas, because rejecting it
-/// would keep traffic on a dead instance. These fields have small limits of their own.
+/// Returns whether a write that changes the data at `path` from `old` to `new` updates only an instance's
+/// status: its health, mode, load or check states. Such a write is exempt from byte quotas, because rejecting
+/// it would keep traffic going to a dead instance. The exemption is safe because these fields are limited to
+/// a small size.
 ///
-/// Apply calls this function, so changing its result for any input requires a new cluster version.
+/// The state machine calls this function when it applies commands, so changing its result for any input
+/// requires a new cluster version.
 pub fn is_status_change(path: &str, old: &[u8], new: &[u8]) -> bool {
     if !matches!(classify(path), RegistryPath::Instance(..)) {
         return false;
@@ -217,7 +220,8 @@ mod tests {
     use crate::registry::{CheckState, Health, HealthCheck, Probe};
     use crate::state::State;
 
-    /// Returns whether `change` is applied to an instance whose namespace has used up its byte quota.
+    /// Returns whether an update to an instance, made by `change`, succeeds although the byte quota that
+    /// covers the instance is exhausted.
     fn passes_a_full_quota(cluster_version: u32, change: fn(&mut Instance)) -> bool {
         let mut state = State::new();
         let mut apply = |operation| {

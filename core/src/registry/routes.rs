@@ -1,11 +1,12 @@
-//! Routes: the part of a service's policy that sends requests to releases by their path and headers.
+//! Routes: the rules in a service's policy that match requests by path and headers, and send them to
+//! particular releases (software versions) of the service.
 //!
 //! A request takes the first route that matches it and has an available instance. Any other request follows
 //! the policy's split.
 //!
-//! Released SDKs decode the policy's node themselves and reject any change to its layout. So the routes are
-//! stored in a child of that node, which those SDKs ignore. Both nodes are written in one transaction, so the
-//! policy's version covers its routes.
+//! Older SDK releases decode the policy's znode themselves and reject any change to its format. So the routes
+//! are stored in a child znode, which those SDKs ignore. Both znodes are written in one transaction, so the
+//! policy's version also changes whenever its routes do.
 
 use std::sync::Arc;
 
@@ -95,8 +96,9 @@ impl Route {
         path.starts_with(&self.prefix) && self.headers.iter().all(is_met)
     }
 
-    /// Returns the instances that receive the route's requests: its releases, in the nearest failover tier that
-    /// has any of them. If the result is empty, the route does not apply.
+    /// Returns the instances that receive this route's requests, as one pool per release (software version).
+    /// They come from the nearest failover tier that has any of the route's releases. An empty result means
+    /// that the route does not apply.
     pub fn pools<'a>(&self, selection: &Selection<'a>) -> Vec<Pool<'a>> {
         let in_tier = |tier: &Vec<&'a Arc<Entry>>| split_pools(&self.split, tier);
         selection.tiers.iter().map(in_tier).find(|pools| !pools.is_empty()).unwrap_or_default()
@@ -126,7 +128,7 @@ impl Route {
 }
 
 impl HeaderMatch {
-    /// Accepts only the headers that Envoy, gRPC and the SDK all match alike.
+    /// Checks that the header name and value are ones that Envoy, gRPC and the SDK all match in the same way.
     fn validate(&self) -> Result<(), Error> {
         const NAME: &str = "policy.routes.headers.name";
         const VALUE: &str = "policy.routes.headers.value";
@@ -172,9 +174,10 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Route>, Error> {
     Ok(routes)
 }
 
-/// Builds the transactions that store an encoded policy together with its routes: one for each combination of
-/// nodes that may exist. The caller tries them in order for as long as they fail with `NoNode` or
-/// `NodeExists`. `version` is the expected version of the policy; `None` also creates it.
+/// Builds alternative transactions that each store an encoded policy and its routes. There are several
+/// because the policy's node and the routes' node may or may not exist yet. The caller tries them in order,
+/// and moves on to the next after `NoNode` or `NodeExists`. `version` is the policy's expected version;
+/// `None` accepts any version, and creates the policy if it is missing.
 pub fn transactions(
     service: &ServiceName,
     policy: Bytes,

@@ -41,7 +41,8 @@ pub struct Pool<'a> {
     pub entries: Vec<&'a Arc<Entry>>,
 }
 
-/// The instances with one rank.
+/// A group of instances that are equally near to the caller: they have the same cluster, priority and zone
+/// rank.
 #[derive(Default)]
 struct Group<'a> {
     available: Vec<&'a Arc<Entry>>,
@@ -107,7 +108,8 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// Returns each instance's share of the traffic, from 0 to 1, if each pool is balanced by `weight`.
+    /// Returns each instance's share of the traffic, from 0 to 1, assuming that traffic within each pool is
+    /// divided in proportion to `weight`.
     pub fn shares(&self, weight: impl Fn(&Entry) -> u32) -> Vec<(&'a Arc<Entry>, f64)> {
         let mut shares = Vec::new();
         for pool in &self.pools {

@@ -69,8 +69,8 @@ pub struct Service {
     /// The number of instance or import nodes whose data cannot be decoded.
     unreadable: u32,
     ring: OnceLock<Arc<ServiceRing>>,
-    /// The hash ring with the draining instances added back, used to find a key's previous owner. `None` if
-    /// no instance is draining.
+    /// A second hash ring that also includes the draining instances. It is used to find the draining instance
+    /// that still owns a key. `None` if no instance is draining.
     owning: OnceLock<Option<Arc<Ring>>>,
     /// The ring of an earlier version, from which this version's ring is built incrementally.
     base: Option<Arc<ServiceRing>>,
@@ -189,8 +189,9 @@ impl Service {
         (self.entries.iter().filter(serves).cloned().collect(), is_panicking)
     }
 
-    /// Returns whether the service is in panic mode: fewer instances are usable than the policy's threshold, and
-    /// no linked cluster can take over.
+    /// Returns whether the service is in panic mode, in which unhealthy instances receive traffic too. That
+    /// happens when the fraction of usable instances is below the policy's threshold and no linked cluster
+    /// can take over.
     pub fn is_panicking(&self) -> bool {
         self.failover_limit(&self.policy()).1
     }
@@ -225,7 +226,8 @@ impl Service {
         (enough.map(|(rank, _)| *rank), enough.is_none() && !have_others && !clusters.is_empty())
     }
 
-    /// Returns the ring for a caller that can reach only `entries`.
+    /// Returns a hash ring for a caller that can reach only `entries`: the service's own ring if it contains
+    /// all of them, or else a new ring built from `entries`.
     pub fn ring_among<'a>(&self, entries: impl IntoIterator<Item = &'a Arc<Entry>> + Clone) -> Arc<Ring> {
         let ring = self.ring();
         let is_member = |entry: &Arc<Entry>| {
@@ -245,7 +247,8 @@ impl Service {
         self.ring.get_or_init(|| Arc::new(self.build_ring())).clone()
     }
 
-    /// Returns whether [`Service::ring`] and [`Service::handing_over`] have nothing left to build.
+    /// Returns whether the lazily built hash rings behind [`Service::ring`] and [`Service::handing_over`] are
+    /// already cached, so that both calls are cheap.
     pub fn has_built_rings(&self) -> bool {
         self.ring.get().is_some() && self.owning.get().is_some()
     }

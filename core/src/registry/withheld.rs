@@ -1,12 +1,12 @@
-//! Critical instances that receive no traffic even in panic mode, and the health that a registration starts
-//! with.
+//! Withholds traffic from certain critical instances even in panic mode, in which unhealthy instances
+//! normally receive traffic too. Also sets the initial health of a newly registered instance.
 //!
-//! An instance is *withheld* while it is critical, if it has not passed its checks since it registered or has
-//! opted out of panic mode. It then does not count towards the panic threshold either.
+//! A critical instance is *withheld* if it has never passed its checks since it registered, or if it has
+//! opted out of panic mode. A withheld instance does not count towards the panic threshold.
 //!
-//! Released SDKs build the hash ring from the stored records, and must find the same owners. They know one
-//! state with this effect, [`Mode::Maintenance`]. So a withheld instance is stored in that mode, with a marker,
-//! and decoding restores its real mode:
+//! Older SDK releases build the hash ring from the stored records themselves, and must map keys to the same
+//! instances. They know nothing of withholding, but [`Mode::Maintenance`] has the same effect. So a withheld
+//! instance is stored in that mode, with a marker in its metadata, and decoding restores its real mode:
 //!
 //! ```text
 //!   in memory                              stored
@@ -14,8 +14,9 @@
 //!   maintenance, critical, withheld   <->  maintenance, critical
 //! ```
 //!
-//! A 0.2.0 leader does not probe instances in maintenance, so instances are withheld only from cluster version
-//! 3 on. The leader withholds those that were registered earlier, or by a released SDK.
+//! A leader that runs release 0.2.0 does not probe instances in maintenance, so they could never pass.
+//! Instances are therefore withheld only from cluster version 3 on. The leader then also withholds the
+//! instances that were registered before the upgrade or by an older SDK.
 
 use std::borrow::Cow;
 
@@ -23,11 +24,14 @@ use super::extensions::WITHHELD;
 use super::health_check::{CheckState, HealthCheck};
 use super::{Health, Instance, Mode, Status};
 
-/// The stored reason of an instance that has never passed, but is not withheld yet.
+/// The `reason` text of an instance that has never passed its health checks, but is still eligible for
+/// traffic in panic mode (not yet withheld).
 pub(super) const UNCHECKED: &str = "has not passed a check yet";
-/// The stored reason of an instance that is withheld because it has never passed.
+/// The `reason` text of an instance that has never passed its health checks, and therefore gets no traffic
+/// even in panic mode (it is withheld).
 const STARTING: &str = "has not passed its checks yet";
-/// The stored reason of such an instance in maintenance, if its metadata is too full for the marker.
+/// The `reason` text that is stored instead of `STARTING` if the instance's metadata has no space for the
+/// entry that marks it as withheld. The text then serves as the marker.
 const STARTING_UNMARKED: &str = "has not passed its checks yet; withheld";
 
 impl Instance {
@@ -62,13 +66,14 @@ impl Instance {
         self.health == Health::Critical && [UNCHECKED, STARTING].contains(&self.reason.as_str())
     }
 
-    /// Returns whether the instance has never passed its checks, but is not withheld yet.
+    /// Returns whether the instance has never passed its health checks, and has yet to be withheld, that is,
+    /// excluded from traffic even in panic mode.
     pub fn awaits_withholding(&self) -> bool {
         self.health == Health::Critical && self.reason == UNCHECKED && self.has_checks()
     }
 
-    /// Withholds the instance if it has never passed its checks, and returns whether that changed the record.
-    /// Call this only at cluster version 3 or later.
+    /// Marks an instance that has never passed its health checks as withheld, so that it gets no traffic even
+    /// in panic mode. Returns whether the instance changed. Call this only at cluster version 3 or later.
     pub fn withhold_until_passing(&mut self) -> bool {
         let is_due = self.awaits_withholding();
         if is_due {
@@ -82,7 +87,9 @@ impl Instance {
         self.status() == Status::Critical && (self.reason == STARTING || !self.allows_panic())
     }
 
-    /// Returns the instance as it is stored.
+    /// Returns the form in which the instance is stored. A withheld instance (critical, and excluded even
+    /// from panic mode) is stored in maintenance mode with a marker, so that older SDKs also send it no
+    /// traffic.
     pub(super) fn to_stored(&self) -> Cow<'_, Instance> {
         if !self.is_withheld() {
             return Cow::Borrowed(self);
@@ -97,8 +104,9 @@ impl Instance {
         Cow::Owned(stored)
     }
 
-    /// Reverses [`Instance::to_stored`]. A released SDK may have edited the record without understanding the
-    /// marker. The result is withheld only if that SDK sees an instance in maintenance.
+    /// Restores the in-memory form of a decoded instance, reversing [`Instance::to_stored`]. An older SDK may
+    /// have changed the mode without removing the marker for withheld instances, so the marker counts only if
+    /// the stored mode is still maintenance.
     pub(super) fn restore_from_stored(&mut self) {
         let is_unmarked = self.reason == STARTING_UNMARKED;
         if is_unmarked {

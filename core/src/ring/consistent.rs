@@ -152,8 +152,8 @@ impl Ring {
         push_points(points, &self.members[member].key, 0..self.points[member], member as u32);
     }
 
-    /// Returns the new ring's hashes and owners: drops the removed points, renumbers the owners through
-    /// `moved`, and merges in the added points.
+    /// Returns the hashes and owners of the updated ring: this ring's points without `removed`, merged with
+    /// `added`. `moved` maps each member's old index to its new one.
     fn merge(&self, moved: &[u32], removed: &[Point], added: &[Point]) -> (Vec<u64>, Vec<u32>) {
         let length = self.hashes.len() - removed.len() + added.len();
         let (mut hashes, mut owners) = (Vec::with_capacity(length), Vec::with_capacity(length));

@@ -60,7 +60,8 @@ impl State {
         is_permitted || roles::is_admin_only(path) && self.has_role(identities, Role::Admin)
     }
 
-    /// Returns whether the policy permits a request on a path that no rule covers.
+    /// Returns whether the access policy's default permits a request. The default applies to paths for which
+    /// no role has a rule.
     fn default_permits(&self, path: &str, requested: Permissions, identities: &[Identity]) -> bool {
         let is_read = requested.intersects(Permissions::READ);
         if !self.access.policy().denies_by_default || is_read && path == MEMBERSHIP {
@@ -73,14 +74,16 @@ impl State {
         }
     }
 
-    /// Returns whether the caller may read and set every ACL, so that no client can lock the admins out.
+    /// Returns whether the caller is an admin who may read and set any ACL, regardless of what the ACL
+    /// grants. This ensures that no client can lock the admins out.
     pub(super) fn may_repair_acls(&self, identities: &[Identity]) -> bool {
         self.cluster.cluster_version.supports_access_policy()
             && self.access.built_in_role(identities) == Some(Role::Admin)
     }
 
-    /// Returns whether the command is an admin's change of an ACL or a quota. A leader that is low on disk space or
-    /// memory accepts these, so that an admin can stop the growth and delete data. Apply does not use this.
+    /// Returns whether the command is an admin's change to an ACL or a quota. A leader that is low on disk
+    /// space or memory still accepts such commands, so that an admin can stop the growth and delete data. The
+    /// result is used only to admit commands, not to apply them.
     pub fn is_admin_repair(&self, command: &Command) -> bool {
         let is_repair = match &command.operation {
             Operation::SetAcl { .. } => true,
@@ -93,11 +96,13 @@ impl State {
         is_repair && self.has_role(&command.identities, Role::Admin)
     }
 
-    /// Returns whether a write to `path` may proceed although the node in `slot` does not permit it. To create
-    /// or delete a node, `slot` is its parent.
+    /// Returns whether a write to `path` is allowed as an exception, after the normal permission check on the
+    /// node in `slot` has failed. For a create or delete, `slot` is the parent. One exception is that admins
+    /// may set any ACL.
     ///
-    /// Teams share parents such as `/quorate/config`, on which they have no rule. With a prefix rule, or if
-    /// the policy denies by default, a rule for the child is therefore enough. The parent's ACL still applies.
+    /// The other exception serves teams that share a parent, such as `/quorate/config`, on which their roles
+    /// grant nothing. A role's rule for the child is enough if it is a name-prefix rule, or if the access
+    /// policy denies by default. The parent's ACL still applies.
     pub(super) fn is_exempt(
         &self,
         slot: Slot,
@@ -122,8 +127,9 @@ impl State {
         }
     }
 
-    /// Returns whether the caller may get the `Stat` of the node in `slot` and list its own children of it,
-    /// because the node leads to one of the caller's subtrees. This gives no access to the node's data.
+    /// Returns whether the caller may traverse the node in `slot`, because it is an ancestor of a subtree
+    /// that the caller's roles grant access to. Traversal lets the caller get the node's `Stat` and list the
+    /// children that it has access to, but not read the node's data.
     pub(super) fn may_traverse(&self, slot: Slot, identities: &[Identity]) -> bool {
         self.access.policy().denies_by_default && self.acl_grants(slot, Permissions::READ, identities) && {
             let path = self.tree.path(slot);
@@ -131,7 +137,8 @@ impl State {
         }
     }
 
-    /// Like `readable` for READ, but also accepts a node that the caller [may traverse](State::may_traverse).
+    /// Finds the node at `path`, and checks that the caller either has READ permission on it or [may
+    /// traverse](State::may_traverse) it.
     pub(super) fn readable_or_traversable(&self, path: &str, caller: &Caller<'_>) -> Result<Slot, Error> {
         self.readable(path, Permissions::READ, caller).or_else(|error| {
             let slot = self.tree.lookup(path).filter(|_| error.kind == ErrorKind::NoAuth);

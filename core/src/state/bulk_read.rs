@@ -6,7 +6,8 @@ use super::State;
 use crate::bulk::NodeImage;
 use crate::tree::node::Slot;
 
-/// The estimated size in bytes of an image's fixed fields, and of one ACL entry without its id.
+/// The estimated fixed overhead in bytes of one exported node, and of each of its ACL entries. It is used to
+/// limit the size of a page of scan results.
 const OVERHEAD_BYTES: usize = 64;
 
 impl State {

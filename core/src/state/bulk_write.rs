@@ -15,7 +15,7 @@ use crate::roles::{self, Role};
 use crate::tree::NewNode;
 use crate::tree::node::{Kind, Slot};
 
-/// What a put does with a node that exists.
+/// How a bulk write treats a node that already exists: it merges the new node into it, or replaces it.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Existing {
     Merge,
@@ -23,8 +23,9 @@ enum Existing {
 }
 
 impl State {
-    /// Checks that the cluster supports bulk writes, and that the caller is an admin if the cluster has any
-    /// or restricts any path. Whether another cluster accepts administrative requests is the frontend's decision.
+    /// Checks that the cluster version supports bulk writes, and that the caller may make one. The `admin`
+    /// role is required if the cluster has any admins or restricts access to any path. Otherwise every caller
+    /// passes this check, and the API frontend decides whether to accept the request.
     ///
     /// # Errors
     /// `Unimplemented` below cluster version 3; `NoAuth` if the caller lacks the role.
@@ -41,7 +42,8 @@ impl State {
         Ok(())
     }
 
-    /// Applies the operations in order. [`crate::bulk::skipped`] describes the result.
+    /// Validates a bulk write, then applies its operations in order, skipping those that conflict with the
+    /// current state. [`crate::bulk::skipped`] extracts the skipped operations from the result.
     pub(super) fn bulk_write(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -205,8 +207,8 @@ impl State {
         true
     }
 
-    /// Changes the node in `slot` from `live` to `image`. Data watches fire unless only the ACL, the kind or
-    /// the metadata of children changes.
+    /// Overwrites the node in `slot`, whose current contents are `live`, with `image`. Data watches fire only
+    /// if the node's data, mzxid or version changes.
     fn overwrite(
         &mut self,
         transaction: &mut Transaction<'_>,

@@ -1,9 +1,10 @@
-//! Recomputes the digest in steps, between which commands may be applied.
+//! Recomputes the state digest (a hash of the whole state) from scratch in small steps, so that commands can
+//! be applied between the steps.
 //!
-//! The scan sums the hashes of the nodes in slot order. When a command changes a node that the scan has
-//! passed, the journal corrects the sum in the same way as it corrects the digest. The scan then hashes the
-//! full blocks of the change log, which never change. The other records are bounded in size, and are hashed in
-//! the last step. A scan is local to a member and does not affect apply.
+//! The scan first sums the hashes of the nodes in slot order. When a command changes a node that was already
+//! scanned, `journal.rs` adjusts the partial sum accordingly. The scan then hashes the full blocks of the
+//! change log, which never change. The remaining records are bounded in size, and are hashed in the last
+//! step. A scan is local to one member and does not affect how commands are applied.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -20,15 +21,17 @@ const NODES_PER_BLOCK: u32 = 128;
 #[derive(Debug, Default)]
 pub(super) struct DigestScan {
     next: Slot,
-    /// The sum of the current hashes of the nodes below `next`.
+    /// The sum of the current hashes of the nodes scanned so far, which are those in slots below `next`.
     sum: u128,
-    /// The numbers of the blocks that are still to be hashed. Set when the scan first reaches the last node.
+    /// The numbers of the change log blocks that are still to be hashed. `None` until all nodes have been
+    /// scanned.
     pending_blocks: Option<Range<u64>>,
     block_hashes: BTreeMap<u64, u128>,
 }
 
 impl DigestScan {
-    /// Adds `change` to the sum if the scan has passed `slot`.
+    /// Keeps the partial sum correct when a node changes during the scan: adds `change`, the difference in
+    /// the node's hash, if `slot` has already been scanned.
     pub(super) fn correct(&mut self, slot: Slot, change: u128) {
         if slot < self.next {
             self.sum = self.sum.wrapping_add(change);
@@ -42,7 +45,8 @@ impl State {
         self.journal.scan = DigestScan::default();
     }
 
-    /// Hashes up to `nodes` more nodes, or as much of the change log. At the end, returns what
+    /// Runs one step of recomputing the state digest: hashes up to `nodes` nodes, or an equivalent amount of
+    /// the change log. Returns `None` while work remains. The last step returns what
     /// [`State::recompute_digest`] would return now, and resets the scan.
     pub fn scan_digest(&mut self, nodes: u32) -> Option<Digest> {
         let DigestScan { next, mut sum, mut pending_blocks, mut block_hashes } =

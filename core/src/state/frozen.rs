@@ -45,8 +45,8 @@ pub(super) struct Frozen {
     /// since.
     tail_length: usize,
     blocks_saved: BTreeMap<u64, Block>,
-    /// The dirty and stored change block numbers when the view was frozen. They are restored if the view is
-    /// abandoned.
+    /// The checkpoint bookkeeping for the change log at the time of the freeze: the number of the first dirty
+    /// block, and the range of blocks in storage. It is restored if the view is abandoned.
     blocks_dirty: (u64, Range<u64>),
     /// The remaining parts of a record that did not fit in the previous chunk.
     pending: VecDeque<RecordWrite>,
@@ -111,8 +111,9 @@ impl Nodes {
     }
 }
 
-/// The frozen view's dirty records of a kind that has no [`Mark`], with the old values that were saved for
-/// them. Such records are rare, so a lookup by id is cheap enough to find out whether the view needs one.
+/// The frozen view's dirty records of one kind, with the old values that were saved for them. Unlike in
+/// `Marked`, the live records carry no [`Mark`] that shows whether the view has yet to emit them. They are
+/// rare, so a lookup by id is cheap enough instead.
 #[derive(Debug)]
 pub(super) struct Unmarked<Id, Value> {
     /// The record ids. Each is paired with the number of parts that storage may hold for the record, so that

@@ -1,8 +1,8 @@
-//! Keeps clients away from subtrees that are marked as being imported, so that none of them acts on a partial
-//! copy. A [bulk write](crate::bulk) sets and removes the marks.
+//! Blocks client access to subtrees while they are being imported, so that no client acts on a partial copy.
+//! A [bulk write](crate::bulk) marks the start and the end of a subtree's import.
 //!
-//! The superuser is exempt. A mark on `/` does not cover `/quorate` and `/zookeeper`, which administration
-//! needs.
+//! The superuser is exempt. An import of `/` does not block `/quorate` and `/zookeeper`, which are needed to
+//! administer the cluster.
 
 use super::State;
 use crate::acl::Identity;
@@ -10,7 +10,7 @@ use crate::command::{CloseReason, Guard, MultiOperation, Operation};
 use crate::error::{Error, ErrorKind};
 use crate::path::{self, is_within};
 
-/// The subtrees that a mark on `/` leaves accessible.
+/// The system subtrees that stay accessible while the whole tree is being imported.
 const SYSTEM_ROOTS: [&str; 2] = ["/quorate", "/zookeeper"];
 
 impl State {

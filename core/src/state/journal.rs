@@ -1,9 +1,9 @@
 //! Tracks every change to the state, to maintain the digest, the dirty records and the frozen view.
 //!
-//! Before a record changes, its `touch` hook subtracts its old hash from the digest (once per transaction),
-//! saves its old value in a frozen view that still needs it (once per view), and marks it dirty (once per
-//! generation; each freeze starts a new generation). [`State::finish_command`] adds the new hashes at the end of the
-//! command.
+//! Before a record changes, a `touch` hook does three things. It subtracts the record's old hash from the
+//! state digest, once per transaction. It saves the old value if the frozen view (the point-in-time view that
+//! a checkpoint reads) still needs it. And it marks the record dirty for the next checkpoint.
+//! [`State::finish_command`] adds the new hashes at the end of the command.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,8 +29,9 @@ use crate::tree::slab::SlotSet;
 #[derive(Debug)]
 pub(super) struct Journal {
     pub digest: u128,
-    /// The mark for nodes, sessions and request ids that were modified since the last freeze. Records that
-    /// the frozen view has yet to emit carry the opposite mark.
+    /// The dirty mark given to nodes, sessions and request ids that are modified now. It alternates between
+    /// `Even` and `Odd` each time a checkpoint freezes the state, so records that the running checkpoint has
+    /// yet to write carry the other value.
     pub mark: Mark,
     pub dirty: Dirty,
     pub frozen: Option<Box<Frozen>>,
@@ -40,7 +41,8 @@ pub(super) struct Journal {
     meta_hash: u128,
     settings_hash: u128,
     cluster_hash: u128,
-    /// The most parts that the cluster record has had since it was loaded. Storage may still hold them all.
+    /// The highest number of parts that the cluster record has been split into since it was loaded. Storage
+    /// may still hold that many, so a checkpoint must delete those that are no longer used.
     pub cluster_parts: u16,
     pub scratch: Vec<u8>,
     /// A buffer for the ACL ids of a transaction's changes. It is reused to avoid an allocation per
@@ -258,7 +260,8 @@ impl State {
         self.requests.insert(id.clone(), entry);
     }
 
-    /// Removes the entry for a request id, and leaves its record dirty.
+    /// Removes a request id's entry from the deduplication table, and marks its record dirty for the next
+    /// checkpoint.
     fn remove_request(&mut self, id: &RequestId) {
         let Some(entry) = self.requests.remove(id) else { return };
         let hash = request_element(id, &entry.reply, &mut self.journal.scratch);

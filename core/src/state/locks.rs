@@ -1,5 +1,5 @@
-//! Finds locks and elections through the ephemeral contender nodes of sessions. The state does not track
-//! locks otherwise: any node can serve as one.
+//! Lists locks and elections by scanning the sessions' ephemeral nodes for contenders: the nodes that clients
+//! create to queue for a lock. The state has no other record of locks, and any node can serve as one.
 
 use std::collections::BTreeSet;
 

@@ -2,8 +2,8 @@
 //!
 //! Invariants:
 //! - [`State::apply`] reads only the state, the entry header and the command;
-//! - every transaction takes exactly one zxid, whether it succeeds or fails; retries, gaps, stale commands,
-//!   attachments and outdated internal commands take none;
+//! - every transaction takes exactly one zxid, whether it succeeds or fails. Retries, out-of-order writes,
+//!   commands rejected before execution, session attachments and outdated internal commands take none;
 //! - every change to a record goes through `journal.rs` first, so that the digest and the frozen view stay
 //!   correct.
 //!
@@ -89,7 +89,8 @@ pub struct State {
     cluster: ClusterRecord,
     tree: Tree,
     acls: AclTable,
-    /// See [`State::acl_changes`]. Not replicated.
+    /// A counter of ACL changes, used to invalidate cached permissions ([`State::acl_changes`]). Not
+    /// replicated.
     acl_changes: u64,
     /// The path permissions derived from the role nodes stored under the path [`crate::roles::ROOT`].
     access: std::sync::Arc<Access>,
@@ -249,9 +250,9 @@ impl State {
         Ok(self.changes.since(position, &self.acls))
     }
 
-    /// Pages backwards through the change log. Finds the newest block that ends before `position`. Returns
-    /// the position of the block's first change, and the block's changes whose paths satisfy `matches_path`,
-    /// oldest first.
+    /// Returns one page of the change log, for paging backwards. The page is the newest block that ends
+    /// before `position`. The result is the position of the block's first change, and those of its changes
+    /// whose paths satisfy `matches_path`, oldest first.
     pub fn changes_before(
         &self,
         position: Position,

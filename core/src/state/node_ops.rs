@@ -31,12 +31,14 @@ pub const EPHEMERALS_MAX: usize = 100_000;
 /// full path of every deleted node.
 const DELETE_PATH_BYTES_MAX: usize = 64 << 20;
 
-/// A name that separates lock contenders by the sign of their sequence number. Names with a negative number
-/// (`lock--…`) sort before it, and all other contenders sort after it.
+/// A search key for finding the first lock contender with a non-negative sequence number. In name order, it
+/// sorts after contenders whose number has wrapped to negative (`lock--…`), and before all others
+/// (`lock-0…`).
 const FIRST_POSITIVE: &str = "lock-/";
 
-/// Limits how many children the lock guards of one transaction may examine. Once it is reached, another lock
-/// guard fails with [`ErrorKind::TooLarge`]. The first guard may examine a lock with any number of children.
+/// Limits how many child nodes one transaction may examine to evaluate lock guards (preconditions on who
+/// holds a lock). Once the limit is reached, any further lock guard fails with [`ErrorKind::TooLarge`]. The
+/// first guard may examine any number of children.
 const GUARDED_CHILDREN_MAX: u64 = 100_000;
 
 /// Cached results of ACL checks for one caller, by ACL and requested permissions.
@@ -224,7 +226,8 @@ impl State {
         Ok(WriteResult::Checked)
     }
 
-    /// Evaluates a guard. It requires READ, because its result reveals the state of the node.
+    /// Checks a guard: a precondition on a node that must hold for the transaction to succeed. The caller
+    /// needs READ permission, because the result reveals the state of the node.
     pub(super) fn guard(
         &self,
         transaction: &mut Transaction<'_>,
@@ -261,8 +264,8 @@ impl State {
         if holds { Ok(WriteResult::Checked) } else { Err(at(ErrorKind::GuardFailed, path)) }
     }
 
-    /// Returns the holder of a lock: the first contender, or the first child if no child is named like a
-    /// contender.
+    /// Returns the child that holds the lock at `lock`: the contender that is first in the queue by sequence
+    /// number. If no child is named like a contender, returns the first child in name order.
     fn holder(&self, lock: Slot) -> Option<Slot> {
         if self.cluster_version().guards_all_lock_recipes() {
             // Most recipes start a contender's name with a random id, so name order is not queue order.

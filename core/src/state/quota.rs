@@ -4,8 +4,9 @@
 //! holds the usage. Updating the usage does not change the stats node's version, fire a watch or take a zxid.
 //! Only hard limits reject writes.
 //!
-//! Since cluster version 3, every quota above a node applies to it, including one on `/`, and an ACL other than
-//! the open one counts as bytes. Before, only the nearest quota below `/` applied, and only to data.
+//! Since cluster version 3, a node counts towards the quotas of all its ancestors, including `/`, and its ACL
+//! counts towards byte usage unless it is the open ACL. In earlier versions, only the nearest quota applied,
+//! a quota on `/` was ignored, and only node data was counted.
 
 use super::transaction::Transaction;
 use super::{CONFIG, QUOTA, State};
@@ -23,7 +24,8 @@ const STATS: &str = "zookeeper_stats";
 /// fails with [`ErrorKind::TooLarge`]. The first stats node may count a subtree of any size.
 const COUNTED_MAX: u64 = 100_000;
 
-/// The number of bytes that an ACL entry counts for, in addition to its scheme and id.
+/// The fixed number of bytes that each ACL entry adds to quota usage, on top of the length of its scheme and
+/// id.
 const ACL_ENTRY_BYTES: usize = 8;
 
 /// The parsed contents of a limits or stats node; −1 means no limit.
@@ -161,13 +163,13 @@ impl State {
         self.reload_tenants();
     }
 
-    /// Returns the number of bytes that a node counts for.
+    /// Returns the number of bytes that a node adds to quota usage: its data plus its ACL.
     pub(super) fn quota_bytes(&self, slot: Slot) -> i64 {
         self.tree.data_length(slot) as i64 + self.acl_quota_bytes(self.acls.list(self.tree.node(slot).acl))
     }
 
-    /// Returns the number of bytes that an ACL counts for. The open ACL is free, so that the usage of a subtree
-    /// without ACLs is the same as in ZooKeeper.
+    /// Returns the number of bytes that an ACL adds to quota usage. The open ACL adds none, so that the usage
+    /// of a subtree without ACLs is the same as in ZooKeeper.
     pub(super) fn acl_quota_bytes(&self, list: &[AclEntry]) -> i64 {
         let is_open =
             matches!(list, [only] if only.permissions == Permissions::ALL && only.scheme == "world");
@@ -229,7 +231,8 @@ pub(super) fn is_stats_node(path: &str) -> bool {
     is_within(path, QUOTA_ROOT) && stats_subtree(path).is_some()
 }
 
-/// Returns whether no quota counts the node at `path`, because it is a quota or the membership.
+/// Returns whether the node at `path` is exempt from quotas, because it is in `/zookeeper/quota` or
+/// `/zookeeper/config`.
 fn is_uncounted(path: &str) -> bool {
     is_within(path, QUOTA_ROOT) || is_within(path, "/zookeeper/config")
 }

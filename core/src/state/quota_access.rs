@@ -1,5 +1,6 @@
-//! Predicts whether a client is allowed to write or watch a path, so that quotas can authorize first and charge
-//! second. Apply never uses the prediction: it makes its own checks.
+//! Checks in advance whether a client may write or watch a path, so that an unauthorized request is rejected
+//! before it uses up a quota. The result is only a prediction: the state machine makes its own checks when it
+//! applies the write.
 
 use super::State;
 use super::node_ops::at;
@@ -41,8 +42,9 @@ impl State {
         }
     }
 
-    /// Checks that a new watch on `path` may count towards a watch quota, if one covers the path. The caller must
-    /// be allowed to read the node or, if it does not exist, its nearest existing ancestor.
+    /// Checks that the caller may add a watch on `path` if a watch quota covers that path, so that
+    /// unauthorized clients cannot use up the quota. The caller must be allowed to read the node or, if it
+    /// does not exist, its nearest existing ancestor.
     ///
     /// # Errors
     /// `NoAuth`, naming the path.

@@ -115,7 +115,7 @@ fn a_full_table_rejects_new_ids_until_old_ones_leave_the_window() {
     assert_eq!(state.counts().request_ids, 1);
 }
 
-/// Returns a state at cluster version 3 whose table of request ids holds `bytes`.
+/// Returns a state at cluster version 3 whose request deduplication table is limited to `bytes` bytes.
 fn with_shared_table(bytes: u64) -> State {
     let mut state = State::new();
     apply_internal(

@@ -31,7 +31,8 @@ impl State {
         Ok(executed)
     }
 
-    /// Rejects a new request without caching the rejection.
+    /// Checks that a write with a new request id may be executed: for example, that the id is within the
+    /// deduplication window and that the table has space. An error from this check is not cached for retries.
     fn admit_request(
         &self,
         command: &Command,

@@ -14,17 +14,20 @@ use crate::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::request_table::RequestTable;
 
-/// A restored cluster starts at the time of the restore, in milliseconds since the Unix epoch, times this number.
-/// No cluster sustains a million writes per second, so each restore starts above the zxids of all earlier ones.
-/// The result stays below 2⁵³, which JSON parsers read exactly, until the year 2248.
+/// The factor that converts the time of a restore, in milliseconds since the Unix epoch, into the restored
+/// cluster's first zxid. No cluster sustains a million writes per second, so each restore starts above all
+/// zxids used after earlier restores. The zxid stays below 2⁵³, the limit for exact integers in JSON parsers,
+/// until the year 2248.
 const ZXIDS_PER_MS: u64 = 1 << 10;
-/// The latest time that counts, so that a wrong clock cannot exhaust the zxids.
+/// The upper bound on the time, in milliseconds, from which a restored cluster's first zxid is computed. It
+/// keeps a clock that is far in the future from exhausting the zxids.
 const TIME_MS_MAX: i64 = 1 << 44;
-/// The amount added to the zxid if the clock cannot be used. It covers twelve days at one million writes per second.
+/// The amount that a restore adds to the snapshot's zxid if it cannot derive a higher zxid from the clock. It
+/// equals twelve days of writes at one million per second.
 const ZXID_JUMP: u64 = 1 << 40;
 
-/// The maximum number of ancestor cluster ids that a restored cluster retains; the oldest are dropped.
-/// Each ancestor has up to two ids.
+/// The maximum number of ids that a restored cluster keeps of its ancestors: the clusters from which it
+/// descends through restores. Each ancestor has up to two ids. The oldest ids are dropped first.
 const ANCESTORS_MAX: usize = 32;
 
 impl State {
@@ -76,7 +79,8 @@ impl State {
     }
 }
 
-/// Returns the zxid at which a cluster starts that is restored at `now` from a snapshot with `zxid` and `time`.
+/// Returns the first zxid of a restored cluster. `zxid` and `time` are those of the snapshot, and `now` is
+/// the time of the restore.
 fn first_zxid(zxid: Zxid, time: Timestamp, now: Timestamp) -> Zxid {
     let zxids_in = |ms: i64| ms.clamp(0, TIME_MS_MAX).unsigned_abs() * ZXIDS_PER_MS;
     match zxids_in(now.0) {

@@ -7,7 +7,8 @@ use super::State;
 use crate::id::{MemberId, SessionId};
 use crate::sessions::Session;
 
-/// The member of an imported session until its client has resumed it. No member has this id.
+/// The placeholder member id of an imported session that its client has not resumed yet. No real member has
+/// this id.
 const NO_MEMBER: MemberId = MemberId(0);
 
 impl State {
@@ -36,7 +37,8 @@ impl State {
         true
     }
 
-    /// Returns whether the whole tree is being imported, and no client has ever been attached to this session.
+    /// Returns whether a bulk write may create, replace or delete this session. That requires that the whole
+    /// tree is being imported, and that no client has ever attached to the session.
     fn may_import_session(&self, id: SessionId) -> bool {
         self.cluster_version().supports_session_import()
             && self.is_importing_all()
@@ -74,8 +76,8 @@ mod tests {
         state
     }
 
-    /// Writes a checkpoint to `stored`, and runs `change` after the freeze. Returns whether the stored records
-    /// are those at the freeze.
+    /// Takes a checkpoint into `stored`, and runs `change` between freezing the state and writing the
+    /// records. Returns whether `stored` matches the state as it was before `change`.
     fn is_checkpoint_exact(
         state: &mut State,
         stored: &mut BTreeMap<Bytes, Bytes>,

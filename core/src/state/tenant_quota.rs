@@ -77,7 +77,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns how many of the quotas above a node apply to it, counted from the nearest.
+    /// Returns how many nested quotas apply to a node, counting outwards from the innermost: one before
+    /// cluster version 3, and all of them (`usize::MAX`) from then on.
     pub fn quota_levels(&self) -> usize {
         if self.cluster_version().nests_quotas() { usize::MAX } else { 1 }
     }

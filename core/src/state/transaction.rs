@@ -96,7 +96,8 @@ impl State {
         slot
     }
 
-    /// Accounts for a node that was just inserted with `data`, and records its creation.
+    /// Completes the creation of a node that is already in the tree: adds it to its owning session, updates
+    /// quota usage, and records the change.
     pub(super) fn finish_insert(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -200,7 +201,8 @@ impl State {
         transaction.change_acls.clear();
     }
 
-    /// Reverts the effect of [`State::count_session`] during a rollback.
+    /// Corrects the per-subtree session counts when a rollback undoes a create or delete. `is_back` is true
+    /// if a deleted node is being restored, and false if a created node is being removed.
     fn recount_session(&mut self, slot: Slot, is_back: bool) {
         if self.counts_sessions() {
             self.count_session(&self.tree.path(slot), self.tree.node(slot).kind(), is_back);

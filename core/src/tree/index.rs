@@ -15,8 +15,8 @@ use super::slab::Slab;
 /// The number of bucket heads per allocation: the table grows by 16 KiB at a time.
 const BLOCK: usize = 4096;
 const MASK_FIRST: u32 = 15;
-/// The number of buckets whose nodes are prefetched together before the buckets are split. The bucket count
-/// at the start of each round of splits is a multiple of this number.
+/// The number of buckets that are prefetched into the CPU cache at once, before linear hashing splits them.
+/// Each round of splits starts with a bucket count that is a multiple of this number.
 const PREFETCH_BUCKETS: usize = MASK_FIRST as usize + 1;
 
 /// A hash table from (parent, name) to slot.

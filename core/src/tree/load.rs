@@ -14,7 +14,8 @@ use crate::id::{SessionId, Timestamp, Zxid};
 const SLOT_LOADED_MAX: Slot = 1 << 28;
 
 impl Tree {
-    /// Inserts a stored node at its slot, without links or large data. Returns its ACL id.
+    /// Decodes a node's record and stores the node in `slot`. Returns the node's ACL id. Linking the node to
+    /// its parent, and loading data that is stored in a separate record, are later steps.
     pub fn load_node(&mut self, slot: Slot, value: &[u8]) -> Result<u32, DecodeError> {
         let mut reader = Reader::new(value, "node record");
         let parent = u32::from_le_bytes(reader.array()?);

@@ -224,8 +224,8 @@ impl Tree {
         Descendants { tree: self, walks: vec![self.children(top, None)] }
     }
 
-    /// Returns the descendants of `top` that follow a node in pre-order. `names` is the node's path relative to
-    /// `top`. The node need not exist.
+    /// Resumes a pre-order traversal of the descendants of `top`, starting after the node whose path relative
+    /// to `top` has the segments `names`. That node need not exist.
     pub fn descendants_after(&self, top: Slot, names: &[&str]) -> Descendants<'_> {
         let (mut walks, mut at) = (Vec::new(), Some(top));
         for name in names {

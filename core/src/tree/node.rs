@@ -52,7 +52,8 @@ pub(crate) enum DataStorage {
     Large = 2,
 }
 
-/// A slab entry: a znode, or a vacant slot that retains its dirty and touched flags.
+/// One entry of the node slab: either a znode or a vacant slot. A vacant slot keeps its change-tracking flags
+/// (dirty and touched), because a deletion must be tracked too.
 ///
 /// 96 bytes, plus one allocation for name and data.
 #[derive(Debug)]

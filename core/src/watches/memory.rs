@@ -1,7 +1,7 @@
 //! Estimates the memory that watches take, and limits it for each client and in total.
 //!
-//! A client is an IP address, because it could otherwise get around the limit by opening more connections.
-//! Watchers without a client, such as the member's own, are not counted.
+//! Clients are identified by IP address, so that a client cannot evade its limit by opening more connections.
+//! Watches that belong to no client, such as the server's internal ones, are not counted.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -9,10 +9,11 @@ use std::net::IpAddr;
 use super::{WatcherId, Watches};
 use crate::error::{Error, ErrorKind};
 
-/// The approximate bytes that a watch takes in both indexes, excluding its path.
+/// The approximate memory in bytes that one watch takes in the by-path and by-connection indexes together,
+/// excluding its path.
 const WATCH_OVERHEAD: usize = 512;
 
-/// The bytes in use, and their limits.
+/// Tracks and limits the estimated memory use of watches, per client and in total.
 #[derive(Debug, Default)]
 pub(super) struct WatchMemory {
     /// The limits for all clients together and for one client.

@@ -1,7 +1,7 @@
 //! Finds the events that a watch has missed, from the change log or from the node's current Stat.
 //!
-//! Neither function changes the registered watches. The caller must register the watch afterwards, before any
-//! further change is applied, unless it is a one-shot watch that has already fired.
+//! Replaying does not register the watch. The caller must register it afterwards, before any further change
+//! is applied, unless it is a one-shot watch that has already fired.
 
 use std::sync::Arc;
 

@@ -32,7 +32,8 @@ pub struct Model {
     pub sessions: BTreeMap<u64, Session>,
     pub last_session: u64,
     pub requests: BTreeMap<RequestId, WriteReply>,
-    /// Request ids issued before this time (in milliseconds) have been evicted.
+    /// The start of the deduplication window, in milliseconds. Request ids that were issued earlier have been
+    /// evicted.
     pub forgotten_before: i64,
     pub settings: Settings,
     /// The total number of changes so far.
