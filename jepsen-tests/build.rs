@@ -1,7 +1,7 @@
-//! Compiles shim/faults.c, which makes the clocks and disks of members misbehave.
+//! Compiles shim/faults.c, a library that is preloaded into cluster members to inject clock and fsync faults.
 //!
-//! It uses the C compiler `cc`, which Rust needs for linking anyway. Without one the harness works, and says
-//! that these faults are not possible.
+//! The build uses the C compiler `cc`, which Rust needs for linking anyway. If there is no C compiler, the
+//! test harness still works, but reports that it cannot inject these faults.
 
 use std::path::PathBuf;
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! Fuzz targets for what a migration reads from ZooKeeper: snapshots, transaction logs and a leader's stream.
+//! Fuzz targets for the ZooKeeper formats that a migration to Quorate parses: snapshots, transaction logs,
+//! and the replication stream that a ZooKeeper leader sends.
 
 use bytes::{BufMut, BytesMut};
 use quorate_migrate::parsers;
@@ -11,7 +12,7 @@ const LOGS: [&[u8]; 2] = [
     include_bytes!("../../migrate/fixtures/3.9/log.26"),
     include_bytes!("../../migrate/fixtures/3.9/log.34"),
 ];
-/// The size of the header of a snapshot or log, and of the seals and digests that end a snapshot.
+/// The size of the file header of a ZooKeeper snapshot or transaction log.
 const HEADER_BYTES: usize = 16;
 const TRAILER_BYTES: usize = 67;
 
@@ -27,7 +28,8 @@ pub fn log(data: &[u8]) {
     parsers::is_log(data);
 }
 
-/// Returns single transactions, which have no checksum to get past, and a log with one transaction.
+/// Returns the seed inputs for fuzzing ZooKeeper's transaction log parser: a log with one transaction, and
+/// bare transactions. The bare ones have no checksum, so mutated copies still reach the transaction parser.
 pub fn logs() -> Vec<Vec<u8>> {
     let first_record_end = HEADER_BYTES + 12 + transactions()[0].len() + 1;
     transactions().into_iter().chain([&LOGS[0][..first_record_end]]).map(Vec::from).collect()
@@ -37,7 +39,8 @@ pub fn leader(data: &[u8]) {
     parsers::is_leader_stream(data);
 }
 
-/// Returns the packets with which a leader synchronizes an observer, followed by a ping and a transaction.
+/// Returns the seed inputs for fuzzing the parser of a ZooKeeper leader's replication stream: the packets
+/// that synchronize an observer, followed by a ping and a transaction.
 pub fn leader_streams() -> Vec<Vec<u8>> {
     let mut out = BytesMut::new();
     put_packet(&mut out, 17, 0, &[0, 1, 0, 0]);

@@ -1,4 +1,5 @@
-//! A fuzz target for what secures ZooKeeper's port: JAAS files, JKS key stores and DIGEST-MD5 tokens.
+//! A fuzz target for the parsers behind TLS and SASL on the ZooKeeper port: JAAS files, JKS key stores and
+//! DIGEST-MD5 tokens.
 
 use bytes::BufMut;
 use quorate_frontends::zookeeper::sasl::{Mechanisms, jaas};
@@ -20,7 +21,8 @@ pub fn credentials_of_all_kinds() -> Vec<Vec<u8>> {
     vec![JAAS_FILE.into(), jks_body(), challenge.into(), answer.response.into()]
 }
 
-/// Returns whether `data` is a JAAS file, a key store, a challenge and a response.
+/// Runs four parsers on `data`, and returns whether each one accepts it. In order, they parse a JAAS file, a
+/// JKS key store, a DIGEST-MD5 challenge and a DIGEST-MD5 response.
 fn accepted_as(data: &[u8]) -> [bool; 4] {
     let text = String::from_utf8_lossy(data);
     let passwords = [(LOGIN.0.into(), LOGIN.1.into())].into();
@@ -32,7 +34,8 @@ fn accepted_as(data: &[u8]) -> [bool; 4] {
     ]
 }
 
-/// Returns a store with a trusted certificate and a key, without the hash that ends its file.
+/// Returns a JKS key store with one trusted certificate and one private key. The integrity hash at the end of
+/// a JKS file is omitted.
 fn jks_body() -> Vec<u8> {
     // An algorithm without parameters, then a salt, no key bytes, and the SHA-1 hash of the password, `p`.
     let hash = b"\xdf\xf8\xac\xc1\x48\x1f\xd2\x33\x21\x4f\xeb\x7f\x71\x5b\xaf\x24\xc9\xc5\xd6\xf8";

@@ -55,7 +55,8 @@ pub fn dns_queries() -> Vec<Vec<u8>> {
     vec![[&head[..], b"\x03web\x07default\x03svc\x08internal\x00\x00\x01\x00\x01"].concat()]
 }
 
-/// Runs the parsers for client-written znode data, names in requests, and peer messages.
+/// Feeds the input to several small parsers: those for structured znode data (such as roles and service
+/// instances), for names in client requests, and for messages between members.
 pub fn nodes(data: &[u8]) {
     let _ = roles::check("/quorate/roles/a", data, cluster_version::NEWEST_VERSION);
     let _ = Instance::decode(data);

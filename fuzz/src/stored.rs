@@ -40,7 +40,7 @@ pub fn log_records() -> Vec<Vec<u8>> {
     vec![header.encode().to_vec()]
 }
 
-/// Parses the input as a log entry's batch and applies its commands to an empty state.
+/// Parses the input as the batch of commands in one log entry, and applies the commands to an empty state.
 pub fn commands(data: &[u8]) {
     let payload = Bytes::copy_from_slice(data);
     let Ok((header, commands)) = Batch::parse(&payload) else { return };
@@ -89,8 +89,9 @@ pub fn states() -> Vec<Vec<u8>> {
     vec![records(), entries(), META.into(), manifest, INCARNATION_FILE.into(), BOOT_COUNTER_FILE.into()]
 }
 
-/// Loads the records of a checkpoint or snapshot. Slot numbers above 65,535 are rejected, because loading
-/// takes time and memory proportional to the highest slot number.
+/// Builds a state from the records of a checkpoint or snapshot, or returns `None` if they are invalid. Znode
+/// and ACL records are keyed by a slot number. Slots above 65,535 are rejected here, because loading takes
+/// time and memory proportional to the highest slot.
 fn load(data: &[u8]) -> Option<State> {
     let mut loader = StateLoader::new();
     for record in record_file::records(data) {
@@ -109,7 +110,8 @@ fn is_meta(data: &[u8]) -> bool {
     CheckpointMeta::decode(&with_checksum(data)).is_ok()
 }
 
-/// Wraps the records of `data` in a backup entries file and returns whether that file parses.
+/// Builds a backup file of log entries, with valid checksums, from the key-value records in `data`. Returns
+/// whether the backup parser accepts that file.
 fn is_backup(data: &[u8]) -> bool {
     let meta = br#"{"cluster_id":"1f","first":1,"last":1}"#;
     let mut file = record_file::encode_header(record_file::Kind::Entries, meta);

@@ -42,8 +42,8 @@ pub enum Kind {
     Info,
 }
 
-/// The response to one pipelined request, as (zxid, value). A read has the member's last applied zxid and the
-/// value read. A write has its own zxid and no value.
+/// The response to one pipelined request, as (zxid, value). For a read, these are the serving member's last
+/// applied zxid and the value that was read. For a write, they are the write's zxid and `None`.
 pub type PipelineResponse = (u64, Option<u64>);
 
 /// An operation in a history. The completion repeats the invocation's fields, with the result filled in.
@@ -139,7 +139,7 @@ pub enum Operation {
     },
     /// A watcher was notified that it missed events. It resumes after the entry's zxid.
     Gap,
-    /// A watcher has received the workload's last change.
+    /// A watcher has caught up: it has received the event for the workload's last change.
     Caught,
     /// Reads lists and appends to some of them, in one transaction.
     Transaction {
@@ -185,8 +185,8 @@ pub enum Operation {
         session: u64,
         /// The requests in order: `Some(value)` is a write, and `None` is a read.
         sent: Vec<Option<u64>>,
-        /// The result: one response per request. A response is `None` if it belongs to a read that failed
-        /// with `Error::Overtaken`.
+        /// The result: one response per request. A response is `None` for a read that lost its connection and
+        /// could not be retried, because later writes had already been applied (`Error::Overtaken`).
         #[serde(rename = "told")]
         responses: Option<Vec<Option<PipelineResponse>>>,
     },
@@ -243,13 +243,15 @@ pub enum Operation {
         /// The ids of the affected members.
         members: Vec<u64>,
     },
-    /// Describes how the fault that just began affects a member. Recorded only if the nemesis knows this.
+    /// Describes how the fault that was just injected affects a member. Recorded only if the fault injector
+    /// (nemesis) knows the effect.
     Impair(Impairment),
-    /// An observation of the `probes` workload.
+    /// Something that the `probes` workload observed while monitoring locks, streams, writes or member
+    /// health.
     Probe(Observation),
     /// The harness signals the workers to stop. Availability is not checked after this entry.
     Stop,
-    /// Compares the members' digests, recomputed from their records.
+    /// Checks that all members hold the same data, by comparing digests recomputed from their full state.
     Digest {
         /// The result: whether all digests are equal.
         agree: Option<bool>,

@@ -59,7 +59,8 @@ enum Command {
         /// Minimum duration of each long fault.
         #[arg(long, default_value = "15s", value_parser = parse_duration)]
         fault_time: Duration,
-        /// Time limit for all checks during a fault. By default each check uses its own target.
+        /// Time limit for the cluster to react to a fault, applied to all checks that run during the fault.
+        /// By default each check has its own limit.
         #[arg(long, value_parser = parse_duration)]
         bound: Option<Duration>,
         /// Output directory for the history, the report and the members' logs.
@@ -68,11 +69,11 @@ enum Command {
     },
     /// List the workloads, nemeses and scenarios.
     List,
-    /// Check a saved history, using the run.json next to it or the checkers of --workload.
+    /// Check a saved history. The run.json file next to it selects the checkers, unless --workload is given.
     Check {
         /// Path of the history.jsonl file.
         history: PathBuf,
-        /// Check a history that has no run.json with this workload's checkers. The `digest` and
+        /// Use this workload's checkers, for a history that has no run.json file. The `digest` and
         /// `availability` checkers are skipped.
         #[arg(long)]
         workload: Option<String>,
@@ -149,9 +150,9 @@ enum Command {
     Scenario {
         /// Scenario to run.
         name: Scenario,
-        /// Size of the scenario: kills (failover, crash-recovery), idle connections (bad-input), seconds
-        /// (overload, high-latency), instances (many-services), upgrade orders (rolling-upgrade), or
-        /// partitions (linked).
+        /// Size of the scenario. Its unit depends on the scenario: kills (failover, crash-recovery), idle
+        /// connections (bad-input), seconds (overload, high-latency), instances (many-services), upgrades in
+        /// different member orders (rolling-upgrade), or partitions (linked).
         #[arg(long)]
         times: Option<u32>,
         /// Random seed for crash-recovery, or the first seed for rolling-upgrade.
@@ -178,7 +179,7 @@ enum Scenario {
     HighLatency,
     /// Send malformed, oversized, too many and too deeply nested requests.
     BadInput,
-    /// Run thousands of service instances and followers through a rolling restart.
+    /// Check that thousands of service instances and their subscribers survive a rolling restart.
     ManyServices,
     /// Upgrade members from the last release in random order, roll back, and raise the cluster version.
     RollingUpgrade,

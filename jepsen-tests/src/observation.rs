@@ -1,4 +1,5 @@
-//! What the probes observe during a fault, and what the harness knows about that fault.
+//! History entries that describe a fault while it lasts: what the monitoring clients (probes) observe, and
+//! which effect the harness expects the fault to have on a member.
 //!
 //! [`crate::workloads::probes`] records these in the history, and [`crate::checkers::during_fault`] checks them.
 //! All times are microseconds on the history's monotonic clock.
@@ -18,7 +19,8 @@ pub enum Observation {
         /// When the process stopped considering itself the lock holder.
         until_us: u64,
     },
-    /// A numbered write that every open stream must deliver. Writes are numbered in invocation order.
+    /// A write that a probe client issues, and whose change every open stream must deliver. Writes are
+    /// numbered in invocation order.
     Write {
         /// The member that the client first connected to.
         member: u64,
@@ -82,7 +84,8 @@ pub struct Impairment {
     pub was_leader: bool,
     /// Whether the member can still serve.
     pub impact: Impact,
-    /// The time needed to transfer the data in flight, in milliseconds. Checkers add it to their time limits.
+    /// The time that the impaired network needs to transfer the data already in flight, in milliseconds.
+    /// Checkers add it to their time limits for this fault.
     pub in_flight_ms: u64,
 }
 

@@ -354,10 +354,11 @@ async fn inject_faults(
     Ok(last)
 }
 
-/// Extends a fault until the cluster has reacted to it, or for at most twice the longest time limit. Healing
-/// earlier could hide that the cluster never reacts.
+/// Keeps the current fault active until the cluster has reacted to it, or until the fault has lasted twice
+/// the longest time limit in `bounds`. Healing earlier could hide that the cluster never reacts.
 ///
-/// The cluster has reacted once the checkers pass with a time limit of half the fault's duration so far.
+/// The cluster counts as having reacted once the `during_fault` checkers pass with all their time limits set
+/// to half of `lasted`, the fault's duration so far.
 async fn wait_for_reaction(
     recorder: &Recorder,
     mut lasted: Duration,

@@ -81,7 +81,9 @@ impl World {
         Ok(ReadResult::Watch)
     }
 
-    /// Runs `rearm since=5 data:/a exists:/b child:/c`, the equivalent of ZooKeeper's setWatches.
+    /// Runs a command such as `rearm since=5 data:/a exists:/b child:/c`, the equivalent of ZooKeeper's
+    /// setWatches. Each listed watch fires at once if it missed a change after zxid `since`, and is
+    /// registered again otherwise.
     fn rearm_all(&mut self, name: &str, watcher: WatcherId, words: &mut Words) {
         let since = Zxid(words.number("since").expect("`rearm` requires a since=ZXID argument"));
         while let Some(word) = words.next_if_any() {

@@ -16,7 +16,7 @@ use super::operations::operation;
 use super::show::{self, Detail};
 use super::words::Words;
 
-/// Whether the state is serialized to records and reloaded between commands.
+/// Whether to simulate a restart between script commands, by serializing the state and loading it again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Restarts {
     Never,
@@ -28,7 +28,8 @@ pub struct World {
     pub state: State,
     pub watches: Watches,
     pub clients: BTreeMap<String, Client>,
-    /// The TTL and container nodes as they were when the script last ran `scan` on them, by path.
+    /// The TTL and container nodes that the script command `scan` has recorded, by path. A later `leader
+    /// expire` command uses the recorded zxids, even if the node has changed since.
     pub scanned: BTreeMap<String, ExpirableNode>,
     /// The leader's clock, in milliseconds.
     pub clock: i64,
@@ -95,7 +96,7 @@ impl World {
         self.output.push(format!("{who}: {}", what.as_ref()));
     }
 
-    /// Writes the state to records and loads it again.
+    /// Simulates a restart: serializes the state to key-value records and loads it from them.
     fn restart(&mut self) {
         let mut loader = StateLoader::new();
         for record in self.state.all_records() {
@@ -130,8 +131,8 @@ impl World {
         applied
     }
 
-    /// Closes the connections of the session that a command ended, if any. Call this after printing the
-    /// reply.
+    /// Disconnects all clients of the session `ended`, if it is set. Call this after printing the reply to
+    /// the command that ended the session.
     pub fn close_ended_session(&mut self, ended: Option<SessionId>) {
         let Some(session) = ended else { return };
         let names: Vec<String> = self
@@ -223,7 +224,8 @@ impl World {
         }
     }
 
-    /// Prints the reply to an open or attach and, on success, gives the client a new connection.
+    /// Prints the reply to a request that opens or resumes a session. On success, gives the client `name` a
+    /// new connection.
     fn connected(&mut self, name: &str, reply: Result<WriteReply, Error>) {
         let reply = reply.expect("a call without a request id is always executed");
         self.print(name, show::write_reply(&reply, Detail::Short));

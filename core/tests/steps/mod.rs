@@ -46,7 +46,8 @@ pub enum Action {
     Mark,
 }
 
-/// Which write number a write carries.
+/// Selects the sequence number of a generated write. A session numbers its writes consecutively, so that the
+/// server can detect duplicates and gaps.
 #[derive(Clone, Copy, Debug)]
 pub enum Numbering {
     Next,
@@ -227,8 +228,8 @@ fn acl() -> impl Strategy<Value = Vec<AclEntry>> {
     ]
 }
 
-/// Returns the identities of a test caller: 1 is an IP address, 2 adds bob, 3 is bob and eve, 4 is the
-/// superuser, and any other value is anonymous.
+/// Returns the ACL identities of test caller number `caller`. Caller 1 has an IP address, 2 has that address
+/// and the user bob, 3 has the users bob and eve, and 4 is the superuser. Any other caller is anonymous.
 pub fn identities(caller: u8) -> Vec<Identity> {
     let is = |scheme: &str, id: &str| Identity { scheme: scheme.into(), id: id.into() };
     match caller {
@@ -240,7 +241,9 @@ pub fn identities(caller: u8) -> Vec<Identity> {
     }
 }
 
-/// Resolves a step to a command against the current model. Returns `None` if the step has no possible target.
+/// Converts a random step into a command and its log entry header, and advances `clock`. The step's indexes
+/// select sessions and nodes of `model`, the reference model of the state. Returns `None` if there is no
+/// suitable session or node.
 pub fn resolve(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(EntryHeader, Command)> {
     *clock = (*clock + step.tick).max(1);
     let mut entropy = [0; 16];
@@ -389,8 +392,8 @@ fn resolve_path(path: &mut String, model: &Model) {
     };
 }
 
-/// Replaces the placeholder in a guard's path with an existing node. Usually also sets the guard's zxid to
-/// that node's actual zxid, so that some guards succeed.
+/// Points a guard (a write's precondition on a node) at an existing node, by replacing the placeholder in its
+/// path. Usually also sets the expected zxid to that node's actual zxid, so that some guards succeed.
 fn resolve_guard(guard: &mut Guard, model: &Model) {
     let (Guard::Lock { path, .. }
     | Guard::Modified { path, .. }

@@ -21,8 +21,8 @@ pub fn seed(seed: u64) {
     *lock() = Some(seed);
 }
 
-/// Returns whether the seed determines the hash map keys of a new thread: equal seeds must give equal keys,
-/// and different seeds different keys. Leaves the process seeded.
+/// Checks that this crate's `getrandom` override works. Returns true if new threads get equal hash map keys
+/// from equal seeds, and different keys from different seeds. The process stays seeded afterwards.
 pub fn is_active() -> bool {
     let keys = |number| {
         seed(number);

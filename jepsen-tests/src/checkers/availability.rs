@@ -12,7 +12,8 @@ use std::time::Duration;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{Entry, HARNESS_PROCESS, History, Kind, NEMESIS, Operation};
 
-/// A run of at least this length must end with a fault-free period of at least `recovery_max`.
+/// The duration from which a test run counts as long. A long run must end with a fault-free period of at
+/// least `Availability::recovery_max`, or its verdict is unknown.
 const LONG_RUN: Duration = Duration::from_secs(60);
 
 /// Checks that the cluster recovers in time after each fault is healed.

@@ -99,8 +99,8 @@ impl Checker for Counter {
 /// The increments that have been invoked so far.
 #[derive(Default)]
 struct InvokedIncrements {
-    /// The values that acknowledged increments returned, sorted. Values grow over time, so inserts are near
-    /// the end.
+    /// The counter values that acknowledged increments returned, in ascending order. The counter only grows,
+    /// so keeping the vector sorted is cheap: most inserts are near its end.
     returned: Vec<u64>,
     others: usize,
 }
@@ -116,7 +116,8 @@ impl InvokedIncrements {
         }
     }
 
-    /// Returns how many increments may have been applied when the counter had this value.
+    /// Returns an upper bound on the number of increments applied when the counter reached `value`: those
+    /// that returned at most `value`, plus those whose result is unknown.
     fn up_to(&self, value: u64) -> u64 {
         (self.others + self.returned.partition_point(|other| *other <= value)) as u64
     }

@@ -1,8 +1,8 @@
 //! Finds and classifies cycles in the dependency graph of transactions.
 //!
-//! Real-time order is encoded with a linear number of edges: all completions form a chain of extra nodes.
-//! Each transaction has an edge to its completion, and an edge from the last completion before its
-//! invocation.
+//! Real-time order needs only a linear number of edges, because the graph gets one extra node for each
+//! transaction completion, and these nodes are chained in time order. Each transaction has an edge to its own
+//! completion node, and an edge from the last completion node before its invocation.
 
 use std::collections::BTreeMap;
 

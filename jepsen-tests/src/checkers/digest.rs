@@ -1,4 +1,5 @@
-//! Checks that all members hold the same data at the end of a run, by comparing digests of their records.
+//! Checks that all members hold the same data at the end of a run, by comparing digests (hashes) of their
+//! replicated state.
 
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};

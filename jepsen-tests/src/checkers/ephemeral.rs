@@ -14,8 +14,8 @@ use super::observed::note_earliest;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// How long the nodes of an ended session may remain. Spans several session timeouts, because each election
-/// restarts the session timers.
+/// How long ephemeral nodes may remain after their session has ended. This is several session timeouts,
+/// because each leader election restarts the session timers.
 pub const EXPIRY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Checks the lifetime of ephemeral nodes against their sessions.

@@ -115,7 +115,8 @@ impl Checker for Linearizable {
     }
 }
 
-/// Converts an operation to its key and [`Call`]. Returns `None` if it cannot affect or constrain a register.
+/// Converts a history operation to its register key and [`Call`]. Returns `None` for operations that the
+/// search can ignore, such as failed ones and reads without a response.
 fn call(pair: &Pair<'_>) -> Option<(u32, Call)> {
     let kind = pair.kind();
     if kind == Kind::Fail {
@@ -155,7 +156,7 @@ enum Search {
     TooLong,
 }
 
-/// An invocation or completion of a call, in a doubly linked list in history order.
+/// A node of the doubly linked `List`. It represents either the invocation or the completion of one call.
 #[derive(Clone, Copy, Debug)]
 struct Node {
     call: usize,
@@ -220,7 +221,8 @@ impl List {
         }
     }
 
-    /// Undoes [`List::lift`]. Calls must be restored in the reverse order of their removal.
+    /// Reinserts a call's invocation and completion, which [`List::lift`] removed from the list. Calls must
+    /// be reinserted in the reverse order of their removal.
     fn put_back(&mut self, call: usize) {
         let (begin, end) = self.positions[call];
         if let Some(end) = end {

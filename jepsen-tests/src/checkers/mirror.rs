@@ -1,6 +1,6 @@
-//! Checks the instances imported from a linked cluster. Each read must return a state that the remote cluster
-//! really had, and never an older one than an earlier read. The final read must return the final remote
-//! state.
+//! Checks the service instances that the cluster under test imports from a linked (remote) cluster. Each read
+//! must return a list of instances that the remote cluster really had, and never an older list than an
+//! earlier read. The final read must return the remote cluster's final list.
 //!
 //! A single worker changes the instances. All reads are linearizable, so a read invoked after another
 //! completed must not return an older state.

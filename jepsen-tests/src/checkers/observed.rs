@@ -1,7 +1,8 @@
 //! Tracks which values clients had observed by each index of a history.
 
-/// The greatest value that clients had observed at each point of a history. Each item is (history index,
-/// (greatest value so far, history index at which that value was observed)).
+/// The running maximum of the values that clients observed during a history. Each item is `(index, (max,
+/// max_index))`: `max` is the greatest value observed up to history index `index`, and it was observed at
+/// `max_index`.
 pub(super) struct RunningMax(Vec<(usize, (u64, usize))>);
 
 impl RunningMax {

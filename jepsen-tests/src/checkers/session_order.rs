@@ -1,12 +1,12 @@
 //! Checks session guarantees: requests are applied in the order sent, a read sees the session's own writes,
 //! and no response is older than an earlier one.
 //!
-//! The guarantees carry over to a process's next session: opening a session is a transaction, so the member
-//! that opened it has also applied all earlier writes. A read must return the process's last acknowledged
-//! write, unless a write of unknown outcome was applied after it.
+//! The guarantees also hold from one session of a client to its next. Opening a session is itself a
+//! transaction, so the member that opened it has applied all earlier writes. A read must return the client's
+//! last acknowledged write, unless a write of unknown outcome was applied after that.
 //!
-//! A read may lack a response if its connection was lost and later writes of the pipeline have been applied.
-//! In an acknowledged pipeline, every write must have a response.
+//! Clients send their requests in pipelined batches. In an acknowledged batch, every write must have a
+//! response. A read may lack one, if the connection was lost and later writes of the batch were applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -17,7 +17,8 @@ use crate::history::{History, Kind, Operation, Process};
 #[derive(Clone, Copy, Debug)]
 pub struct Watch;
 
-/// Maps (zxid, node) to the change's number and the index of the history entry that reports it.
+/// The changes of watched nodes. Maps (zxid, node index) to (the change's sequence number, the index of the
+/// history entry that reports the change).
 type Events = BTreeMap<(u64, u32), (u64, usize)>;
 
 /// The events that one watcher received.

@@ -55,7 +55,8 @@ pub async fn status(address: &str) -> Result<v1::StatusResponse, String> {
         .map_err(|_| format!("{address}: status request timed out after {TIMEOUT:?}"))?
 }
 
-/// Fetches all members' digests at the same log index, recomputed from their records.
+/// Fetches the state digest of every member through the member at `address`. All digests are taken at the
+/// same log index, and are recomputed from the full state.
 pub async fn digest(address: &str) -> Result<v1::DigestResponse, String> {
     let mut client = ClusterClient::new(channel(address).await?);
     let response = client.digest(v1::DigestRequest { verify: true }).await;

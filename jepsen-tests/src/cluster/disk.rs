@@ -1,8 +1,9 @@
 //! Mounts a small tmpfs on each member's data directory, so that a test can fill it without filling the
 //! host's disk.
 //!
-//! A tmpfs cannot reproduce a power failure; the simulation covers that. The mount's name contains the
-//! cluster's port block, so that the next run can find mounts that a killed harness left behind.
+//! A tmpfs cannot reproduce a power failure; the deterministic simulation covers that. Each mount is named
+//! after the block of TCP ports that its test cluster has reserved, so that a later run can find the mounts
+//! that a killed run left behind.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -30,8 +31,9 @@ pub(super) fn mount(block: u16, id: u64, dir: &Path, megabytes: u64) -> Result<(
     }
 }
 
-/// Unmounts the file systems that killed test runs left behind. A mount is stale if its port block is not
-/// locked, or if it is block `own`, which the caller has just locked.
+/// Unmounts the file systems that killed test runs left behind. Each mount is named after a block of ports,
+/// which a running test cluster keeps locked. A mount is stale if its block is unlocked, or if its block is
+/// `own`, which the caller has only just locked.
 pub(super) fn sweep(own: u16) {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     for line in mounts.lines() {

@@ -16,7 +16,8 @@ use super::ClusterError;
 
 /// The shim library that build.rs compiled. Empty if no C compiler was available.
 const LIBRARY: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/faults.so"));
-/// The number of eight-byte fields in the control page.
+/// The number of eight-byte fields in the control page, the file from which the preloaded shim library reads
+/// the faults to inject.
 const FIELDS: usize = 8;
 
 /// Controls the clock and fsync faults of one member.
@@ -28,7 +29,8 @@ pub struct Faults {
     settings: Settings,
 }
 
-/// The fields of the control page, except its sequence counter. shim/faults.c documents them.
+/// The clock and fsync faults to inject, as stored in the control page (the file that the preloaded shim
+/// library reads). Omits the page's sequence counter. shim/faults.c documents the fields.
 #[derive(Clone, Copy, Debug, Default)]
 struct Settings {
     wall_ahead_ns: i64,
@@ -46,7 +48,7 @@ impl Faults {
         !LIBRARY.is_empty()
     }
 
-    /// Writes the shim library into a directory and returns its path.
+    /// Writes the fault injection library (shim/faults.c, compiled) into `dir`, and returns the file's path.
     pub(super) fn install(dir: &Path) -> Result<PathBuf, ClusterError> {
         let path = dir.join("faults.so");
         std::fs::write(&path, LIBRARY)
@@ -54,7 +56,8 @@ impl Faults {
         Ok(path)
     }
 
-    /// Creates a control page with no faults set.
+    /// Creates the control page, the file that tells a member's shim library which faults to inject, at the
+    /// path `page`. No faults are set at first.
     pub(super) fn create(page: PathBuf) -> Result<Faults, ClusterError> {
         let failed = |source| ClusterError::Files { path: page.clone(), source };
         let file = File::options().create(true).truncate(true).write(true).open(&page).map_err(failed)?;
@@ -62,7 +65,8 @@ impl Faults {
         Ok(Faults { page, file, sequence: 0, settings: Settings::default() })
     }
 
-    /// Returns the path of the control page.
+    /// Returns the path of the control page, the file that tells the member's shim library which faults to
+    /// inject.
     pub(super) fn page(&self) -> &Path {
         &self.page
     }

@@ -52,8 +52,9 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Starts the cleanup shell. If `dir` is given, the shell also kills unregistered members whose data
-    /// is in that directory, and deletes the directory if `removes` is set.
+    /// Starts the shell process that cleans up after the harness exits. If `dir` is given, the cleanup also
+    /// kills any member whose data is in `dir`, even one that was never registered with `add`. It then
+    /// deletes `dir` if `removes` is set.
     pub(crate) fn start(dir: Option<&Path>, removes: bool) -> Result<Guard, ClusterError> {
         let dir = dir.map(Path::as_os_str).unwrap_or_default();
         let mut shell = Command::new("/bin/sh")

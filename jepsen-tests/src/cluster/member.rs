@@ -30,8 +30,8 @@ pub struct Member {
     pub join: bool,
     /// The build that the member runs, or will run on its next start.
     pub build: Build,
-    /// The listen addresses for clients, peers and ZooKeeper clients. Behind a proxy they differ from the
-    /// advertised ones.
+    /// The addresses on which the member listens for gRPC clients, peers and ZooKeeper clients, in that
+    /// order. They differ from the advertised addresses if the member is behind a fault injection proxy.
     pub(super) listens: [String; 3],
     pub(super) namespace: Option<String>,
     pub(super) library: Option<PathBuf>,

@@ -63,15 +63,16 @@ pub struct Cluster {
     flags: Vec<String>,
     /// The `--initial-cluster` value of each site. A site is a separate cluster on the same network.
     initial_clusters: BTreeMap<u64, String>,
-    /// The number of initial members per site.
+    /// The number of initial members in each site. A site is a separate cluster on the same network.
     site: u64,
     binaries: Binaries,
     dir: PathBuf,
-    /// How many slots of the port block are in use. A slot is the four ports of one member.
+    /// The number of members that have been assigned ports. Each takes one slot of four ports in `ports`.
     slots: u16,
     /// The highest member id assigned so far.
     highest: u64,
-    /// Declared before `guard`, so that the network is dropped first and the guard cleans up what remains.
+    /// The virtual network, if there is one. This field is declared before `guard` so that it is dropped
+    /// first; the guard then cleans up whatever remains.
     network: Option<Network>,
     library: Option<PathBuf>,
     disk_mb: Option<u64>,
@@ -82,8 +83,9 @@ pub struct Cluster {
     retired: Vec<(u64, PathBuf)>,
     guard: Guard,
     _temporary: Option<TempDir>,
-    /// Declared last, so that the ports stay reserved until the guard has finished. Namespaces are named
-    /// after the port block, so the guard could otherwise delete those of the block's next owner.
+    /// The block of TCP ports reserved for this cluster. This field is declared last so that the block stays
+    /// reserved until `guard` has finished its cleanup. Network namespaces are named after the block, so the
+    /// guard could otherwise delete the namespaces of the next cluster that reserves it.
     ports: PortBlock,
 }
 

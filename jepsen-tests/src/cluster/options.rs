@@ -11,7 +11,8 @@ pub struct Options {
     pub members: u64,
     /// The number of separate clusters into which the members are divided. They share only the network.
     pub sites: u64,
-    /// Whether to also start a separate single-member cluster, the [`GUEST`](super::GUEST).
+    /// Whether to also start a separate single-member cluster, the [`GUEST`](super::GUEST), which tests can
+    /// link to the main cluster.
     pub guest: bool,
     /// Extra flags for `quorated serve`, such as `--checkpoint-log-mb 1`.
     pub flags: Vec<String>,

@@ -9,7 +9,8 @@ use std::time::Instant;
 
 use super::{Cluster, ClusterError, ConnectionKind, NetworkConditions, POLL_INTERVAL, READY_TIMEOUT};
 
-/// The largest IP packet that passes [`Cluster::drop_large_packets`]. Members send up to 1,500 bytes.
+/// The size of the largest IP packet that is still delivered during the [`Cluster::drop_large_packets`]
+/// fault. Members send packets of up to 1,500 bytes.
 const PACKET_BYTES_MAX: usize = 1400;
 
 impl Cluster {

@@ -67,16 +67,18 @@ impl PortBlock {
     }
 }
 
-/// Fails if the port is in use. Binds without listening: a child process forked by another thread would
-/// inherit a listening socket, and keep the port busy until it calls exec.
+/// Checks that a port is free by binding to it, and fails if it is in use. The socket deliberately does not
+/// listen: a child process forked by another thread could inherit it, and would then keep the port busy until
+/// it calls exec.
 fn probe(port: u16) -> std::io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;
     socket.bind((Ipv4Addr::LOCALHOST, port).into())
 }
 
-/// Locks the port block that starts at port `first`, or returns `None` if it is already locked. A running
-/// cluster holds this lock, so mounts and namespaces named after an unlocked block are stale.
+/// Takes the file lock for the block of ports that starts at `first`. Returns `None` if the block is already
+/// locked. A running test cluster holds the lock on its block, so cleanup code also uses this to check
+/// whether a block is still in use.
 pub(super) fn try_lock(first: u16) -> Option<File> {
     let path = dir().join(format!("{first}.lock"));
     let lock = File::options().create(true).truncate(false).write(true).open(&path).ok()?;

@@ -83,8 +83,8 @@ impl Cluster {
         Err(ClusterError::Timeout { what: "a leader".into(), timeout: READY_TIMEOUT, detail })
     }
 
-    /// Waits until the digests of all running members, recomputed from their records, agree. Returns the zxid
-    /// at which they were compared.
+    /// Waits until all running members have the same state digest, recomputed from their full state. Returns
+    /// the zxid at which the digests were compared.
     ///
     /// # Errors
     /// [`ClusterError::Timeout`] with the digests that differ.

@@ -1,5 +1,6 @@
-//! Compares the output of both servers. Zxids and session ids must map one to one, and zxids must keep their
-//! order. Timestamps must be set on both sides or on neither. Everything else must be equal.
+//! Compares the responses of ZooKeeper and Quorate to the same requests. Each server assigns its own zxids
+//! and session ids, so these only have to map one to one, and zxids must keep their order. A timestamp must
+//! be set by both servers or by neither. Everything else must be equal.
 
 use std::collections::{BTreeMap, HashMap};
 

@@ -1,4 +1,5 @@
-//! The client sessions on one server, and the server's output for each step.
+//! Runs the steps of a differential test on one server (ZooKeeper or Quorate): holds the client sessions,
+//! sends their requests and collects what the server sends back.
 
 use super::Failure;
 use super::generator::Step;
@@ -67,7 +68,7 @@ impl std::fmt::Display for Item {
     }
 }
 
-/// One server and the sessions on it.
+/// Runs test steps on one server (ZooKeeper or Quorate), and holds the client sessions on that server.
 #[derive(Debug)]
 pub struct ServerDriver {
     name: &'static str,

@@ -104,9 +104,10 @@ pub struct Generator {
     /// Recently created paths that end in a sequence number.
     pub(super) sequential_paths: VecDeque<String>,
     pub(super) is_3_9: bool,
-    /// Whether to create nodes that some clients may not read. Set in every second test case, and only
-    /// against ZooKeeper 3.9, because 3.8 shows such a node's Stat to all clients. These test cases omit
-    /// setWatches, for which ZooKeeper reports unreadable nodes and Quorate does not.
+    /// Whether this test case creates nodes whose ACL denies reads to some clients. True for every second
+    /// test case, but only against ZooKeeper 3.9, because 3.8 reveals the Stat of such a node to every
+    /// client. These test cases send no setWatches requests, because there ZooKeeper reports events for
+    /// unreadable nodes and Quorate does not.
     pub(super) has_unreadable_nodes: bool,
     /// Set while generating a multi request. Null fields are then avoided, because ZooKeeper's decoder fails
     /// on them in implementation-specific ways.

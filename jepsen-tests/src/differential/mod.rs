@@ -1,9 +1,9 @@
 //! Sends the same requests to a real ZooKeeper and to Quorate, and finds differences.
 //!
-//! A seed generates test cases (test cases) of raw requests on a few sessions: pipelined, with watches, multis,
-//! dropped and resumed sessions, and many deliberate errors. Each step runs on both servers before the next
-//! one. All output is compared: reply headers and records, Stats, events and their order relative to replies,
-//! and whether a connection is closed.
+//! A seed generates test cases. Each is a sequence of raw requests on a few sessions: pipelined, with
+//! watches, multis, dropped and resumed sessions, and many deliberate errors. Each step runs on both servers
+//! before the next one. All output is compared: reply headers and records, Stats, events and their order
+//! relative to replies, and whether a connection is closed.
 //!
 //! - [`jute`] and [`wire`]: a small client that shares no code with the server;
 //! - [`request`]: requests and their replies; [`generator`] and `random_request`: generate them;
@@ -38,7 +38,7 @@ pub struct Plan {
     /// Generate the requests from this seed.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// Run only this test case (test case).
+    /// Run only the test case with this number.
     #[arg(long)]
     pub test_case: Option<u64>,
     /// Use the running ZooKeeper at this address, with superuser super:test. By default, Debian's ZooKeeper

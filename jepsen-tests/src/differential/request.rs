@@ -47,12 +47,13 @@ pub struct Request {
     pub xid: Option<i32>,
 }
 
-/// A request's record.
+/// The encoded body of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Body {
     /// A record that is sent unchanged to both ZooKeeper and Quorate.
     Same(Vec<u8>),
-    /// A record that is sent after a zxid. Each server has its own zxids, so [`Since`] selects the value.
+    /// An encoded body that is prefixed with a zxid when it is sent, as setWatches requires. ZooKeeper and
+    /// Quorate assign different zxids, so [`Since`] says which of the receiving server's zxids to use.
     After(Since, Vec<u8>),
 }
 

@@ -1,8 +1,8 @@
-//! A test case is one test case: a few hundred steps generated from a seed, starting and ending with an empty
-//! tree.
+//! Runs one differential test case against ZooKeeper and Quorate: a sequence of steps generated from a seed,
+//! which starts and ends with an empty tree.
 //!
-//! Each test case can be replayed on its own, because it leaves nothing behind except counters that both
-//! servers share.
+//! Each test case can be replayed on its own, because it leaves nothing behind except counters that have
+//! advanced equally on both servers.
 
 use super::Failure;
 use super::compare::Mapping;

@@ -1,5 +1,5 @@
-//! Partitions the cluster from the linked cluster, in one or both directions. Traffic between members and
-//! from clients is not affected.
+//! Partitions the cluster under test from the remote cluster that it is linked to, in one or both directions.
+//! Traffic between its own members and from its clients is not affected.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

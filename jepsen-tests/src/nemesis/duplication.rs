@@ -1,5 +1,5 @@
-//! Delivers frames twice, including those that open and close connections. Has no effect with the proxy
-//! backend, which does not handle frames.
+//! Duplicates Ethernet frames on the virtual network, including those that open and close TCP connections.
+//! Has no effect when the network uses TCP proxies, because they forward byte streams instead of frames.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

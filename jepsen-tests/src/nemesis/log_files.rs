@@ -11,7 +11,7 @@ const END_MARK: u8 = 0xa5;
 
 /// The unit in bytes that a disk writes atomically.
 const SECTOR: usize = 512;
-/// Segment files are extended in multiples of this many bytes before they are written.
+/// The page size in bytes. A member extends a log segment file by whole pages before it writes to it.
 const PAGE: usize = 4096;
 
 /// Appends a partially written batch to the newest log segment, as a power failure would. A random subset of

@@ -1,4 +1,4 @@
-//! Drops a share of all frames. TCP retransmits them later.
+//! Simulates packet loss by dropping a fraction of all Ethernet frames. TCP retransmits the lost data.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

@@ -205,8 +205,9 @@ impl Schedule {
         if length >= 4 * QUIET_END { QUIET_END } else { Duration::from_secs(3) }
     }
 
-    /// Returns a separate random generator for the fault at `index`. A fault may draw more or fewer numbers
-    /// depending on disk contents, so with a shared generator later faults would not be reproducible.
+    /// Returns the random generator for fault number `index` of the schedule. Each fault has its own
+    /// generator, because the number of random values that a fault consumes can depend on disk contents. With
+    /// a shared generator, the same seed would not reproduce the later faults.
     pub fn choices(seed: u64, index: usize) -> fastrand::Rng {
         let index = index as u64 + 1;
         fastrand::Rng::with_seed((seed ^ 0x6661_756c_7473).wrapping_mul(1_000_003) ^ index)

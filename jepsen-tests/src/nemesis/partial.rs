@@ -35,7 +35,8 @@ struct Partial {
     /// How many faults this nemesis has injected.
     count: Cell<usize>,
     last: Cell<Option<Impairment>>,
-    /// The low-bandwidth fault's client and pending transaction, kept alive until the next such fault.
+    /// The client and the pending large transaction that the latest low-bandwidth fault started. They are
+    /// stored here so that they are not dropped before the next such fault.
     large_write: RefCell<Option<(Client, Pending<Committed>)>>,
 }
 

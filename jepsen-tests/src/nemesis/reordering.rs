@@ -1,4 +1,5 @@
-//! Delivers some frames after later ones.
+//! Reorders packets on the virtual network, by delaying some Ethernet frames so that later ones overtake
+//! them.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

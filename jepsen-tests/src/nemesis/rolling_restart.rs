@@ -48,8 +48,8 @@ impl Nemesis for RollingRestart {
     }
 }
 
-/// Performs a rolling restart. The first of `members` must already be stopped. Each later member is stopped
-/// once the previous one is ready, and `change` is called for it before it starts again.
+/// Performs a rolling restart of `members`, of which the first must already be stopped. Each of the others is
+/// stopped once the previous one is ready, and is passed to the callback `change` before it starts again.
 pub(super) async fn restart_sequentially(
     cluster: &mut Cluster,
     members: &[u64],

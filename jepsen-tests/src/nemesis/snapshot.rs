@@ -74,8 +74,9 @@ pub(crate) async fn kill_and_purge_log(cluster: &mut Cluster, victim: u64) -> Re
     })
 }
 
-/// Writes until every member has purged its log beyond index `had`. A timeout returns `false` instead of an
-/// error, because a leader may legitimately retain the entries.
+/// Writes filler data until every member in `endpoints` has purged its log beyond index `had`, and returns
+/// whether that happened in time. A timeout is not an error, because a leader may legitimately retain the
+/// entries.
 async fn write_until_purged(endpoints: Vec<String>, had: u64) -> Result<bool, String> {
     let builder = Client::builder().endpoints(endpoints.clone()).connect_timeout(WRITE_TIMEOUT);
     let client = builder.connect().await.map_err(|error| error.to_string())?;

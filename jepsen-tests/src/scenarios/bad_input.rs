@@ -314,7 +314,8 @@ async fn bad_sessions(channel: &Channel) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sends one method's request message to other methods, which cannot decode it, and to an unknown method.
+/// Checks that a member rejects gRPC calls whose request has the wrong message type, and calls to an unknown
+/// method.
 async fn undecodable(channel: &Channel) -> Result<(), Failure> {
     let mut client = tonic::client::Grpc::new(channel.clone());
     for path in ["/quorate.v1.Znodes/Create", "/quorate.v1.Znodes/Get", "/quorate.v1.Locks/Acquire"] {

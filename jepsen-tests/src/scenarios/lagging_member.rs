@@ -19,7 +19,7 @@ const VALUES: usize = 600;
 /// Filler writes during the pause, as (bytes per write, number of writes). Their total size exceeds what the
 /// HTTP/2 windows and kernel buffers between the leader and the paused member can hold.
 const BULK: (usize, usize) = (500_000, 80);
-/// The number of writes that stay pending in the paused member's client.
+/// The number of writes that a client of the paused member has in flight during the pause.
 const PENDING: u64 = 50;
 
 /// Runs the scenario.

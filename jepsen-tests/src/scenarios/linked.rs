@@ -31,9 +31,9 @@ const ONE_WAY_DELAY_MS: u64 = 40;
 const SERVICE: &str = "status";
 /// The interval between calls.
 const CALL_INTERVAL: Duration = Duration::from_millis(20);
-/// The (minimum, maximum) time from cutting a link until imported instances must be marked stale. The nominal
-/// timeout is 10 s. Marking can happen earlier, because the timeout starts at the last message before the
-/// cut, or later, because marking requires a write.
+/// The earliest and the latest time after a link is cut at which the service instances imported over it may
+/// be marked stale. The nominal timeout is 10 s. Marking can be earlier because the timeout starts at the
+/// last message before the cut, and later because marking needs a replicated write.
 const STALE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(13));
 
 /// Runs the scenario with `cuts` partitions. Every tenth partition lasts until the imported instances are

@@ -43,8 +43,8 @@ pub struct Size {
     pub followers: usize,
     /// The number of subscribers to a single service in the fan-out measurements.
     pub subscribers: usize,
-    /// The number of weight changes whose propagation latency is measured. The measurement with many
-    /// subscribers to a single service makes a fifth of this number of changes.
+    /// How many times an instance's weight is changed to measure how fast subscribers see the change. The
+    /// fan-out measurement, in which many subscribers watch one service, makes a fifth as many changes.
     pub changes: usize,
 }
 

@@ -17,7 +17,8 @@ use crate::workloads::{Protocol, Workload};
 use crate::{nemesis, workloads};
 
 const RESULTS_FILE: &str = "results.jsonl";
-/// The workload that runs under long faults to check for lost or duplicated writes.
+/// The workload that checks for lost or duplicated writes during long faults (those that outlast a session
+/// timeout).
 const SAFETY_WORKLOAD: &str = "exactly-once";
 
 /// The command-line arguments of `matrix`.
@@ -207,9 +208,9 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// Returns whether the matrix runs this workload under this nemesis. Long faults run only with the `probes`
-/// workload and [`SAFETY_WORKLOAD`]. Workloads that link clusters do not run with released builds, because
-/// release 0.1.0 does not support links.
+/// Returns whether the matrix includes this combination of workload and nemesis. A nemesis with long faults
+/// is combined only with the `probes` workload and [`SAFETY_WORKLOAD`]. A nemesis that runs released builds
+/// is not combined with workloads that link clusters, because release 0.1.0 does not support links.
 fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
     if workload.checks_during_faults() {
         return nemesis.is_long() || nemesis.name() == "none";

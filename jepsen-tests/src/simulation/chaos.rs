@@ -44,16 +44,18 @@ enum Action {
     HealInbound(Node, Node),
 }
 
-/// The number of writes that a leader starts while its inbound links are cut.
+/// The number of writes that the delayed-responses fault starts on the leader while the leader cannot receive
+/// messages from its followers.
 const DELAYED_WRITES: u32 = 8;
-/// The first history process id for the readers that [`Chaos::read_registers`] starts.
+/// The first of the process ids under which [`Chaos::read_registers`] records its reads in the history.
 const FIRST_READER: Process = 10_000;
 /// The interval between attempts to replace a member that lost its disk.
 const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// The interval for polling whether the leader is in a joint membership configuration.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The inputs for creating a replacement host.
+/// The configuration and shared state needed to create a new host, which replaces a member that lost its
+/// disk.
 pub struct Spare {
     /// The cluster configuration, shared by all hosts.
     pub setup: Setup,
@@ -81,7 +83,7 @@ pub struct Chaos {
     pub network: Network,
     /// The clients' addresses.
     pub clients: Vec<Node>,
-    /// Notified when a member has crashed at a chosen disk operation.
+    /// Notified when a member crashes at the disk operation for which a crash was scheduled.
     pub tripped: Arc<Notify>,
     /// The source of all fault choices.
     pub random: fastrand::Rng,
@@ -287,8 +289,8 @@ impl Chaos {
     /// Destroys the disk of one member.
     ///
     /// Only one disk is lost at a time, because some committed entries may have a single copy until the
-    /// member is replaced. One initial member always keeps its disk, because only an initial member knows
-    /// whether a peer with an empty disk lost its data or has never started.
+    /// member is replaced. At least one of the cluster's initial members always keeps its disk. Only those
+    /// members can tell whether a peer with an empty disk has lost its data or has never started.
     fn lose_disk(&mut self) {
         let lost = self.random_host();
         let all_started = self.hosts.iter().all(|host| host.is_open() || host.is_lost());
@@ -438,8 +440,9 @@ impl Chaos {
         self.schedule_after(pause, Action::Heal);
     }
 
-    /// Cuts the leader's inbound links and starts writes on the leader, so that the followers'
-    /// acknowledgements are held back. The leader's outbound links are cut shortly afterwards.
+    /// Begins the delayed-responses fault. Cuts the network links from the followers to the leader and starts
+    /// writes on the leader, so that the followers' acknowledgements are held back. Schedules `cut_outbound`
+    /// to continue the fault shortly afterwards.
     fn delay_responses(&mut self) {
         let leader = self.leader();
         let one = self.hosts[leader].node;
@@ -471,7 +474,8 @@ impl Chaos {
         host.with_components(|components| components.backend.coordinator.clone())
     }
 
-    /// Fully isolates a former leader whose inbound links are already cut, then heals those links one by one.
+    /// Continues the fault that `delay_responses` began. Cuts the outbound links of the leader `one`, whose
+    /// inbound links are already cut, and schedules the inbound links to heal one by one.
     ///
     /// The held-back acknowledgements then reach the old leader after the other members have committed
     /// entries without it, and while it is handling linearizable reads.

@@ -105,8 +105,9 @@ pub struct Client {
     writes: VecDeque<PendingWrite>,
     reads: BTreeMap<u64, PendingRead>,
     xid: u64,
-    /// The number of the last write that was applied before this connection was opened. The server replays
-    /// its stored replies to writes up to this number.
+    /// The sequence number of the session's last write that was applied before the current connection was
+    /// opened. For writes up to this number, the server resends its stored reply instead of applying them
+    /// again.
     repeats_up_to: WriteNumber,
     heartbeats: BTreeMap<u64, Instant>,
     sequence: u64,
@@ -429,7 +430,8 @@ impl Client {
     }
 }
 
-/// Returns true if a read failed before it observed any state, so that its zxid is meaningless.
+/// Returns true if `error` means that the member did not execute a read. The zxid in such a reply is
+/// meaningless.
 fn is_unserved(error: &Option<&Error>) -> bool {
     error.is_some_and(|error| error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown)
 }

@@ -29,7 +29,7 @@ pub struct DiskContents {
     checkpoints: MemoryCheckpoints,
 }
 
-/// Crashes a process at a chosen disk operation.
+/// Crashes a simulated process at a scheduled disk operation, by counting the process's mutating operations.
 #[derive(Debug)]
 pub struct Tripwire {
     incarnation: Incarnation,
@@ -54,7 +54,8 @@ impl Tripwire {
         }
     }
 
-    /// Schedules a crash at disk operation number `operations`, counted from now. 0 cancels the crash.
+    /// Schedules a crash at the nth mutating disk operation from now, where n is `operations`; 0 cancels the
+    /// crash. `takes_effect` says whether that operation is still performed before the crash.
     pub fn set(&self, operations: u64, takes_effect: bool) {
         *self.takes_effect.lock().unwrap_or_else(PoisonError::into_inner) = takes_effect;
         self.countdown.store(operations, Ordering::Relaxed);
@@ -65,8 +66,8 @@ impl Tripwire {
         self.operations.load(Ordering::Relaxed)
     }
 
-    /// Runs a mutating disk operation. Returns the error from `dead` if the process has crashed or crashes at
-    /// this operation.
+    /// Runs the mutating disk operation `act`, and counts it towards the scheduled crash. If the process has
+    /// already crashed, or crashes at this operation, returns the error that `dead` creates.
     fn pass<T, E>(&self, dead: impl Fn() -> E, act: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
         if !self.incarnation.is_alive() {
             return Err(dead());
@@ -106,7 +107,7 @@ impl Tripwire {
 }
 
 impl DiskContents {
-    /// Returns the disk for one incarnation of a process.
+    /// Returns a `Disk` through which one run of a process accesses these contents until it crashes.
     ///
     /// Each batch of log writes takes a random time of at most `slowest`. One batch in thirty takes ten times
     /// as long.

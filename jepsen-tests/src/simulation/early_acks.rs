@@ -1,4 +1,5 @@
-//! The injected bug `reply_before_commit`: a transport that acknowledges entries as soon as the leader sends them.
+//! Implements `reply_before_commit`, a bug that is injected on purpose to check that the simulation detects
+//! it. The transport forges a follower's acknowledgement as soon as the leader sends it log entries.
 
 use std::sync::Arc;
 use std::task::Poll;

@@ -99,7 +99,8 @@ pub struct Host {
     random: fastrand::Rng,
     /// The number of crashes so far.
     pub crashes: u64,
-    /// The number of crashes after which the member is upgraded from release 0.1.0.
+    /// The number of crashes after which the member switches from the peer protocol of release 0.1.0 to the
+    /// current one. 0 means that it uses the current protocol from the start.
     pub upgraded_after: u64,
     operations: u64,
     lost: Arc<Loss>,
@@ -236,8 +237,8 @@ impl Host {
         self.lost.is_noticed.load(Ordering::Relaxed)
     }
 
-    /// Schedules a crash at the member's disk operation number `operations`, counted from now. 0 cancels the
-    /// crash.
+    /// Schedules a crash at the member's nth mutating disk operation from now, where n is `operations`; 0
+    /// cancels the crash. `takes_effect` says whether that operation is still performed before the crash.
     pub fn crash_at(&self, operations: u64, takes_effect: bool) {
         if let Some(running) = &self.running {
             running.wire.set(operations, takes_effect);

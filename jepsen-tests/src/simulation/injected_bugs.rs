@@ -1,4 +1,5 @@
-//! Finds a seed that catches each injected bug. This shows that the simulation can find bugs.
+//! Tests the simulation itself: enables each deliberately injected server bug in turn, and searches for a
+//! seed whose simulation detects it.
 
 use std::process::ExitCode;
 use std::time::Duration;

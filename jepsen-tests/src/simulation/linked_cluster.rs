@@ -1,7 +1,9 @@
-//! A model of a linked cluster, from which the leader imports with the server's own link code.
+//! A simulated remote cluster that is linked to the cluster under test. The leader under test imports data
+//! from it, using the server's real import code.
 //!
-//! The model exports one service and one configuration value. Their version is the simulated second in which
-//! they last changed, so [`super::invariants::imports`] can detect when an old import replaces a newer one.
+//! The remote cluster exports one service and one configuration value. The version of each is the simulated
+//! second in which it last changed, so [`super::invariants::imports`] can detect when an old import replaces
+//! a newer one.
 
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ use tokio::time::sleep;
 use super::incarnation::Node;
 use super::network::Network;
 
-/// The name of the link.
+/// The name under which the cluster under test knows the linked (remote) cluster.
 pub const LINK: &str = "west";
 /// The name of the exported service, and of the exported value.
 pub const EXPORTED: &str = "linked";
@@ -41,7 +43,8 @@ pub fn current_version(network: &Network) -> u64 {
     1 + network.trace.now_us() / PERIOD.as_micros() as u64
 }
 
-/// Creates the link through one member, retrying until that succeeds.
+/// Links the cluster under test to the simulated remote cluster, by a request to one member's `coordinator`.
+/// Retries until the request succeeds.
 pub async fn create_link(coordinator: Coordinator) {
     let endpoints = vec![format!("{NODE}:7400")];
     let link = Link { name: LINK.into(), own_name: "east".into(), endpoints, ..Link::default() };

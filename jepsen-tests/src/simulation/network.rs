@@ -69,7 +69,8 @@ pub struct Endpoint {
 pub struct Network {
     inner: Arc<Mutex<Inner>>,
     cuts: watch::Sender<u64>,
-    /// Owns the tasks that deliver messages in flight, so that they survive a crash of the sender.
+    /// A pseudo-process that never crashes. It owns the tasks that deliver messages, so that a message in
+    /// flight survives a crash of its sender.
     wire: Incarnation,
     /// The simulation's event trace.
     pub trace: Trace,

@@ -379,7 +379,8 @@ async fn each_member_serves(chaos: &mut Chaos, violations: &Violations) -> bool 
     true
 }
 
-/// Runs `work` while the cluster runs without new faults. Returns false if it exceeds the recovery timeout.
+/// Awaits `work` while the simulated cluster runs without new faults. Returns false if `work` does not finish
+/// within `RECOVERY_TIMEOUT`.
 async fn within(chaos: &mut Chaos, work: impl Future<Output = ()>) -> bool {
     tokio::select! {
         biased;

@@ -1,5 +1,5 @@
-//! A model of the gRPC peer transport, which is used with members of release 0.1.0. It carries the server's
-//! real peer messages. Other members use [`super::socket`].
+//! Simulates the gRPC transport between members, which is used when a member runs release 0.1.0. It carries
+//! the server's real peer messages. Members of later releases use [`super::socket`] instead.
 //!
 //! A call still arrives and takes effect after its caller has timed out. A stream preserves order. It ends
 //! for both sides when either side crashes or drops it, or when the network resets it.
@@ -34,9 +34,9 @@ pub struct Transport {
     pub is_released: bool,
 }
 
-/// Returns the error with which release 0.1.0 rejects `request`, if its type was added in a later release. A
-/// simulated 0.1.0 member runs the current code, so its own requests of these types are rejected too. It then
-/// falls back to the 0.1.0 protocol with every peer.
+/// Returns the error with which a member of release 0.1.0 rejects `request`, or `None` if that release knows
+/// the request type. A simulated 0.1.0 member really runs the current code, so this check is also applied to
+/// the requests that it sends. That makes it fall back to the 0.1.0 protocol with every peer.
 fn unsupported_in_release(request: &[u8]) -> Option<PeerError> {
     use PeerRequest::{Confirm, Handshake, LinkLags, ReplaceHealthy, Sessions};
     match decode::<PeerRequest>(request) {

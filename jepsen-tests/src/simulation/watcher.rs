@@ -17,13 +17,14 @@ pub struct Watcher {
     process: Process,
     recorder: Recorder,
     since: Option<Position>,
-    /// The zxid of the last change, set once the workload has finished.
+    /// The zxid of the workload's last change to a watched node. `None` until the workload has finished.
     last_change: watch::Receiver<Option<u64>>,
     is_caught_up: bool,
 }
 
 impl Watcher {
-    /// Creates an unregistered watch. It is finished once it has received all events up to `last_change`.
+    /// Creates a watcher that has not registered its watch yet. `last_change` supplies the zxid of the
+    /// workload's last change; the watcher has caught up once it has received all events up to that zxid.
     pub fn new(process: Process, recorder: Recorder, last_change: watch::Receiver<Option<u64>>) -> Watcher {
         Watcher { process, recorder, since: None, last_change, is_caught_up: false }
     }
@@ -48,7 +49,7 @@ impl Watcher {
         self.recorder.note(self.process, Kind::Ok, operation, None, None);
     }
 
-    /// Records a watch gap and resumes after `zxid`.
+    /// Records in the history that the server reported missed events (a gap). The watch resumes after `zxid`.
     pub fn gap(&mut self, zxid: Zxid) {
         self.since = Some(Position::after(zxid));
         self.recorder.note(self.process, Kind::Ok, Operation::Gap, Some(zxid.0), None);

@@ -202,7 +202,8 @@ impl Worker {
         }
     }
 
-    /// Deletes lock contender nodes that were left behind because a delete got no response.
+    /// Deletes leftover nodes of earlier attempts to acquire the lock. Such a node can remain when the
+    /// request to delete it got no response.
     async fn clear_lock(&mut self) {
         let Ok(reply) = self.handle.read(list(LOCK, false), Consistency::Linearizable).await else { return };
         if let Ok(ReadResult::Children { children, .. }) = reply.result {
@@ -225,8 +226,9 @@ impl Worker {
         }
     }
 
-    /// Returns a write's result and zxid, or the way in which it failed. Reports a violation if the error
-    /// kind is not in `expected`.
+    /// Converts the response to a write into its result and zxid, or into the failed or unknown outcome to
+    /// record in the history. Reports a violation if the write failed with an error kind that is not in
+    /// `expected`.
     fn written(
         &self,
         response: Result<WriteReply, NoReply>,

@@ -10,7 +10,8 @@ use crate::checkers::{Anomaly, Checker, Verdict};
 use crate::history::History;
 use crate::observation::{Impact, Impairment, Observation};
 
-/// Pairs of (nemesis name, cause that `cluster check` must report), for the faults that disable a member.
+/// Maps the name of each fault injector (nemesis) that disables a member to the cause that `quorate cluster
+/// check` must report for that member.
 const CAUSES: [(&str, &str); 4] = [
     ("cut-off", "partitioned"),
     ("drop-large-packets", "large_packets_dropped"),
@@ -18,7 +19,8 @@ const CAUSES: [(&str, &str); 4] = [
     ("power-loss", "unreachable"),
 ];
 
-/// Checks `cluster check`, /readyz, `quorate_is_leader` and `srvr`.
+/// Checks that the cluster reports its health correctly during a fault, through the `cluster check` command,
+/// the /readyz endpoint, the `quorate_is_leader` metric and ZooKeeper's `srvr` command.
 #[derive(Clone, Copy, Debug)]
 pub struct Health {
     /// How long health reports may be wrong after a fault begins.
@@ -99,7 +101,8 @@ impl Expectation {
         }
     }
 
-    /// Returns the time from the start of the fault to the first correct report after the last wrong one.
+    /// Returns how many microseconds after the start of the fault the health reports began to meet this
+    /// expectation for good. Returns `None` if they did not meet it by the end of the fault.
     fn met_after_us(self, history: &History, window: &Window) -> Option<u64> {
         // Some expectations are already true when the fault begins. They count as met at time 0, unless a
         // report contradicts them.

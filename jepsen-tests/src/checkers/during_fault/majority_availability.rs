@@ -11,7 +11,7 @@ use crate::checkers::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind};
 use crate::observation::{Impact, Observation};
 
-/// Rejects a pause between a client's acknowledged writes that is longer than `bound`.
+/// Checks that no client goes longer than `bound` without an acknowledged write during a fault.
 #[derive(Clone, Copy, Debug)]
 pub struct MajorityAvailability {
     /// The longest time that a client may go without an acknowledged write during a fault.

@@ -28,8 +28,8 @@ use crate::observation::{Impairment, Observation};
 /// How long the cluster may take to react to a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// The time limit for writes to resume, streams to deliver or end, and the faulty member to become
-    /// unready.
+    /// The time after a fault begins within which writes must resume, each open stream must deliver pending
+    /// changes or end, and the faulty member must report itself unready.
     pub failover: Duration,
     /// The time limit for `cluster check` to name the faulty member.
     pub report: Duration,
@@ -57,7 +57,8 @@ pub fn bounded(bounds: Bounds) -> Vec<Box<dyn Checker>> {
     ]
 }
 
-/// The time span of one fault that has an [`Impairment`]. An unhealed fault lasts to the end of the history.
+/// The time span of a fault whose effect on a member is recorded as an [`Impairment`]. A fault that is never
+/// healed lasts until the end of the history.
 struct Window {
     /// The history index of the fault's `Impair` entry.
     index: usize,
@@ -93,7 +94,8 @@ impl Window {
         (self.begin_us..=self.end_us).contains(&time_us)
     }
 
-    /// Returns the time limit for this fault in microseconds: `bound` plus an allowance for data in flight.
+    /// Returns the time limit for reacting to this fault, in microseconds: `bound`, plus the time needed to
+    /// transfer the data that was in flight.
     fn limit_us(&self, bound: Duration) -> u64 {
         bound.as_micros() as u64 + self.impairment.in_flight_ms * 1000
     }

@@ -11,7 +11,7 @@ use crate::checkers::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 use crate::observation::Observation;
 
-/// Reports a stream that is still open but has not delivered a change `bound` after it was acknowledged.
+/// Checks that every stream delivers each change, or ends, within `bound` after the change was acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub struct Staleness {
     /// The maximum time after a write is acknowledged until a stream must deliver the change or end.
@@ -23,7 +23,8 @@ struct Stream<'a> {
     index: usize,
     opened_us: u64,
     closed_us: u64,
-    /// (change number, delivery time in microseconds), ascending in both.
+    /// The changes that the stream delivered, as (change number, delivery time in microseconds). Both values
+    /// increase along the vector.
     deliveries: Vec<(u64, u64)>,
 }
 

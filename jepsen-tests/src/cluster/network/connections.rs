@@ -48,7 +48,8 @@ struct Connection {
     is_dropped: bool,
 }
 
-/// A pending fault: drops the first connection of this kind on this route that sends more than `after_bytes`.
+/// A scheduled fault that drops one connection: the first one of the given kind, between the given hosts,
+/// that sends more than `after_bytes`.
 #[derive(Debug)]
 struct Trigger {
     route: (u8, u8),
@@ -61,7 +62,7 @@ struct Trigger {
 pub(super) struct Connections {
     open: HashMap<ConnectionId, Connection>,
     triggers: Vec<Trigger>,
-    /// The host that accepts no peer connections, although it can open them.
+    /// The host behind a simulated firewall, if any. Peers cannot connect to it, but it can connect to them.
     firewalled: Option<u8>,
     dropped_total: usize,
 }

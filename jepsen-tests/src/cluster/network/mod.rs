@@ -48,7 +48,8 @@ const RANGE: Ipv4Addr = Ipv4Addr::new(198, 18, 0, 0);
 #[derive(Debug)]
 pub struct Network {
     backend: Backend,
-    /// The host numbers of replacement members, which reuse the host of the member that they replaced.
+    /// Maps the id of each replacement member to its host number on the virtual network. A replacement takes
+    /// over the host number, and thus the address, of the member that it replaced.
     moved: HashMap<u64, u8>,
     about: String,
 }
@@ -69,9 +70,9 @@ pub(super) struct Hosts {
 }
 
 impl Network {
-    /// Creates an empty network; [`Network::attach`] adds members. Names and addresses are derived from the
-    /// first port (`block`) and index (`number`) of the cluster's port block, so they are unique on this
-    /// machine.
+    /// Creates a network without members; [`Network::attach`] adds them. `block` is the first port of the
+    /// port range that the cluster has reserved, and `number` is the index of that range. Device names and IP
+    /// addresses are derived from them, so that concurrent test clusters do not collide.
     ///
     /// # Errors
     /// [`ClusterError::Network`] if the backend cannot be set up.

@@ -1,8 +1,8 @@
 //! Creates network namespaces and configures their TAP devices with iproute2's `ip`.
 //!
-//! A namespace's name contains the port block of its cluster, which holds a lock on the block while it
-//! exists. A namespace whose block is unlocked was left by a killed harness, and the next harness removes it.
-//! TAP devices disappear when their process exits.
+//! Each namespace is named after the block of TCP ports that its test cluster has reserved. A running cluster
+//! holds a lock on its block. So a namespace whose block is unlocked was left behind by a killed test run,
+//! and the next run removes it. TAP devices need no cleanup: they disappear when their process exits.
 
 use std::io::Write;
 use std::net::Ipv4Addr;
@@ -63,8 +63,9 @@ fn probe() -> Result<(), String> {
         .map_err(|error| format!("/dev/net/tun: {error}"))
 }
 
-/// Deletes the namespaces that killed test runs left behind. A namespace is stale if its port block is not
-/// locked, or if it is block `own`, which the caller has just locked.
+/// Deletes the network namespaces that killed test runs left behind. Each is named after a block of ports,
+/// which a running test cluster keeps locked. A namespace is stale if its block is unlocked, or if its block
+/// is `own`, which the caller has only just locked.
 pub(super) fn sweep(own: u16) {
     let Ok(listed) = Command::new("ip").args(["netns", "list"]).output() else { return };
     let mut blocks: Vec<(u16, String)> = String::from_utf8_lossy(&listed.stdout)

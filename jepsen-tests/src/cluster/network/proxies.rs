@@ -8,10 +8,10 @@
 //! ```
 //!
 //! The proxy identifies a connection's source through /proc: it finds the socket's inode, and then the
-//! process that holds it. It forwards bytes, not frames. During a partition, data is held back. Lost or
-//! reordered frames appear only as delay, as with TCP, and nothing is duplicated
-//! ([`super::Network::forwards_frames`]). The bytes of one read count as one packet: if it is too large for the
-//! route, the connection stalls there.
+//! process that holds the socket. A proxy forwards byte streams, not Ethernet frames, so it can only
+//! approximate some faults. A partition holds data back, packet loss and reordering appear as delay, and
+//! nothing is duplicated ([`super::Network::forwards_frames`]). The bytes of one socket read count as one
+//! packet. If they exceed the route's packet size limit, the connection stalls.
 
 use std::collections::HashMap;
 use std::io;
@@ -36,7 +36,8 @@ pub(super) const MEMBER_IP: &str = "127.0.0.1";
 /// The IP address on which the proxies listen, and which members advertise.
 pub(super) const PROXY_IP: &str = "127.0.0.2";
 
-/// The capacity of the queue of new listeners for the proxy thread. A cluster has fewer listeners than this.
+/// The capacity of the channel that passes new listeners to the proxy thread. It exceeds the number of
+/// listeners in any test cluster.
 const LISTENERS_MAX: usize = 256;
 /// The maximum number of bytes per read.
 const CHUNK: usize = 16 << 10;

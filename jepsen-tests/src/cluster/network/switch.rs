@@ -128,7 +128,8 @@ type DelayedFrame = (Instant, u64, u8, Vec<u8>);
 struct DelayQueue {
     heap: BinaryHeap<Reverse<DelayedFrame>>,
     count: u64,
-    /// For each route, the due time of the last frame that was not chosen for reordering.
+    /// For each route (source host, destination host), the delivery time of the latest in-order frame. Later
+    /// frames are not delivered before it. Frames that are deliberately reordered do not update it.
     last: HashMap<(u8, u8), Instant>,
     uplinks: Uplinks,
 }

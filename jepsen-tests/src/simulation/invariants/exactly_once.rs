@@ -1,5 +1,6 @@
-//! Exactly once: each session's writes 1, 2, 3, … take effect once, in order, and only under the session's
-//! current epoch.
+//! The exactly-once invariant: the numbered writes of each session take effect once and in order. A write
+//! takes effect only if it carries the session's current epoch, which changes whenever the session is resumed
+//! on a new connection.
 
 use std::collections::BTreeMap;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 
 use quorate_core::id::SessionId;
 
-/// For each session, the time until which heartbeats guarantee that it lives, and the time at which it
-/// expired. Both are in simulated microseconds.
+/// Checks that no session expires earlier than its acknowledged heartbeats guarantee. Stores each session's
+/// guaranteed lifetime and its actual expiry time, both in simulated microseconds.
 #[derive(Debug, Default)]
 pub struct Expiry {
     promised: BTreeMap<SessionId, u64>,

@@ -1,4 +1,5 @@
-//! Data imported from the linked cluster never reverts to an older version, and never disappears.
+//! The imports invariant: data that the cluster imports from a linked (remote) cluster never reverts to an
+//! older version, and never disappears.
 
 use bytes::Bytes;
 use quorate_core::registry::{Import, ServiceName, configuration};

@@ -74,7 +74,7 @@ impl Inspector {
         self.invariants().applies
     }
 
-    /// Returns the newest versions that any member has imported.
+    /// Returns the newest versions of the linked (remote) cluster's data that any member has imported.
     pub fn imports(&self) -> Imports {
         self.invariants().imports
     }

@@ -12,8 +12,9 @@ use quorate_core::id::{Position, WriteNumber, Zxid};
 pub struct SessionView {
     seen: Zxid,
     acknowledged: WriteNumber,
-    /// The highest zxid that the client has seen in a reply. Later watch events must have a higher zxid.
-    /// `None` until the watch is registered on this connection.
+    /// The highest zxid that the client has seen in a reply. Any watch event that arrives later must have a
+    /// higher zxid, because events must precede the replies that reflect them. `None` until the client's
+    /// watch is registered on this connection.
     exposed: Option<Zxid>,
     event: Option<Position>,
 }
