@@ -157,7 +157,7 @@ impl<'a, C: Cluster> Target<'a, C> {
                 written => return written.map(|()| target),
             }
         }
-        Err(Error::conflict("another command keeps writing to this migration")
+        Err(Error::conflict("another `quorate migrate` command is importing into this cluster")
             .with_hint("stop it first")
             .into())
     }

@@ -58,7 +58,7 @@ pub enum Workload {
     GetLinearizable,
     /// Mix 90% reads with 10% sets: 64 sessions, 4 requests in flight each.
     Mixed,
-    /// Notify 1,000 watchers, each on its own connection, of one writer's sets.
+    /// One client updates a node that 1,000 others watch, each on its own connection.
     FanOut,
     /// Connect, create an ephemeral node and disconnect: 16 concurrent clients.
     Churn,

@@ -1,8 +1,8 @@
 //! Rebuilds and validates a state from its records.
 //!
-//! Records arrive in key order, so the parts of a record are consecutive and ACLs precede the nodes that use
-//! them. Nodes arrive in slot order, so a child can arrive before its parent. Nodes are therefore linked to
-//! their parents only after all records are loaded.
+//! Records arrive in key order. A large record is split across consecutive keys, and ACLs precede the nodes that
+//! use them. A node's key is its index in the tree's slab, not its path, so a child can arrive before its parent.
+//! Nodes are therefore linked to their parents only after all records are loaded.
 
 use bytes::Bytes;
 

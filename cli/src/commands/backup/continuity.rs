@@ -112,8 +112,8 @@ impl Tail {
             return Ok(());
         }
         Err(Failure::conflict(format!(
-            "{} may be the backup of another cluster: this cluster has no record of it, and shares its id with every \
-             cluster that release 0.1.0 bootstrapped under the same name",
+            "{} may be the backup of another cluster: this cluster has no record of that backup, and the matching \
+             cluster id proves nothing, because Quorate 0.1.0 gave all clusters with the same name the same id",
             store.location()
         ))
         .with_hint("use a new location, or pass --adopt if you are sure that the backup is of this cluster"))

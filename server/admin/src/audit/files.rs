@@ -219,8 +219,8 @@ impl Files {
         Ok(())
     }
 
-    /// Renames the current file and opens an empty one. If an earlier rotation failed halfway, resumes it
-    /// without deleting a second old file.
+    /// Drops the oldest file, renames the current one and opens an empty one. If an earlier rotation failed
+    /// halfway, only its remaining steps run, so that retries do not drop more files.
     fn rotate(&mut self) -> io::Result<()> {
         if self.path.try_exists()? {
             let free = (1..FILES).find(|number| !numbered(&self.path, *number).exists());

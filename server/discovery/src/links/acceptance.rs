@@ -95,7 +95,8 @@ pub(super) struct Acceptance {
     /// The items that the exporting cluster has offered, but that the link does not accept.
     rejected: BTreeSet<Item>,
     reviewed: Option<Instant>,
-    /// The first finding of the last review that needs an operator's attention.
+    /// A problem with the linked cluster's exports that an operator must resolve, from the most recent check of
+    /// which exports this cluster accepts. If there are several, this is the first.
     pub problem: Option<String>,
 }
 

@@ -7,12 +7,17 @@
 //! <directory>/MANIFEST                    the live runs and the checkpoint's metadata (manifest.rs)
 //! ```
 //!
+//! A *block* is a sled value that holds consecutive records. Each checkpoint writes only the records that have
+//! changed since the previous one.
+//!
 //! A small checkpoint is committed as one sled batch of blocks and metadata. A large one would rewrite nearly
 //! every block, so it is written as sorted runs and committed by replacing the manifest. A change in a run
 //! overrides the blocks and all older runs. When there are many runs, they are merged into one. When the runs
 //! are as large as the blocks, runs and blocks are compacted into new blocks. This is a log-structured merge
-//! (O'Neil et al. 1996). Merging comes first because rewriting data in sled costs ten times as much as
-//! merging files. A compaction interrupted by a crash is repeated. A complete new checkpoint, from compaction
+//! (O'Neil et al. 1996). Runs are merged before they are compacted, because rewriting data in sled costs ten
+//! times as much as merging files.
+//!
+//! A compaction interrupted by a crash is repeated. A complete new checkpoint, from compaction
 //! or from a peer's snapshot, is built next to the current one and activated by replacing CURRENT.
 //!
 //! An open sled database keeps about 80 MB of buffers and pages for a large tree, yet is used for only a few
