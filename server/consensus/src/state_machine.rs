@@ -14,6 +14,7 @@ use openraft::entry::RaftEntry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 use quorate_core::batch::{Batch, BatchError};
+use quorate_core::command::{Command, EntryHeader};
 use quorate_runtime::log_throttle::SlowLog;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::LocalState;
@@ -30,6 +31,9 @@ const SMALL_ENTRY_BYTES: usize = 4 << 10;
 /// The maximum number of entries in a batch that may be applied directly on the thread that runs Raft. Longer
 /// batches go to the state thread.
 const SMALL_ENTRIES_MAX: usize = 2;
+
+/// The contents of a log entry.
+type Decoded = (EntryHeader, Vec<Command>);
 
 /// The state machine that openraft drives, as an adapter for [`LocalState`].
 #[derive(Debug)]
@@ -58,19 +62,25 @@ impl StateMachine {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
 
-    /// Applies an entry on this thread if that takes only microseconds. Returns whether it did.
-    fn try_apply_small(&self, entry: &Entry) -> bool {
-        let EntryPayload::Normal(payload) = &entry.payload else { return false };
-        if payload.0.len() > SMALL_ENTRY_BYTES {
-            return false;
+    /// Applies entries from the start of `batch` on this thread, as long as each takes only microseconds, and
+    /// removes them. Returns the contents of the first remaining entry if it has been decoded.
+    fn apply_small(&self, batch: &mut Vec<EntryResponder<TypeConfig>>) -> Option<Decoded> {
+        let (mut applied, mut declined) = (0, None);
+        for (entry, _) in batch.iter() {
+            let Some((header, commands)) = decode_if_small(entry) else { break };
+            let timer = self.metrics.apply.start_timer();
+            if !self.local.try_apply_small(entry.log_id().index(), &header, &commands) {
+                timer.stop_and_discard();
+                declined = Some((header, commands));
+                break;
+            }
+            applied += 1;
         }
-        let Ok((header, commands)) = Batch::decode_all(&payload.0) else { return false };
-        let timer = self.metrics.apply.start_timer();
-        let is_applied = self.local.try_apply_small(entry.log_id().index(), &header, &commands);
-        if !is_applied {
-            timer.stop_and_discard();
-        }
-        is_applied
+        batch
+            .drain(..applied)
+            .filter_map(|(_, responder)| responder)
+            .for_each(|responder| responder.send(()));
+        declined
     }
 
     /// Applies entries, on the state thread unless they are few and small.
@@ -81,15 +91,9 @@ impl StateMachine {
                 self.membership = StoredMembership::new(self.applied, membership.clone());
             }
         }
-        if batch.len() <= SMALL_ENTRIES_MAX {
-            let applied = batch.iter().take_while(|(entry, _)| self.try_apply_small(entry)).count();
-            batch
-                .drain(..applied)
-                .filter_map(|(_, responder)| responder)
-                .for_each(|responder| responder.send(()));
-            if batch.is_empty() {
-                return Ok(());
-            }
+        let mut declined = if batch.len() <= SMALL_ENTRIES_MAX { self.apply_small(&mut batch) } else { None };
+        if batch.is_empty() {
+            return Ok(());
         }
         let durations = self.metrics.apply.clone();
         let slowest = self.local.on_state_thread(move |local| {
@@ -98,7 +102,8 @@ impl StateMachine {
                 let index = entry.log_id().index();
                 if let EntryPayload::Normal(payload) = &entry.payload {
                     let timer = durations.start_timer();
-                    apply_payload(local, index, &payload.0)?;
+                    let (header, commands) = declined.take().map_or_else(|| decode(index, &payload.0), Ok)?;
+                    local.apply(index, &header, &commands);
                     slowest = slowest.max(Duration::from_secs_f64(timer.stop_and_record()));
                 } else {
                     local.apply_empty_entry(index);
@@ -125,8 +130,18 @@ impl StateMachine {
     }
 }
 
-fn apply_payload(local: &LocalState, index: u64, payload: &bytes::Bytes) -> io::Result<()> {
-    let (header, commands) = Batch::decode_all(payload).map_err(|error| match error {
+/// Decodes an entry that is small enough for the thread that runs Raft. Errors are left to [`decode`].
+fn decode_if_small(entry: &Entry) -> Option<Decoded> {
+    match &entry.payload {
+        EntryPayload::Normal(payload) if payload.0.len() <= SMALL_ENTRY_BYTES => {
+            Batch::decode_all(&payload.0).ok()
+        }
+        _ => None,
+    }
+}
+
+fn decode(index: u64, payload: &bytes::Bytes) -> io::Result<Decoded> {
+    Batch::decode_all(payload).map_err(|error| match error {
         BatchError::Malformed(error) => io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
@@ -135,9 +150,7 @@ fn apply_payload(local: &LocalState, index: u64, payload: &bytes::Bytes) -> io::
             ),
         ),
         BatchError::ClusterVersion(error) => io::Error::other(error),
-    })?;
-    local.apply(index, &header, &commands);
-    Ok(())
+    })
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
