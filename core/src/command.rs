@@ -10,7 +10,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::acl::{AclEntry, Identity};
-use crate::bulk::{BulkOperation, BulkWrite};
+use crate::bulk::BulkWrite;
 use crate::cluster::Boot;
 use crate::codec::DecodeError;
 use crate::error::Error;
@@ -211,36 +211,6 @@ impl Operation {
             _ => (None, &[]),
         };
         own.into_iter().chain(parts.iter().filter_map(MultiOperation::written_path))
-    }
-
-    /// Returns whether the operation can make the tree larger. Such operations are rejected when the disk is
-    /// nearly full, while other writes are still accepted.
-    ///
-    /// Two kinds of writes are exempt. The first is a change to roles or cluster links, so that an admin can
-    /// still revoke the rights of the client that filled the disk. The second is a bulk write that replaces
-    /// only reserved system nodes and the node named in its initial version check, so that a migration can
-    /// still be aborted.
-    pub fn grows(&self) -> bool {
-        match self {
-            _ if self.path().is_some() && self.paths().all(crate::roles::is_admin_only) => false,
-            Operation::Create(_) | Operation::SetData { .. } | Operation::SetAcl { .. } => true,
-            Operation::Multi(operations) => operations.iter().any(|operation| {
-                matches!(operation, MultiOperation::Create(_) | MultiOperation::SetData { .. })
-            }),
-            Operation::Bulk(write) => {
-                let guard = match write.operations.first() {
-                    Some(BulkOperation::Check { path, version: Some(_) }) => Some(path),
-                    _ => None,
-                };
-                write.operations.iter().any(|operation| match operation {
-                    BulkOperation::Replace { node } => {
-                        guard != Some(&node.path) && !crate::path::is_reserved(&node.path)
-                    }
-                    other => matches!(other, BulkOperation::Put { .. }),
-                })
-            }
-            _ => false,
-        }
     }
 }
 

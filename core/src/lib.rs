@@ -28,6 +28,7 @@ pub mod registry;
 pub mod reply;
 pub mod request;
 mod request_table;
+pub mod reserve;
 pub mod ring;
 pub mod roles;
 mod sessions;

@@ -9,12 +9,10 @@ use super::{Caller, State};
 use crate::access::policy::{self, Policy};
 use crate::access::{Access, Decision};
 use crate::acl::{self, Identity, Permissions};
-use crate::command::{Command, Operation};
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
 use crate::path;
 use crate::roles::{self, Role};
-use crate::tenants::QUOTA_ROOT;
 use crate::tree::node::Slot;
 
 /// The published membership, which ZooKeeper clients read to find the members.
@@ -79,21 +77,6 @@ impl State {
     pub(super) fn may_repair_acls(&self, identities: &[Identity]) -> bool {
         self.cluster.cluster_version.supports_access_policy()
             && self.access.built_in_role(identities) == Some(Role::Admin)
-    }
-
-    /// Returns whether the command is an admin's change to an ACL or a quota. A leader that is low on disk
-    /// space or memory still accepts such commands, so that an admin can stop the growth and delete data. The
-    /// result is used only to admit commands, not to apply them.
-    pub fn is_admin_repair(&self, command: &Command) -> bool {
-        let is_repair = match &command.operation {
-            Operation::SetAcl { .. } => true,
-            // Clients also try to create the reserved ancestors of a quota's nodes.
-            operation @ (Operation::Create(_) | Operation::SetData { .. }) => {
-                operation.paths().all(|path| path::is_within(path, QUOTA_ROOT) || path::is_reserved(path))
-            }
-            _ => false,
-        };
-        is_repair && self.has_role(&command.identities, Role::Admin)
     }
 
     /// Returns whether a write to `path` is allowed as an exception, after the normal permission check on the

@@ -13,6 +13,7 @@ use quorate_core::command::{Command, EntryHeader, Operation, Origin};
 use quorate_core::error::{Error as CoreError, ErrorKind};
 use quorate_core::id::{MemberId, Zxid};
 use quorate_core::reply::WriteResult;
+use quorate_core::reserve::{self, Shortage, Source};
 use quorate_core::state::{CommandOutcome, State, StateLoader};
 use tempfile::TempDir;
 
@@ -77,11 +78,11 @@ impl Memory {
     }
 
     pub fn apply(&self, operation: Operation) -> Result<WriteResult, CoreError> {
-        if self.is_low_on_disk && operation.grows() {
-            return Err(CoreError::new(ErrorKind::Overloaded, "the disk is below its reserve"));
-        }
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
         let command = Command { origin, identities: Vec::new(), operation };
+        if self.is_low_on_disk {
+            reserve::check(&self.state.borrow(), &command, Source::Client, Shortage::Disk)?;
+        }
         match self.state.borrow_mut().apply(&EntryHeader::default(), &command).outcome {
             CommandOutcome::Reply(reply) => reply.result,
             CommandOutcome::Stale(error) => Err(error),

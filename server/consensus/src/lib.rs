@@ -5,7 +5,8 @@
 //! - Startup: [`bootstrap`] decides whether a member with an empty disk may take part, and [`startup`] opens the data
 //!   directory. [`restore`] creates one from a snapshot, and [`recover`] reads one after the loss of a majority.
 //! - Writes: [`proposer`] batches commands into log entries or forwards them to the leader, [`fair_queue`] orders them
-//!   by tenant, [`cluster_clock`] timestamps them, and [`state_machine`] applies them.
+//!   by tenant, `admission` enforces rate quotas and reserves, [`cluster_clock`] timestamps them, and
+//!   [`state_machine`] applies them.
 //! - Reads and sessions: [`read_barrier`] shares one quorum round among all waiting reads, and `session_touches`
 //!   forwards session heartbeats to the leader.
 //! - Peers: [`messages`] defines the protocol, [`network`] and `peer_client` send requests, and [`peer_service`] handles
@@ -18,6 +19,7 @@
 //! - Monitoring: `status`, `digests`, `configuration_conflicts`, [`health_report`], [`session_details`] and
 //!   [`link_lags`].
 
+mod admission;
 pub mod bootstrap;
 pub mod cluster_clock;
 pub mod cluster_id;
@@ -49,7 +51,6 @@ pub mod read_barrier;
 pub mod reconfiguration;
 pub mod recover;
 mod replica;
-mod reserve;
 pub mod restore;
 pub mod serving;
 pub mod session_details;

@@ -23,6 +23,7 @@ use quorate_core::batch::BatchBuilder;
 use quorate_core::command::EntryHeader;
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_core::reserve::Source;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::types::{CommittedLeaderId, MemberAddress, Payload, TypeConfig};
@@ -31,11 +32,11 @@ use quorate_transport::rejection::Rejection;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Duration, Instant, sleep, sleep_until};
 
+use crate::admission::admit;
 use crate::cluster_clock::ClusterClock;
 use crate::messages::{Envelope, encode};
 use crate::peer_table::PeerTable;
 use crate::proposal_queue::{LeaderCommand, ProposalReceiver};
-use crate::reserve;
 use crate::throttle::Throttle;
 use crate::window::{APPLY_WAIT, Window};
 use crate::{Leadership, QuorateRaft};
@@ -207,11 +208,7 @@ impl Proposer {
                     self.queue.take_more(&mut taken);
                     let of_this_term = leader_only.drain(..).filter(|leader_only| leader_only.term == leadership.term);
                     taken.insert(0, of_this_term.map(|leader_only| leader_only.command).collect());
-                    self.throttle.admit_on_state_thread(&mut taken).await;
-                    // The leader's own writes may use the disk reserve, so that imports from linked clusters
-                    // stay current.
-                    let limited = &mut taken[usize::from(capacity == Capacity::LowDisk)..];
-                    reserve::enforce(self.throttle.local(), limited, capacity).await;
+                    admit(&mut self.throttle, &mut taken, Source::Leader, capacity).await;
                     if self.propose_all(leadership.term, &mut taken, &mut in_flight, &mut window).await.is_none() {
                         return Exit::Stopped;
                     }
@@ -222,8 +219,7 @@ impl Proposer {
                         return Exit::Stopped;
                     }
                     self.queue.take_more(&mut taken);
-                    self.throttle.admit_on_state_thread(&mut taken).await;
-                    reserve::enforce(self.throttle.local(), &mut taken, capacity).await;
+                    admit(&mut self.throttle, &mut taken, Source::Client, capacity).await;
                     if self.propose_all(leadership.term, &mut taken, &mut in_flight, &mut window).await.is_none() {
                         return Exit::Stopped;
                     }

@@ -8,9 +8,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_core::acl::Identity;
-use quorate_core::command::{Command, Operation, Origin};
+use quorate_core::command::{Command, Origin};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::path::is_within;
 use quorate_core::registry::layout;
@@ -37,50 +36,28 @@ impl Throttle {
         &self.local
     }
 
-    /// Runs [`Throttle::admit_all`] on the state thread, because the consensus thread must not lock the state.
-    pub async fn admit_on_state_thread(&mut self, groups: &mut Vec<Vec<Bytes>>) {
-        if self.now().is_none() {
-            return;
-        }
-        let mut moved = std::mem::replace(self, Throttle::new(self.local.clone()));
-        let mut commands = std::mem::take(groups);
-        let admitted = self.local.on_state_thread(move |_| {
-            moved.admit_all(&mut commands);
-            (moved, commands)
-        });
-        (*self, *groups) = admitted.await;
-    }
-
-    /// Replaces commands that exceed their rate limit with rejections.
-    pub fn admit_all(&mut self, groups: &mut [Vec<Bytes>]) {
-        let Some(tenants) = self.now() else { return };
-        for command in groups.iter_mut().flatten() {
-            *command = self.admit(&tenants, std::mem::take(command));
-        }
-    }
-
     /// Reloads the quotas and drops unused buckets. Returns `None` if no write rate is limited.
-    fn now(&mut self) -> Option<Arc<Tenants>> {
+    pub fn reload(&mut self) -> Option<Arc<Tenants>> {
         let tenants = self.tenants.borrow_and_update().clone();
         self.tokens.retain(|(path, _), _| tenants.get(path).is_some_and(|limits| limits.writes.is_some()));
         tenants.values().any(|limits| limits.writes.is_some()).then_some(tenants)
     }
 
-    /// Returns the command unchanged, or a rejection if it exceeds a rate limit.
-    fn admit(&mut self, tenants: &Tenants, encoded: Bytes) -> Bytes {
-        let Ok(mut command) = Command::decode(&encoded) else { return encoded };
+    /// Takes a token from each quota that covers the command, or returns the error to reject it with. Locks the
+    /// state.
+    pub fn check(&mut self, tenants: &Tenants, command: &Command) -> Result<(), Error> {
         if command.origin == Origin::Internal {
-            return encoded;
+            return Ok(());
         }
-        let Command { operation, identities, .. } = &command;
+        let Command { operation, identities, .. } = command;
         if !operation.paths().any(|path| covering(tenants, path, |limits| limits.writes).next().is_some()) {
-            return encoded;
+            return Ok(());
         }
         // The cluster writes check results and imports as the superuser. A client that uses up a namespace's
         // quota must not delay them, or traffic would stay on dead instances.
         let is_superuser = identities.iter().any(|identity| identity.scheme == Identity::SUPER);
         if is_superuser && operation.paths().all(|path| is_within(path, layout::ROOT)) {
-            return encoded;
+            return Ok(());
         }
         let (levels, authorized) = self
             .local
@@ -100,12 +77,10 @@ impl Throttle {
             for (path, limit) in limited {
                 *self.refill(path, is_authorized, limit) -= 1.0;
             }
-            return encoded;
+            return Ok(());
         };
         let detail = format!("the quota of {path} allows {limit} writes a second; retry with backoff");
-        command.operation =
-            Operation::Rejected(authorized.err().unwrap_or(Error::new(ErrorKind::Overloaded, detail)));
-        command.encoded()
+        Err(authorized.err().unwrap_or(Error::new(ErrorKind::Overloaded, detail)))
     }
 
     /// Refills a bucket of `path` for the elapsed time, and returns its tokens.
@@ -123,7 +98,7 @@ mod tests {
     use std::time::Duration;
 
     use quorate_core::acl::AclEntry;
-    use quorate_core::command::{Create, EntryHeader, MultiOperation};
+    use quorate_core::command::{Create, EntryHeader, MultiOperation, Operation};
     use quorate_core::id::MemberId;
     use quorate_core::state::State;
     use quorate_core::znode::CreateMode;
@@ -166,13 +141,9 @@ mod tests {
     fn rejections(throttle: &mut Throttle, identities: &[Identity], paths: &str) -> Vec<ErrorKind> {
         let set = |path: &str| MultiOperation::SetData { path: path.into(), data: None, version: -1 };
         let operation = Operation::Multi(paths.split(' ').map(set).collect());
-        let mut groups = [vec![command(identities, operation).encoded(); 100]];
-        throttle.admit_all(&mut groups);
-        let rejection = |encoded: &Bytes| match Command::decode(encoded).expect("a command").operation {
-            Operation::Rejected(error) => Some(error.kind),
-            _ => None,
-        };
-        groups[0].iter().filter_map(rejection).collect()
+        let (command, tenants) =
+            (command(identities, operation), throttle.reload().expect("there are quotas"));
+        (0..100).filter_map(|_| throttle.check(&tenants, &command).err()).map(|error| error.kind).collect()
     }
 
     #[tokio::test(start_paused = true)]

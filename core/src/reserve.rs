@@ -1,0 +1,171 @@
+//! Decides which writes a leader accepts while it is low on disk space or memory.
+//!
+//! The leader checks a command before it proposes it. Apply never does, so these rules may change without a
+//! new cluster version. Writes that can make the tree larger are rejected, except:
+//! - changes to roles and cluster links, and an admin's changes to ACLs and quotas, so that an admin can stop
+//!   the client that filled the disk and delete its data;
+//! - the bulk write that aborts a migration;
+//! - changes of a service instance's status, and the markers of stale imports, because rejecting them would
+//!   keep traffic on instances that have failed or are about to stop;
+//! - the leader's own writes if only disk space is low, so that imports from linked clusters stay current.
+
+use bytes::Bytes;
+
+use crate::acl::Identity;
+use crate::bulk::{BulkOperation, BulkWrite};
+use crate::command::{Command, Create, MultiOperation, Operation};
+use crate::error::{Error, ErrorKind};
+use crate::path::{is_reserved, is_within};
+use crate::registry::instance::TEXT_BYTES_MAX;
+use crate::registry::layout::{RegistryPath, classify};
+use crate::registry::registration::is_status_change;
+use crate::reply::ReadResult;
+use crate::request::ReadRequest;
+use crate::roles::{Role, is_admin_only};
+use crate::state::{Caller, State};
+use crate::tenants::QUOTA_ROOT;
+use crate::znode::CreateMode;
+
+const LOW_DISK: &str = "disk: free space on the leader is below its reserve (disk_reserve_mb); delete data or free up disk space there";
+const LOW_MEMORY: &str =
+    "memory: the leader is almost out of memory; delete data or give the members more memory";
+
+/// The resource that is below its reserve on the leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortage {
+    /// Free disk space.
+    Disk,
+    /// Available memory.
+    Memory,
+}
+
+/// The queue through which a command reached the leader's proposer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// The leader decided on the write itself, and it is valid only in the leader's term.
+    Leader,
+    /// Any other write, from this member or a follower.
+    Client,
+}
+
+/// Checks that the leader may propose `command` despite `shortage`.
+///
+/// # Errors
+/// `Overloaded` if the command can make the tree larger and is not exempt.
+pub fn check(state: &State, command: &Command, source: Source, shortage: Shortage) -> Result<(), Error> {
+    let is_accepted = !can_grow_tree(&command.operation)
+        || (source == Source::Leader && shortage == Shortage::Disk)
+        || changes_only_roles_or_links(&command.operation)
+        || is_admin_repair(state, command)
+        || marks_imports_stale(command)
+        || changes_only_status(state, command);
+    match shortage {
+        _ if is_accepted => Ok(()),
+        Shortage::Disk => Err(Error::new(ErrorKind::Overloaded, LOW_DISK)),
+        Shortage::Memory => Err(Error::new(ErrorKind::Overloaded, LOW_MEMORY)),
+    }
+}
+
+fn can_grow_tree(operation: &Operation) -> bool {
+    match operation {
+        Operation::Create(_) | Operation::SetData { .. } | Operation::SetAcl { .. } => true,
+        Operation::Multi(operations) => operations
+            .iter()
+            .any(|operation| matches!(operation, MultiOperation::Create(_) | MultiOperation::SetData { .. })),
+        Operation::Bulk(write) => imports_nodes(write),
+        _ => false,
+    }
+}
+
+/// Returns whether a bulk write stores nodes, other than by replacing reserved system nodes or the node named in
+/// its initial version check. The abort of a migration replaces only those.
+fn imports_nodes(write: &BulkWrite) -> bool {
+    let guard = match write.operations.first() {
+        Some(BulkOperation::Check { path, version: Some(_) }) => Some(path),
+        _ => None,
+    };
+    write.operations.iter().any(|operation| match operation {
+        BulkOperation::Replace { node } => guard != Some(&node.path) && !is_reserved(&node.path),
+        other => matches!(other, BulkOperation::Put { .. }),
+    })
+}
+
+fn changes_only_roles_or_links(operation: &Operation) -> bool {
+    operation.path().is_some() && operation.paths().all(is_admin_only)
+}
+
+/// Returns whether the command is an admin's change to an ACL or a quota.
+fn is_admin_repair(state: &State, command: &Command) -> bool {
+    let is_repair = match &command.operation {
+        Operation::SetAcl { .. } => true,
+        // Clients also try to create the reserved ancestors of a quota's nodes.
+        operation @ (Operation::Create(_) | Operation::SetData { .. }) => {
+            operation.paths().all(|path| is_within(path, QUOTA_ROOT) || is_reserved(path))
+        }
+        _ => false,
+    };
+    is_repair && state.has_role(&command.identities, Role::Admin)
+}
+
+/// Returns whether the command comes from the superuser, and only creates the marker nodes that flag services
+/// imported from a linked cluster as stale.
+fn marks_imports_stale(command: &Command) -> bool {
+    let Operation::Multi(operations) = &command.operation else { return false };
+    let is_marker = |operation: &MultiOperation| match operation {
+        MultiOperation::Create(Create { path, data: None, .. }) => {
+            matches!(classify(path), RegistryPath::Stale(..))
+        }
+        _ => false,
+    };
+    command.identities.contains(&Identity::superuser()) && operations.iter().all(is_marker)
+}
+
+/// Returns whether the command is authorized and changes only the status of one service instance. It may also
+/// write the node that records the instance's maintenance.
+fn changes_only_status(state: &State, command: &Command) -> bool {
+    let Operation::Multi(operations) = &command.operation else { return false };
+    let [MultiOperation::Guard(_), MultiOperation::SetData { path, data: Some(new), .. }, further @ ..] =
+        &operations[..]
+    else {
+        return false;
+    };
+    let RegistryPath::Instance(service, id) = classify(path) else { return false };
+    let is_marker = |operation: &MultiOperation| match operation {
+        MultiOperation::Create(Create { path, data, mode: CreateMode::Persistent, .. })
+        | MultiOperation::SetData { path, data, .. } => {
+            *path == service.maintenance_path(id) && data.as_ref().map_or(0, Bytes::len) <= TEXT_BYTES_MAX
+        }
+        other => matches!(other, MultiOperation::Delete { .. }),
+    };
+    let identities = [Identity::superuser()];
+    let caller = Caller { identities: &identities, session: None };
+    let stored = state.read(&ReadRequest::Get { path: path.clone(), watch: None }, &caller);
+    let Ok(ReadResult::Data { data: Some(old), .. }) = stored else { return false };
+    further.iter().all(is_marker)
+        && state.authorize_write(&command.operation, &command.identities).is_ok()
+        && is_status_change(path, &old, new)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::acl::AclEntry;
+    use crate::command::Origin;
+    use crate::id::MemberId;
+
+    #[test]
+    fn the_cluster_can_mark_imports_stale_while_memory_is_low() {
+        let state = State::new();
+        let is_accepted = |node: &str, identities: Vec<Identity>| {
+            let path = format!("/quorate/registry/shop/web/imports/{node}");
+            let create = Create { path, data: None, acl: AclEntry::open(), mode: CreateMode::Persistent };
+            let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
+            let operation = Operation::Multi(vec![MultiOperation::Create(create)]);
+            check(&state, &Command { origin, identities, operation }, Source::Leader, Shortage::Memory)
+                .is_ok()
+        };
+        assert!(is_accepted("west/stale", vec![Identity::superuser()]));
+        assert!(!is_accepted("west/stale", Vec::new()));
+        assert!(!is_accepted("west", vec![Identity::superuser()]));
+    }
+}

@@ -1,0 +1,51 @@
+//! Admission control: replaces the commands that the leader must not propose with rejections.
+//!
+//! A command must pass its [write rate quotas](crate::throttle), and then the [reserve] of disk space and
+//! memory. Both read the state, which the consensus thread must not lock, so they run on the state thread.
+//! Without a rate quota or a shortage, nothing is decoded or leaves the consensus thread.
+
+use quorate_core::command::{Command, Operation};
+use quorate_core::reserve::{self, Shortage, Source};
+
+use crate::proposer::{Capacity, Group};
+use crate::throttle::Throttle;
+
+/// Checks all commands of `groups`. The first group comes from `first`, and all others from clients.
+pub(super) async fn admit(
+    throttle: &mut Throttle,
+    groups: &mut Vec<Group>,
+    first: Source,
+    capacity: Capacity,
+) {
+    let shortage = match capacity {
+        Capacity::Sufficient => None,
+        Capacity::LowMemory => Some(Shortage::Memory),
+        Capacity::LowDisk | Capacity::DiskFull => Some(Shortage::Disk),
+    };
+    if throttle.reload().is_none() && shortage.is_none() {
+        return;
+    }
+    let local = throttle.local().clone();
+    let mut moved = std::mem::replace(throttle, Throttle::new(local.clone()));
+    let mut checked = std::mem::take(groups);
+    let admitted = local.on_state_thread(move |local| {
+        // Entries that were applied during the handoff may have changed the quotas.
+        let quotas = moved.reload();
+        for (position, group) in checked.iter_mut().enumerate() {
+            let source = if position == 0 { first } else { Source::Client };
+            for encoded in group {
+                let Ok(mut command) = Command::decode(encoded) else { continue };
+                let mut result = quotas.as_ref().map_or(Ok(()), |quotas| moved.check(quotas, &command));
+                if let (Ok(()), Some(shortage)) = (&result, shortage) {
+                    result = local.with_state(|state| reserve::check(state, &command, source, shortage));
+                }
+                if let Err(error) = result {
+                    command.operation = Operation::Rejected(error);
+                    *encoded = command.encoded();
+                }
+            }
+        }
+        (moved, checked)
+    });
+    (*throttle, *groups) = admitted.await;
+}
