@@ -8,7 +8,7 @@
 //! HTTP client does not report upload progress.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
@@ -175,7 +175,7 @@ impl Bucket {
             loop {
                 match parts.try_next().await {
                     Ok(Some(part)) => {
-                        copy.file.write_all(&part).map_err(|error| copy.failed(&error))?;
+                        copy.append(&part)?;
                         received += part.len() as u64;
                     }
                     Ok(None) => return Ok(()),

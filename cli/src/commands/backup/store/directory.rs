@@ -84,8 +84,7 @@ impl Directory {
     pub fn put(&self, name: &str, bytes: &[u8]) -> Outcome {
         let target = self.path(name);
         let mut partial = PartialFile::create(&target)?;
-        let written = std::io::Write::write_all(&mut partial.file, bytes);
-        written.map_err(|error| partial.failed(&error))?;
+        partial.append(bytes)?;
         partial.finish_new(&target).map(drop)
     }
 
