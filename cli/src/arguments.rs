@@ -109,6 +109,10 @@ pub struct GlobalArguments {
         help_heading = "Global options"
     )]
     pub consistency: ConsistencyArgument,
+
+    /// The variables that direct a child command to the cluster that these options select.
+    #[arg(skip)]
+    pub child_environment: Vec<(&'static str, String)>,
 }
 
 /// TLS options. Setting any of them implies https:// for endpoints without a scheme.

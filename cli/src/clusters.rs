@@ -92,7 +92,37 @@ pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Ou
             "QUORATE_ENDPOINTS overrides the endpoints of QUORATE_CLUSTER={name}; unset it, or pass --cluster {name}"
         ));
     }
-    fill(global, cluster, path.parent().unwrap_or(Path::new("")), given)
+    fill(global, cluster, path.parent().unwrap_or(Path::new("")), given)?;
+    global.child_environment = child_environment(global, given);
+    Ok(())
+}
+
+/// Returns replacements for the variables that `--cluster` has overridden. Without them, a command that runs
+/// under a lock in the named cluster would write to the cluster in `QUORATE_ENDPOINTS`.
+fn child_environment(global: &GlobalArguments, given: &ArgMatches) -> Vec<(&'static str, String)> {
+    let is_exported = |name: &str| given.value_source(name) == Some(ValueSource::EnvVariable);
+    let Some(name) = &global.cluster else { return Vec::new() };
+    if !is_flag(given, "named_cluster") || !is_exported("endpoints") {
+        return Vec::new();
+    }
+    let tls = &global.tls;
+    let text = |path: &PathBuf| path.display().to_string();
+    let replacements = [
+        ("endpoints", "QUORATE_ENDPOINTS", Some(global.endpoints.join(","))),
+        ("tls_ca", "QUORATE_TLS_CA", tls.tls_ca.as_ref().map(text)),
+        ("tls_cert", "QUORATE_TLS_CERT", tls.tls_cert.as_ref().map(text)),
+        // The key changes together with its certificate.
+        ("tls_cert", "QUORATE_TLS_KEY", tls.tls_key.as_ref().or(tls.tls_cert.as_ref()).map(text)),
+        ("tls_server_name", "QUORATE_TLS_SERVER_NAME", tls.tls_server_name.clone()),
+    ];
+    // The name lets a nested `quorate` read the settings that are not exported from the file.
+    let mut environment = vec![("QUORATE_CLUSTER", name.clone())];
+    for (option, variable, value) in replacements {
+        if is_exported(option) {
+            environment.extend(value.map(|value| (variable, value)));
+        }
+    }
+    environment
 }
 
 /// Returns whether the option `name` takes precedence over the file.
@@ -186,6 +216,26 @@ mod tests {
         assert_eq!(completed("quorate get /a").endpoints, ["t:1"], "`current` is the default");
         let global = completed("quorate service register a b --port 1 --cluster prod");
         assert_eq!(global.endpoints, ["t:1"], "this --cluster belongs to `service register`");
+    }
+
+    #[test]
+    fn a_child_command_receives_the_settings_that_replaced_exported_ones() {
+        // Read the options from a variable that is always set, because a test cannot safely set one.
+        let mut command = Arguments::command().mut_args(|argument| argument.env(None::<&str>));
+        for option in ["endpoints", "tls_cert"] {
+            command = command.mut_arg(option, |argument| argument.env("PATH"));
+        }
+        let given = command.try_get_matches_from("quorate --cluster prod get /a".split(' ')).expect("parses");
+        let expected = [
+            ("QUORATE_CLUSTER", "prod"),
+            ("QUORATE_ENDPOINTS", "p:1,p:2"),
+            ("QUORATE_TLS_CERT", "/a/own.pem"),
+            ("QUORATE_TLS_KEY", "/a/own.pem"),
+        ];
+        assert_eq!(
+            child_environment(&completed("quorate --cluster prod get /a"), &given),
+            expected.map(|(variable, value)| (variable, value.to_owned()))
+        );
     }
 
     #[test]

@@ -43,6 +43,11 @@ impl Context {
         &self.global.tls
     }
 
+    /// Returns the extra variables for a child command: `own`, and those that select this context's cluster.
+    pub fn child_environment(&self, own: &[(&'static str, String)]) -> Vec<(&'static str, String)> {
+        [own, self.global.child_environment.as_slice()].concat()
+    }
+
     /// Returns the value of `--timeout`.
     pub fn timeout(&self) -> Duration {
         self.global.timeout

@@ -3,6 +3,7 @@
  * It intercepts clock_gettime, fsync and fdatasync, and applies the faults set in the control page:
  * a file shared with the harness (src/cluster/faults.rs writes the same fields in the same order).
  * It is not part of the server: the member runs the unmodified binary.
+ * If QUORATE_FAIL_FIRST_SYNC is set, the process's first sync fails with EIO. That needs no control page.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -33,6 +34,7 @@ struct control {
 };
 
 static struct control *control;
+static int next_sync_fails;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 static int (*real_fsync)(int);
 static int (*real_fdatasync)(int);
@@ -41,6 +43,7 @@ __attribute__((constructor)) static void begin(void) {
     real_clock_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
     real_fsync = (int (*)(int))dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
+    next_sync_fails = getenv("QUORATE_FAIL_FIRST_SYNC") != NULL;
     const char *path = getenv("QUORATE_FAULTS");
     if (path == NULL) return;
     int file = open(path, O_RDONLY | O_CLOEXEC);
@@ -87,6 +90,10 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 
 /* Applies the configured hang and delay, then returns whether the sync must fail. */
 static int sync_fails(void) {
+    if (__sync_lock_test_and_set(&next_sync_fails, 0)) {
+        errno = EIO;
+        return 1;
+    }
     if (control == NULL) return 0;
     while (control->sync_hangs != 0) usleep(5000);
     int64_t delay = control->sync_delay_us;

@@ -36,8 +36,10 @@ pub async fn run(arguments: ElectArguments, context: &mut Context) -> Outcome {
             return Err(failure);
         }
     };
-    let environment =
-        [("QUORATE_FENCING_TOKEN", leadership.token().to_string()), ("QUORATE_ELECTION_PATH", path.clone())];
+    let environment = context.child_environment(&[
+        ("QUORATE_FENCING_TOKEN", leadership.token().to_string()),
+        ("QUORATE_ELECTION_PATH", path.clone()),
+    ]);
     let lost = async { format!("the leadership of {path} is lost: {}", leadership.lost().await) };
     let fence = Fence::new(&client, &context.output);
     let outcome = child::run(&context.output, &run.command, &environment, lost, Some(fence)).await;

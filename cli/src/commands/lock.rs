@@ -85,8 +85,10 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
             ))));
         }
     };
-    let environment =
-        [("QUORATE_FENCING_TOKEN", guard.token().to_string()), ("QUORATE_LOCK_PATH", path.clone())];
+    let environment = context.child_environment(&[
+        ("QUORATE_FENCING_TOKEN", guard.token().to_string()),
+        ("QUORATE_LOCK_PATH", path.clone()),
+    ]);
     let lost = async { format!("the lock {path} is lost: {}", guard.lost().await) };
     let fence = Fence::new(&client, &context.output);
     let outcome = child::run(&context.output, &run.command, &environment, lost, Some(fence)).await;

@@ -8,6 +8,7 @@
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
@@ -46,6 +47,16 @@ impl Faults {
     /// Returns whether the shim library was built.
     pub fn are_possible() -> bool {
         !LIBRARY.is_empty()
+    }
+
+    /// Makes only the first fsync of `command` fail with EIO, as the kernel reports lost writes only once.
+    /// Writes the shim library into `dir`.
+    ///
+    /// # Errors
+    /// [`ClusterError::Files`] if the library cannot be written.
+    pub fn fail_first_sync(command: &mut Command, dir: &Path) -> Result<(), ClusterError> {
+        command.env("LD_PRELOAD", Faults::install(dir)?).env("QUORATE_FAIL_FIRST_SYNC", "1");
+        Ok(())
     }
 
     /// Writes the fault injection library (shim/faults.c, compiled) into `dir`, and returns the file's path.

@@ -6,7 +6,7 @@ use std::process::Command;
 use std::time::SystemTime;
 
 use jepsen_tests::cluster::admin::status;
-use jepsen_tests::cluster::{Binaries, Cluster, Options};
+use jepsen_tests::cluster::{Binaries, Cluster, Faults, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate_proto::v1::MemberRole;
@@ -77,12 +77,45 @@ fn a_named_cluster_wins_over_the_environment() -> Result<(), Failure> {
         std::fs::create_dir(config.path().join("quorate"))?;
         let file = format!("[clusters.test]\nendpoints = [\"{}\"]\n", named.member(1).client);
         std::fs::write(config.path().join("quorate/config.toml"), file)?;
+        let quorate = Binaries::find()?.quorate;
+        let endpoints = format!("--endpoints {} lock /lock --", named.member(1).client);
+        for (prefix, path, written, untouched) in [
+            ("--cluster test", "/meant", &named, &exported),
+            ("--cluster test lock /lock --", "/locked", &named, &exported),
+            ("--cluster test elect /election --", "/elected", &named, &exported),
+            ("--cluster test service register web a --port 80 --", "/registered", &named, &exported),
+            // Without `--cluster`, the nested command inherits the environment unchanged.
+            (endpoints.as_str(), "/inherited", &exported, &named),
+        ] {
+            let mut command = Command::new(&quorate);
+            command
+                .env("XDG_CONFIG_HOME", config.path())
+                .env("QUORATE_ENDPOINTS", &exported.member(1).client);
+            command.args(prefix.split(' '));
+            if prefix.ends_with("--") {
+                command.arg(&quorate);
+            }
+            let output = command.args(["create", path]).output()?;
+            assert!(output.status.success(), "{prefix}: {}", output_text(&output));
+            expect(written, 0, &format!("get {path}")).await;
+            expect(untouched, 3, &format!("get {path}")).await;
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_backup_file_is_not_published_after_a_failed_sync() -> Result<(), Failure> {
+    run_local(async {
+        let (cluster, directory) = (Cluster::start(Options::members(1)).await?, tempfile::tempdir()?);
+        let location = directory.path().join("backup");
         let mut command = Command::new(Binaries::find()?.quorate);
-        command.env("XDG_CONFIG_HOME", config.path()).env("QUORATE_ENDPOINTS", &exported.member(1).client);
-        let output = command.args(["--cluster", "test", "create", "/meant"]).output()?;
-        assert!(output.status.success(), "{}", output_text(&output));
-        expect(&named, 0, "get /meant").await;
-        expect(&exported, 3, "get /meant").await;
+        Faults::fail_first_sync(&mut command, directory.path())?;
+        command.env("QUORATE_ENDPOINTS", &cluster.member(1).client);
+        let output = command.args(["backup", "run", "--once", "--to"]).arg(&location).output()?;
+        assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
+        assert!(output_text(&output).contains("nothing was saved"), "{}", output_text(&output));
+        assert_eq!(std::fs::read_dir(&location)?.count(), 0);
         Ok(())
     })
 }

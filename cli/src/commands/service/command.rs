@@ -12,6 +12,7 @@ use quorate::registry::ManagedRegistration;
 use tokio::time::{sleep, timeout};
 
 use crate::child;
+use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::{Job, Signal, Signals};
 use crate::output::Output;
@@ -25,12 +26,13 @@ const DRAIN_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// Returns the command's own exit code, or 126 or 127 if it cannot be started.
 pub async fn run(
-    output: &Output,
+    context: &Context,
     command: &[String],
     registration: &ManagedRegistration,
     drain: Duration,
     reporting: impl Future<Output = Outcome>,
 ) -> Outcome {
+    let output = &context.output;
     let mut signals = Signals::for_job()?;
     // The supervisor terminates the command if this process is killed, so that it does not run unregistered.
     let supervisor = Supervisor::start().inspect_err(|error| {
@@ -39,7 +41,7 @@ pub async fn run(
         ));
     });
     let mut supervisor = supervisor.ok();
-    let mut child = child::spawn(output, command, &[])?;
+    let mut child = child::spawn(output, command, &context.child_environment(&[]))?;
     if let (Some(supervisor), Some(group)) = (&mut supervisor, child.id()) {
         supervisor.attach(group);
     }

@@ -191,8 +191,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
     } else {
         // Standard output belongs to the command.
         context.output.note(&format!("{name} is registered"));
-        command::run(&context.output, &command, &registration, drain, report(context, &registration, &name))
-            .await
+        command::run(context, &command, &registration, drain, report(context, &registration, &name)).await
     };
     let leaving = async {
         // An error means that the session is over, which removes the instance too.
