@@ -6,6 +6,7 @@
 # QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
 # COREDNS=path      use this CoreDNS; if empty, skip it. Default: the one on PATH, or one installed with micromamba
 # TESTS=scripts     run only these scripts, such as resolvers_test
+# ONLY=prefixes     with one script in TESTS, run only the tests named test_PREFIX*; comma-separated
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 missing=()

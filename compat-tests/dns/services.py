@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 import grpc
+from selection import selected_tests
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc
 
@@ -61,10 +62,10 @@ def wait_for(what: str, expected: T, poll: Callable[[], T]) -> float:
 
 
 def run(names: dict[str, object]) -> None:
-    """Runs every `test_*(registry)` function in `names`, then exits with status 1 if any failed."""
+    """Runs the selected `test_*(registry)` functions in `names`, then exits with status 1 if any failed."""
     registry = Registry()
     failed = 0
-    for name, test in [each for each in names.items() if each[0].startswith("test_")]:
+    for name, test in selected_tests(names):
         try:
             test(registry)
             print(f"passed: {name}", flush=True)

@@ -5,6 +5,7 @@
 # QUORATED=path     use this server instead of target/debug/quorated; `quorate` must be in the same directory
 # ENVOY=path        use this Envoy; if empty, skip the Envoy test
 # GRPCURL=path      use this grpcurl; default: the one on PATH, or conda-forge's if micromamba is installed
+# ONLY=prefixes     run only the tests named test_PREFIX*; comma-separated
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 # shellcheck source=compat-tests/generated.sh

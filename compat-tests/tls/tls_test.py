@@ -17,6 +17,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 from kazoo.security import ACL, Id
 from ports import free_port
 from programs import Program
+from selection import selected_tests
 
 from quorate.v1 import cluster_pb2, cluster_pb2_grpc, registry_pb2, registry_pb2_grpc, znodes_pb2, znodes_pb2_grpc
 
@@ -207,9 +208,7 @@ def test_grpcurl_lists_and_calls():
 
 def main():
     failed = 0
-    for name, test in list(globals().items()):
-        if not name.startswith("test_"):
-            continue
+    for name, test in selected_tests(globals()):
         try:
             test()
             print(f"ok     {name[5:].replace('_', ' ')}")

@@ -7,6 +7,7 @@ import subprocess
 from concurrent import futures
 
 from callers import WORK, envoy, quorate
+from selection import selected_tests
 from web import Backend, get, wait_for
 
 ENDPOINTS = f"127.0.0.1:{os.environ['QUORATE_PORT']}"
@@ -93,7 +94,7 @@ def test_the_retry_budget_applies(proxy):
 
 def main():
     with envoy(ENDPOINTS, "envoy-http") as proxy:
-        for name, test in [each for each in globals().items() if each[0].startswith("test_")]:
+        for name, test in selected_tests(globals()):
             test(proxy)
             print(f"passed: {name}", flush=True)
 

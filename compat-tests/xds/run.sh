@@ -12,7 +12,7 @@
 # OUTAGE=seconds    duration of the outage of all members
 # KEYS=number       number of keys in the ring hash test
 # TESTS=scripts     run only these scripts, such as outage_test
-# ONLY=prefix       in xds_test, run only the tests whose names start with test_PREFIX
+# ONLY=prefixes     with TESTS=xds_test or envoy_test, run only the tests named test_PREFIX*; comma-separated
 # TIMEOUT=seconds   timeout of each test script (default 300)
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
@@ -38,5 +38,5 @@ export PYTHONPATH="$work/stubs:$here/.." PYTHONDONTWRITEBYTECODE=1 QUORATE_PORT=
 QUORATE="$(dirname "$quorated")/quorate"
 export QUORATE
 for test in ${TESTS:-xds_test killed_test ${ENVOY:+envoy_test outage_test}}; do
-  timeout "${TIMEOUT:-300}" "$python" "$here/$test.py" ${ONLY:+"$ONLY"}
+  timeout "${TIMEOUT:-300}" "$python" "$here/$test.py"
 done

@@ -11,6 +11,7 @@ import urllib.request
 import grpc
 from callers import CALL_TIMEOUT, ENVOY, NODE, OTHER_METHOD, ZONE, Clients, Instances, Load, quorate
 from linked import Linked
+from selection import selected_tests
 
 from quorate.v1 import registry_pb2, registry_pb2_grpc, ring_pb2, ring_pb2_grpc
 
@@ -220,7 +221,7 @@ def test_no_client_sent_a_nack():
     # A later ACK clears a NACK from that list, but not from the counter.
     for member in range(3):
         with urllib.request.urlopen(f"http://127.0.0.1:{PORT + 10 * member + 80}/metrics", timeout=CALL_TIMEOUT) as metrics:
-            assert "quorate_xds_refusals_total 0" in metrics.read().decode().splitlines()
+            assert "quorate_xds_refusals_total 0" in metrics.read().decode().splitlines(), f"member {member + 1} received a NACK"
 
 
 def main():
@@ -228,7 +229,7 @@ def main():
     clients = Clients(ENDPOINTS)
     failed = []
     try:
-        for name, test in [each for each in globals().items() if each[0].startswith("test_" + "".join(sys.argv[1:]))]:
+        for name, test in selected_tests(globals()):
             arguments = [registry, clients.of][: test.__code__.co_argcount]
             began = time.monotonic()
             try:
