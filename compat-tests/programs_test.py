@@ -1,12 +1,14 @@
 """Checks that `Program` fails a test whose third-party program is absent, is not the listener, or stops."""
 
+import contextlib
 import socket
+import subprocess
 import sys
 import tempfile
 import unittest
 
 from ports import free_port
-from programs import Program
+from programs import Program, wait_for_listener
 
 
 class ProgramTest(unittest.TestCase):
@@ -24,7 +26,15 @@ class ProgramTest(unittest.TestCase):
 
     def test_a_port_of_another_program_fails(self) -> None:
         with socket.create_server(("127.0.0.1", self.port)):
-            self.assertRaisesRegex(AssertionError, "in use", self.server().__enter__)
+            self.assertRaisesRegex(AssertionError, "in use before", self.server().__enter__)
+
+    def test_a_listener_of_another_process_is_not_accepted(self) -> None:
+        with socket.create_server(("127.0.0.1", self.port)), subprocess.Popen(["cat"], stdin=subprocess.PIPE) as cat:
+            self.assertRaisesRegex(AssertionError, "exited", wait_for_listener, "cat", cat.pid, self.port, lambda: False)
+
+    def test_a_port_that_stays_open_after_the_program_fails(self) -> None:
+        with contextlib.ExitStack() as others, self.assertRaisesRegex(AssertionError, "still open"), self.server():
+            others.enter_context(socket.create_server(("127.0.0.2", self.port)))
 
     def test_a_program_that_does_not_start_fails(self) -> None:
         self.assertRaisesRegex(AssertionError, "exited", Program("false", ["false"], self.port, self.directory).__enter__)

@@ -18,6 +18,7 @@ async function main() {
   assert.deepEqual(await after(() => consul.agent.service.maintenance({ id: "node:1", enable: false })), ["node:1"]);
   assert.deepEqual(await after(() => consul.agent.service.deregister("node:1")), []);
   watch.end();
+  console.log("done");
 }
 
 main().catch((error) => {

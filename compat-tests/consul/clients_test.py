@@ -56,7 +56,8 @@ def test_py_consul(cluster):
 
 
 def test_npm_consul(cluster):
-    run("node", Path(__file__).with_name("client.js"), str(cluster.apis[0].port))
+    # Node also exits with status 0 if a promise is never settled.
+    assert run("node", Path(__file__).with_name("client.js"), str(cluster.apis[0].port)) == "done\n"
 
 
 def test_the_consul_cli(cluster):

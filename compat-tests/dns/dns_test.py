@@ -76,7 +76,7 @@ def test_linked_instances_are_returned_when_there_are_no_local_ones(registry):
         remote.Register(registry_pb2.RegisterRequest(service="spread", instance=instance), timeout=CALL_TIMEOUT)
         wait_for("the linked cluster's instance", ["10.9.0.1"], lambda: short(name, "A"))
         assert short(f"s-1.west.{name}", "A") == ["10.9.0.1"]
-        assert (status(f"west.{name}"), status(f"north.{name}")) == ("NOERROR", "NXDOMAIN")
+        assert (status(f"west.{name}"), status(f"north.{name}")) == ("NOERROR", "NXDOMAIN"), "only the link name exists"
         registry.register("spread", "s-1", "10.3.0.1")
         wait_for("the local instance", ["10.3.0.1"], lambda: short(name, "A"))
 
@@ -140,7 +140,7 @@ def test_a_target_that_is_too_long_for_dns_gets_servfail(registry):
         instance = registry_pb2.Instance(id="i" * 63, address="10.9.1.1", ports={"http": 80})
         remote.Register(registry_pb2.RegisterRequest(namespace=service, service=service, instance=instance), timeout=CALL_TIMEOUT)
         wait_for("the address", ["10.9.1.1"], lambda: short(domain))
-        assert status(f"_tcp.{domain}", "SRV") == "SERVFAIL"
+        assert (code := status(f"_tcp.{domain}", "SRV")) == "SERVFAIL", code
 
 
 def test_tags_select_instances_and_a_name_need_not_be_a_label(registry):
@@ -149,7 +149,7 @@ def test_tags_select_instances_and_a_name_need_not_be_a_label(registry):
     registry.register(service, "o-2", "10.5.0.2", 82, tags=["replica", "v1.2"])
     name = f"Order_Service.default.{DOMAIN}"
     wait_for("both addresses", ["10.5.0.1", "10.5.0.2"], lambda: short(f"v1.2.{name}"))
-    assert short(f"primary.{name}") == ["10.5.0.1"]
+    assert (addresses := short(f"primary.{name}")) == ["10.5.0.1"], addresses
     target = [f"0 65535 82 o-2.{service}.default.{DOMAIN}."]
     assert short(f"_http._tcp.replica.{name}", "SRV") == short(f"replica.{name}", "SRV") == target
     assert (status(f"2.{name}"), status(f"spare.{name}")) == ("NOERROR", "NXDOMAIN")
@@ -175,8 +175,8 @@ def test_a_traffic_split_applies(registry):
 def test_pipelined_queries_are_answered_while_idle_connections_exceed_the_limit(_registry):
     with contextlib.ExitStack() as stack:
         active = stack.enter_context(socket.create_connection(("127.0.0.1", int(DNS)), 5, ("127.0.0.2", 0)))
-        for _ in range(300):
-            stack.enter_context(socket.create_connection(("127.0.0.1", int(DNS)), 5))
+        idle = [stack.enter_context(socket.create_connection(("127.0.0.1", int(DNS)), 5)) for _ in range(300)]
+        assert idle[0].recv(1) == b"", "the oldest idle connection should be closed"
         assert status("+tcp", "+tries=1", "quorate.internal", "SOA") == "NOERROR"
         active.sendall(b"".join(framed_query(number, "ns.quorate.internal") for number in range(20)))
         responses = stack.enter_context(active.makefile("rb"))

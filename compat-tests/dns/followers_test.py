@@ -9,6 +9,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable
+from concurrent import futures
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from ports import free_port
@@ -77,19 +78,23 @@ def check_rolling_replacement(port: int, instances: Instances, name: str) -> Non
         while not done.is_set():
             responses.append(fetch(port))
 
-    caller = threading.Thread(target=call)
-    caller.start()
+    def reached() -> set[str]:
+        # Include the other thread's responses, because round robin may send all of them to the old instance.
+        before = len(responses)
+        return {fetch(port) for _ in range(30)} | set(responses[before:])
 
     def only_the_new_one() -> None:
-        took = wait_for(f"{name} routes to the second instance", {"b"}, lambda: {fetch(port) for _ in range(8)})
+        took = wait_for(f"{name} routes to the second instance", {"b"}, reached)
         print(f"  {name}: a change is seen after {took:.1f} s")
         time.sleep(5)  # the old address may be cached for: DNS TTL 2 s + resolve interval 1 s + HAProxy hold 2 s
 
-    try:
-        instances.replace("a", "b", only_the_new_one)
-    finally:
-        done.set()
-        caller.join()
+    with futures.ThreadPoolExecutor(1) as pool:
+        caller = pool.submit(call)
+        try:
+            instances.replace("a", "b", only_the_new_one)
+        finally:
+            done.set()
+        caller.result()
     assert set(responses) == {"a", "b"}, f"{len(responses)} calls: {set(responses)}"
     print(f"  {name}: {len(responses)} calls, and none failed")
 

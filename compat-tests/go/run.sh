@@ -36,6 +36,18 @@ touch "$work/home/contrib/fatjar/zookeeper-0-fatjar.jar"
 export PATH="$work/bin:$PATH" ZOOKEEPER_PATH="$work/home" ZOOKEEPER_BIN_PATH="$work/bin"
 
 failed=0
+# run_suite DIRECTORY [ARGUMENT...]: runs the tests of the Go package in that directory.
+run_suite() {
+  local members_before
+  members_before=$(wc -l <"$QUORATE_GO_PIDS")
+  (cd "$1" && go test -timeout 500s "${@:2}" .) || failed=1
+  # `go test` also succeeds if it runs no test, or skips those that need a server.
+  if (($(wc -l <"$QUORATE_GO_PIDS") == members_before)); then
+    echo "FAILED: no test started a member"
+    failed=1
+  fi
+}
+
 echo "== samuel/go-zookeeper (Debian)"
 (cd "$work" && apt-get download golang-github-samuel-go-zookeeper-dev >/dev/null && dpkg -x ./golang-github-samuel-*.deb unpacked)
 mkdir -p "$GOPATH"
@@ -45,16 +57,11 @@ cp -r "$work/unpacked/usr/share/gocode/src" "$GOPATH/"
 sed -i 's|min/avg/max: (\\d+)/(\\d+)/|min/avg/max: (\\d+)/([0-9.]+)/|' "$GOPATH/src/github.com/samuel/go-zookeeper/zk/flw.go"
 # The codec tests panic on current Go versions, before they contact any server.
 rm "$GOPATH/src/github.com/samuel/go-zookeeper/zk/structs_test.go"
-(cd "$GOPATH/src/github.com/samuel/go-zookeeper/zk" && GO111MODULE=off go test -timeout 500s "$@" .) || failed=1
-# `go test` also succeeds if it runs no test, or skips those that need a server.
-if [[ ! -s "$QUORATE_GO_PIDS" ]]; then
-  echo "FAILED: no test started a member"
-  failed=1
-fi
+GO111MODULE=off run_suite "$GOPATH/src/github.com/samuel/go-zookeeper/zk" "$@"
 
 if [[ -n "${GO_ZOOKEEPER:-}" ]]; then
   echo "== go-zookeeper/zk ($GO_ZOOKEEPER)"
   cp -r "$GO_ZOOKEEPER" "$work/zk"
-  (cd "$work/zk" && go test -timeout 500s "$@" .) || failed=1
+  run_suite "$work/zk" "$@"
 fi
 exit "$failed"

@@ -216,7 +216,7 @@ class Load:
                 caller.send(key=str(self.counts[name]), wait=False).result()
             except grpc.RpcError as error:
                 self.failures.append(f"{name}: {error.code()} {error.details()}")
-            except (AssertionError, OSError) as error:
+            except Exception as error:  # noqa: BLE001 - an exception that ends a thread would not fail the test
                 self.failures.append(f"{name} stopped calling: {error}")
                 return
             self.counts[name] += 1

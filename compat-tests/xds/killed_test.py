@@ -21,7 +21,7 @@ def main():
     registries = [registry_pb2_grpc.RegistryStub(grpc.insecure_channel(endpoint)) for endpoint in members.endpoints]
     for registry in registries:
         wait_until_ready(registry)
-    # The clients know only the first member, so they cannot fail over.
+    # The gRPC clients use the first member. Envoy connects to any member, and fails over.
     clients = Clients(members.endpoints[0])
     try:
         instances = Instances(registries[1], "steady")

@@ -8,6 +8,7 @@ import os
 import subprocess
 import threading
 import time
+from concurrent import futures
 
 import grpc
 from callers import CALL_TIMEOUT, envoy
@@ -52,8 +53,7 @@ def main(stack):
             except OSError as error:
                 results[str(error)] += 1
 
-    caller = threading.Thread(target=call)
-    caller.start()
+    caller = stack.enter_context(futures.ThreadPoolExecutor(1)).submit(call)
     stack.callback(is_over.set)
     before = registered()
     for index in range(3):
@@ -70,7 +70,7 @@ def main(stack):
     time.sleep(TTL + 1)
     assert set(registered()) == ports, registered()
     is_over.set()
-    caller.join()
+    caller.result()
     assert set(results) == ports, results
     print(f"passed: {results.total()} requests around an outage of {OUTAGE:.0f} s, and none failed")
     print(f"  all {INSTANCES} instances were registered again {took:.1f} s after the cluster's return")
