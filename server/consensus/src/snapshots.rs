@@ -254,10 +254,10 @@ impl Snapshots {
     async fn open_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
         let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
         let built = self.checkpointer.run(move |store| {
-            let file = files.build_leaving(store, reserve / divisor)?;
+            let file = files.build(store, reserve / divisor)?;
             let reader = files.reader(&file.path)?;
             // The file must not keep the member below its reserve after the transfer.
-            files.make_room(reserve)?;
+            files.remove_if_low_on_space(reserve)?;
             Ok::<_, CheckpointError>((file.meta, reader))
         });
         let (meta, reader) = built.await??;

@@ -141,7 +141,7 @@ fn pieces_of(tree: &Arc<TestTree>) -> Vec<Bytes> {
     let store = MemoryCheckpoints::new();
     checkpoint(Arc::new(store.clone()), tree).expect("the write succeeds");
     let files = SnapshotStore::open(Arc::new(MemoryFiles::new()), "/snapshots").expect("opened");
-    let file = files.build(&store).expect("built");
+    let file = files.build(&store, 0).expect("built");
     let mut reader = files.reader(&file.path).expect("the data is valid");
     std::iter::from_fn(|| reader.next_piece().expect("the data is valid")).collect()
 }
@@ -166,9 +166,9 @@ fn a_snapshot_brings_a_peer_to_the_same_state() {
     let expected = (tree.meta(), tree.records());
     let store = sled_with(&tree, ours.path());
     let files = snapshots(ours.path());
-    let file = files.build(store.as_ref()).expect("built");
+    let file = files.build(store.as_ref(), 0).expect("built");
     assert_eq!(file.meta, expected.0);
-    assert_eq!(files.build(store.as_ref()).expect("the file is reused"), file);
+    assert_eq!(files.build(store.as_ref(), 0).expect("the file is reused"), file);
     assert_eq!(files.newest().expect("readable"), Some(file.clone()));
 
     // The peer has a different state, which the snapshot replaces.
@@ -200,10 +200,10 @@ fn older_and_incomplete_snapshot_files_are_removed() {
     tree.change(100);
     let store = sled_with(&tree, directory.path());
     let files = snapshots(directory.path());
-    let first = files.build(store.as_ref()).expect("built");
+    let first = files.build(store.as_ref(), 0).expect("built");
     tree.change(100);
     checkpoint(store.clone(), &tree).expect("the write succeeds");
-    let second = files.build(store.as_ref()).expect("built");
+    let second = files.build(store.as_ref(), 0).expect("built");
     assert!(!first.path.exists() && second.path.exists());
 
     let leftover = directory.path().join("snapshots/snapshot-9.qsnap.tmp");
@@ -212,7 +212,7 @@ fn older_and_incomplete_snapshot_files_are_removed() {
     assert!(!leftover.exists());
     assert_eq!(files.newest().expect("readable"), Some(second));
     let empty = MemoryCheckpoints::new();
-    assert!(matches!(files.build(&empty), Err(CheckpointError::Empty)));
+    assert!(matches!(files.build(&empty, 0), Err(CheckpointError::Empty)));
 }
 
 #[test]
@@ -222,17 +222,17 @@ fn a_failed_write_of_a_snapshot_file_leaves_the_old_one() {
     tree.change(100);
     checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
-    let first = snapshots.build(&store).expect("built");
+    let first = snapshots.build(&store, 0).expect("built");
     tree.change(100);
     checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     for fault in [Fault::WriteFails, Fault::SyncFails] {
         files.inject(fault);
-        assert!(snapshots.build(&store).is_err(), "{fault:?}");
+        assert!(snapshots.build(&store, 0).is_err(), "{fault:?}");
         assert_eq!(snapshots.newest().expect("readable"), Some(first.clone()));
         let again = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
         assert_eq!(again.newest().expect("readable"), Some(first.clone()));
     }
-    let second = snapshots.build(&store).expect("built");
+    let second = snapshots.build(&store, 0).expect("built");
     files.crash(|| false);
     let again = SnapshotStore::open(Arc::new(files), "/snapshots").expect("opened");
     assert_eq!(again.newest().expect("readable"), Some(second), "the new snapshot survives a crash");
@@ -247,7 +247,7 @@ fn every_truncation_and_flipped_bit_of_a_snapshot_is_rejected() {
     tree.grow(10, 20);
     checkpoint(Arc::new(store.clone()), &tree).expect("the write succeeds");
     let snapshots = SnapshotStore::open(Arc::new(files.clone()), "/snapshots").expect("opened");
-    let path = snapshots.build(&store).expect("built").path;
+    let path = snapshots.build(&store, 0).expect("built").path;
     let good = files.contents(&path).expect("a file");
     let read = |bytes: Vec<u8>, what: &str| {
         files.overwrite(&path, bytes);
@@ -490,7 +490,7 @@ fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
     let purged = Some(expected.0.applied);
     let beyond = Some(id(1, expected.0.applied.index + 1));
     let files = snapshots(directory.path());
-    files.build(store.as_ref()).expect("built");
+    files.build(store.as_ref(), 0).expect("built");
     drop(store);
     let none = snapshots(&directory.path().join("none"));
     let on_disk = Disk::real().checkpoints;
@@ -580,7 +580,7 @@ fn the_checkpoint_thread_writes_checkpoints_and_snapshots() {
     runtime.block_on(async {
         let done =
             checkpointer.checkpoint(tree.clone()).await.expect("the write succeeds").expect("something");
-        let file = checkpointer.run(move |store| files.build(store)).await.expect("done").expect("built");
+        let file = checkpointer.run(move |store| files.build(store, 0)).await.expect("done").expect("built");
         assert_eq!(file.meta, done.meta);
     });
     drop(checkpointer);

@@ -68,16 +68,13 @@ impl SnapshotStore {
     /// Writes the durable checkpoint to a snapshot file, unless that file already exists. Removes older files
     /// once the new one is verified. Call this only on the checkpoint thread, because the checkpoint must not
     /// change during the call.
-    pub fn build(&self, checkpoints: &dyn CheckpointStore) -> Result<SnapshotFile, CheckpointError> {
-        self.build_leaving(checkpoints, 0)
-    }
-
-    /// Like [`SnapshotStore::build`], but leaves `free_min` bytes of the disk free. Free space is measured before
-    /// each chunk, so the log's growth and files that other transfers still hold open count too.
+    ///
+    /// Leaves `free_min` bytes of the disk free. Free space is measured before each chunk, so the log's growth
+    /// and files that other transfers still hold open count too.
     ///
     /// # Errors
     /// [`CheckpointError::LowDisk`] if the file does not fit, even without the older files.
-    pub fn build_leaving(
+    pub fn build(
         &self,
         checkpoints: &dyn CheckpointStore,
         free_min: u64,
@@ -109,7 +106,7 @@ impl SnapshotStore {
 
     /// Removes all complete snapshot files if the disk has less than `free_min` bytes free. Readers that
     /// already have a file open are not affected.
-    pub fn make_room(&self, free_min: u64) -> Result<(), CheckpointError> {
+    pub fn remove_if_low_on_space(&self, free_min: u64) -> Result<(), CheckpointError> {
         if self.has_free(free_min) { Ok(()) } else { self.remove_complete(None) }
     }
 
@@ -138,6 +135,16 @@ impl SnapshotStore {
         let mut reader = self.reader(path)?;
         while reader.next_piece()?.is_some() {}
         Ok(reader.meta().clone())
+    }
+
+    /// Checks that writing `bytes` leaves `free_min` bytes free, if need be after removing the complete files.
+    fn ensure_free(&self, free_min: u64, bytes: usize) -> Result<(), CheckpointError> {
+        let needed = free_min.saturating_add(bytes as u64);
+        if self.has_free(needed) {
+            return Ok(());
+        }
+        self.remove_complete(None)?;
+        if self.has_free(needed) { Ok(()) } else { Err(CheckpointError::LowDisk { free_min }) }
     }
 
     fn has_free(&self, bytes: u64) -> bool {
@@ -192,11 +199,7 @@ impl SnapshotStore {
         let file = self.files.create(path).map_err(CheckpointError::io("create", path))?;
         let mut offset = 0;
         let mut put = |bytes: &[u8]| {
-            let needed = free_min.saturating_add(bytes.len() as u64);
-            self.make_room(needed)?;
-            if !self.has_free(needed) {
-                return Err(CheckpointError::LowDisk { free_min });
-            }
+            self.ensure_free(free_min, bytes.len())?;
             // Syncing the whole file at once would delay syncs of the Raft log on the same disk.
             file.write_at(offset, bytes)
                 .and_then(|()| file.sync())
