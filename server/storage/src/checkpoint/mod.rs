@@ -18,6 +18,7 @@ mod blocks;
 mod checkpointer;
 mod database;
 mod error;
+mod layout;
 mod load;
 mod manifest;
 mod meta;

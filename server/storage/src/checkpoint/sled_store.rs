@@ -1,11 +1,4 @@
-//! The checkpoint store on sled. The CURRENT file names the current sled directory.
-//!
-//! ```text
-//! <directory>/CURRENT                     the name of the current checkpoint, with a checksum
-//! <directory>/checkpoint-<number>/        a sled directory: blocks (database.rs)
-//! <directory>/checkpoint-run-<n>.qrun     sorted changes over the blocks (runs.rs)
-//! <directory>/MANIFEST                    the live runs and the checkpoint's metadata (manifest.rs)
-//! ```
+//! The checkpoint store on sled. [`super::layout`] names its files.
 //!
 //! A *block* is a sled value that holds consecutive records. Each checkpoint writes only the records that have
 //! changed since the previous one.
@@ -23,8 +16,6 @@
 //! An open sled database keeps about 80 MB of buffers and pages for a large tree, yet is used for only a few
 //! seconds per minute. It is therefore closed while idle.
 
-use std::collections::BTreeMap;
-use std::io;
 use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, mpsc};
@@ -35,12 +26,15 @@ use super::apply::{Overlay, cost, plan, sort};
 use super::blocks::BlockBuilder;
 use super::database::{Database, collect_garbage, sync_directory};
 use super::error::CheckpointError;
-use super::manifest::{self, Manifest};
+use super::layout::{
+    CURRENT, begin_first, checkpoints_in, is_ours, make_directory, name_of, read_current, remove_others,
+    remove_unfinished, write_current,
+};
+use super::manifest::Manifest;
 use super::runs;
 use super::{CheckpointMeta, CheckpointStore, RecordVisitor, Replacement, Ticket, try_visit};
-use crate::files::{self, DiskFiles, Files};
+use crate::files::{DiskFiles, Files};
 
-const CURRENT: &str = "CURRENT";
 /// Staged changes are buffered in memory up to this many bytes, then spilled to a run file.
 const BUFFER_BYTES: usize = 8 << 20;
 /// A checkpoint that rewrites more bytes of blocks than this is committed as runs. A larger batch would fill
@@ -487,93 +481,17 @@ impl Drop for SledReplacement {
     }
 }
 
-fn remove_unfinished(path: &Path) {
-    if let Err(error) = DiskFiles.remove_directory(path) {
-        // A warning is enough, because the directory is removed when the store is next opened.
-        tracing::warn!(path = %path.display(), %error, "failed to remove an incomplete checkpoint");
-    }
-}
-
-fn is_ours(name: &str) -> bool {
-    name == CURRENT || name == manifest::NAME || name.starts_with("checkpoint-")
-}
-
-fn name_of(number: u64) -> String {
-    format!("checkpoint-{number:010}")
-}
-
-fn parse_name(name: &str) -> Option<u64> {
-    name.strip_prefix("checkpoint-").filter(|digits| digits.len() == 10)?.parse().ok()
-}
-
-fn checkpoints_in(directory: &Path) -> Result<BTreeMap<u64, PathBuf>, CheckpointError> {
-    let names = DiskFiles.list(directory).map_err(CheckpointError::io("list", directory))?;
-    let found = names.iter().filter_map(|name| Some((parse_name(name)?, directory.join(name))));
-    Ok(found.collect())
-}
-
-fn make_directory(directory: &Path) -> Result<(), CheckpointError> {
-    DiskFiles.create_directory(directory).map_err(CheckpointError::io("create", directory))?;
-    directory.parent().map_or(Ok(()), sync_directory)
-}
-
-/// Initialises a directory that has no CURRENT file. Fails if the directory holds a committed checkpoint,
-/// because that means that the CURRENT file was lost.
-fn begin_first(directory: &Path) -> Result<u64, CheckpointError> {
-    for path in checkpoints_in(directory)?.values() {
-        // A database without metadata holds no checkpoint and is safe to remove. It is left over from a first
-        // startup that crashed before writing the CURRENT file.
-        if Database::exists(path) && Database::open(path)?.meta()?.is_some() {
-            let what = format!("a checkpoint exists, but the {CURRENT} file is missing");
-            return Err(CheckpointError::damaged(path, what));
-        }
-        DiskFiles.remove_directory(path).map_err(CheckpointError::io("remove", path))?;
-    }
-    Database::open(&directory.join(name_of(1)))?.sync()?;
-    sync_directory(directory)?;
-    write_current(directory, 1)?;
-    Ok(1)
-}
-
-fn remove_others(directory: &Path, current: u64) -> Result<(), CheckpointError> {
-    for (number, path) in checkpoints_in(directory)? {
-        if number != current {
-            DiskFiles.remove_directory(&path).map_err(CheckpointError::io("remove", &path))?;
-        }
-    }
-    Ok(())
-}
-
-fn read_current(directory: &Path) -> Result<Option<u64>, CheckpointError> {
-    let path = directory.join(CURRENT);
-    let bytes = match files::read_whole(&DiskFiles, &path) {
-        Ok(bytes) => bytes,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(CheckpointError::io("read", &path)(error)),
-    };
-    let damaged = || CheckpointError::damaged_file(&path, 0, "invalid checkpoint name or checksum");
-    let text = String::from_utf8(bytes).map_err(|_| damaged())?;
-    let (name, sum) = text.trim_end().split_once(' ').ok_or_else(damaged)?;
-    if sum != format!("{:08x}", crc32fast::hash(name.as_bytes())) {
-        return Err(damaged());
-    }
-    parse_name(name).ok_or_else(damaged).map(Some)
-}
-
-fn write_current(directory: &Path, number: u64) -> Result<(), CheckpointError> {
-    let path = directory.join(CURRENT);
-    let name = name_of(number);
-    let text = format!("{name} {:08x}\n", crc32fast::hash(name.as_bytes()));
-    files::replace_whole(&DiskFiles, &path, text.as_bytes()).map_err(CheckpointError::io("write", &path))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
+    use std::io;
+
     use openraft::vote::RaftLeaderId;
     use quorate_core::id::Zxid;
     use quorate_core::state::Digest;
 
     use super::*;
+    use crate::checkpoint::manifest;
     use crate::types::{LeaderId, LogId, StoredMembership};
 
     fn meta(index: u64) -> CheckpointMeta {
