@@ -1,32 +1,8 @@
-//! Bootstrap and join: decides whether a member with an empty data directory may take part in the cluster.
+//! The `Hello` protocol, with which a member that has an empty disk queries its peers before Raft starts.
 //!
-//! A member that lost its disk must never vote again under its old id, because it has forgotten its earlier
-//! votes. So a member with an empty directory queries its peers before it starts Raft:
-//!
-//! ```text
-//!   initial member, empty disk ── Hello{incarnation id} ──▶ every other initial member
-//!        all are bootstrapping too       → exchange and persist incarnation ids, bootstrap
-//!        peer knows this incarnation id  → it has just bootstrapped: proceed
-//!        peer knows a different one      → the disk was lost: fail to start
-//!        peer has no such initial member → this member is new: join instead
-//!
-//!   joining member, empty disk ── Hello{incarnation id} ──▶ the members named in initial_cluster
-//!        listed as a learner → proceed
-//!        listed as a voter   → the disk was lost: fail to start
-//!        not listed          → wait until the operator adds this member
-//! ```
-//!
-//! An *incarnation id* is a random number generated when an empty directory is first used. Bootstrap needs
-//! all initial members running at once; afterwards a majority is enough. The cluster id is derived from the
-//! initial members' incarnation ids. Until a member knows the cluster id, it uses one derived from the
-//! cluster name ([`cluster_id`]). A rejection is persisted in the directory, so that several members that
-//! lost their disks cannot bootstrap a new cluster together.
-//!
-//! A copy of a directory has the same incarnation id as the original, so bootstrap cannot distinguish them.
-//! [`crate::peer_table`] detects and rejects an outdated copy.
+//! The [parent module](super) lists the outcomes, and stores them in the data directory.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
@@ -37,18 +13,14 @@ use futures_util::future::BoxFuture;
 use prost::Message;
 use quorate_core::cluster::Boot;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use quorate_runtime::environment::Environment;
-use quorate_storage::boot_counter_file::{BootCounter, BootCounterFile, BootCounterFileError};
-use quorate_storage::bootstrap_file::{self, BootstrapFileError, BootstrapRecord, IncarnationId};
-use quorate_storage::data_dir::{LOCK, LOST_AND_FOUND};
-use quorate_storage::files::{Files, TEMPORARY_ENDING};
+use quorate_storage::bootstrap_file::IncarnationId;
 use quorate_storage::types::MemberAddress;
-use quorate_transport::peer::PeerSwitch;
-use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerTransport, StreamKind};
+use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerSwitch, PeerTransport, StreamKind};
 use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
+use super::BootstrapError;
 use crate::cluster_id;
 use crate::config::ReplicaConfig;
 use crate::handshake::{self, Greeting, HandshakeResponse};
@@ -82,293 +54,9 @@ pub enum Hello {
     NoQuorum,
 }
 
-/// The reasons why a member may not take part in the cluster.
-#[derive(Debug, thiserror::Error)]
-pub enum BootstrapError {
-    /// The directory is empty but the member was in the cluster before.
-    #[error(
-        "member {member} has an empty data directory ({directory}) but took part in this cluster before.\n\
-         A member that lost its disk must not vote again under its old id. Bring the disk back, or replace it:\n  \
-         1. choose an id never used before, say {next}, and set member_id = {next}, join = true on this machine;\n  \
-         2. start this member: it waits for the next step;\n  \
-         3. run: quorate cluster replace {member} {next} --peer <HOST:PORT> --client <HOST:PORT>"
-    )]
-    DiskLost {
-        /// This member's id.
-        member: u64,
-        /// The data directory.
-        directory: String,
-        /// An unused member id to suggest.
-        next: u64,
-    },
-    /// The target directory of a restore is not empty.
-    #[error(
-        "{directory}: cannot restore, because this directory is not empty and a backup is restored into an empty directory only; choose another directory, or move this one away"
-    )]
-    NotEmpty {
-        /// The data directory.
-        directory: String,
-    },
-    /// The directory is not empty, but has no bootstrap file.
-    #[error(
-        "{directory}: not empty, and its file \"founding\" is missing. Choose an empty directory, \
-         or, if this one belonged to a member, replace that member: quorate cluster replace"
-    )]
-    Foreign {
-        /// The data directory.
-        directory: String,
-    },
-    /// The directory belongs to another member or another cluster.
-    #[error(
-        "{directory} belongs to member {member} of {cluster}: check member_id, cluster_name and data_dir. A data \
-         directory holds one member's votes and cannot be used by another"
-    )]
-    WrongDisk {
-        /// The data directory.
-        directory: String,
-        /// The member that owns the directory.
-        member: u64,
-        /// Either "this cluster" or "another cluster".
-        cluster: &'static str,
-    },
-    /// The bootstrap file cannot be read or written.
-    #[error(transparent)]
-    File(#[from] BootstrapFileError),
-    /// The boot counter file cannot be read or written.
-    #[error(transparent)]
-    BootCounter(#[from] BootCounterFileError),
-    /// The directory was rolled back to an older copy.
-    #[error(
-        "{directory} is an older copy of member {member}'s disk: the cluster has recorded boot number {known}, but this \
-         copy has not. It lacks votes and entries that the member acknowledged since, so it must not take \
-         part. Replace the member:\n  \
-         1. empty the directory, and set a member_id never used before and join = true on this machine;\n  \
-         2. start this member: it waits for the next step;\n  \
-         3. run: quorate cluster replace {member} <NEW ID> --peer <HOST:PORT> --client <HOST:PORT>"
-    )]
-    RolledBack {
-        /// This member's id.
-        member: u64,
-        /// The data directory.
-        directory: String,
-        /// The latest boot number that the peers have recorded.
-        known: u64,
-    },
-    /// Another member was restored from a backup of this cluster.
-    #[error(
-        "the member at {address} was restored from a backup of this cluster: it is cluster {restored:032x}, and member \
-         {member} still belongs to {cluster:032x}. Both would take writes that the other never sees. Choose:\n  \
-         to continue with the restored cluster, empty this member's directory, set a member_id never used there and \
-         join = true, start it, and run: quorate cluster add;\n  \
-         to continue with this one, stop the restored member, then start this one again"
-    )]
-    ClusterRestored {
-        /// This member's id.
-        member: u64,
-        /// This member's cluster id.
-        cluster: u128,
-        /// The id of the restored cluster.
-        restored: u128,
-        /// The peer address of the restored member.
-        address: String,
-    },
-    /// The initial members disagree about the cluster's name or initial membership.
-    #[error(
-        "member {peer} is not bootstrapping the same cluster: {reason}; check cluster_name and initial_cluster on both"
-    )]
-    Disagreement {
-        /// The peer that disagrees.
-        peer: u64,
-        /// A description of the mismatch.
-        reason: String,
-    },
-}
-
-/// The result of a successful bootstrap or join: what the member needs to start Raft.
-#[derive(Clone, Debug)]
-pub struct Bootstrapped {
-    /// The cluster's id.
-    pub cluster: u128,
-    /// The incarnation ids of the initial members.
-    pub incarnation_ids: BTreeMap<u64, IncarnationId>,
-    /// Whether the disk has no Raft state yet.
-    pub is_new: bool,
-    /// Whether the data directory is known not to be an old copy of a voter's directory. That holds if this
-    /// process created it, or if a quorum has just confirmed that the member is a learner.
-    pub is_verified: bool,
-    /// The latest boot that the cluster recorded for this member id before the member got its current disk.
-    /// Set only for a member that has just joined.
-    pub earlier_boot: Option<Boot>,
-}
-
-impl BootstrapError {
-    pub(super) fn rolled_back(member: u64, directory: &Path, known: u64) -> BootstrapError {
-        BootstrapError::RolledBack { member, directory: directory.display().to_string(), known }
-    }
-}
-
-/// Reads the bootstrap file. If the disk is empty, queries the peers until this member may take part.
-///
-/// # Errors
-/// [`BootstrapError`] if the member may not take part, or on a disk error.
-pub async fn bootstrap_or_join(
-    config: &ReplicaConfig,
-    environment: &Environment,
-    transport: Arc<dyn PeerTransport>,
-    switch: &PeerSwitch,
-    files: &dyn Files,
-) -> Result<Bootstrapped, BootstrapError> {
-    let cluster = cluster_id::by_name(&config.cluster_name);
-    let stored = bootstrap_file::read(files, &config.data_dir)?;
-    let stored_incarnation_id = stored.as_ref().map(|record| record.incarnation_id);
-    let record = match stored {
-        Some(record) if never_took_part(&record, cluster) && record.id != config.member.0 => {
-            create_record(config, cluster, environment, files)?
-        }
-        Some(record) => {
-            check_owner(config, &record)?;
-            if record.is_member {
-                let BootstrapRecord { cluster, incarnation_ids, .. } = record;
-                return Ok(Bootstrapped {
-                    cluster,
-                    incarnation_ids,
-                    is_new: false,
-                    is_verified: false,
-                    earlier_boot: None,
-                });
-            }
-            record
-        }
-        None => {
-            check_empty(files, &config.data_dir)?;
-            create_record(config, cluster, environment, files)?
-        }
-    };
-    let bootstrap = Bootstrap::new(config, cluster, record.incarnation_id, transport);
-    if was_rejected(&record) {
-        return Err(bootstrap.repeat_rejection(&record.incarnation_ids).await);
-    }
-    switch.set(bootstrap.handler());
-    match bootstrap.wait_for_admission(switch).await {
-        Ok((cluster, incarnation_ids)) => {
-            let earlier_boot = bootstrap.earlier_boot.get().copied();
-            let is_verified = earlier_boot.is_some() || stored_incarnation_id != Some(record.incarnation_id);
-            Ok(Bootstrapped { cluster, incarnation_ids, is_new: true, is_verified, earlier_boot })
-        }
-        Err(rejection @ BootstrapError::DiskLost { .. }) => {
-            // Stop responding to peers: they must never mistake this member for a new initial member.
-            switch.clear();
-            let incarnation_ids = bootstrap.known_incarnation_ids();
-            bootstrap_file::write(files, &config.data_dir, &BootstrapRecord { incarnation_ids, ..record })?;
-            Err(rejection)
-        }
-        Err(error) => Err(error),
-    }
-}
-
-/// Reads the boot counter from disk. On a new disk, initializes the counter first.
-///
-/// # Errors
-/// A peer reported during an earlier boot that this disk had been rolled back to an older copy.
-pub fn read_boot_counter(
-    file: &BootCounterFile,
-    member: u64,
-    bootstrapped: &Bootstrapped,
-) -> Result<BootCounter, BootstrapError> {
-    if bootstrapped.is_new {
-        file.write(bootstrapped.earlier_boot.map_or(BootCounter::Bootstrapped, BootCounter::Latest))?;
-    }
-    match file.read()? {
-        BootCounter::RolledBack { known } => {
-            Err(BootstrapError::rolled_back(member, file.directory(), known))
-        }
-        boot_counter => Ok(boot_counter),
-    }
-}
-
-/// Writes a new incarnation id into a directory that is empty or was left by a member that never took part.
-fn create_record(
-    config: &ReplicaConfig,
-    cluster: u128,
-    environment: &Environment,
-    files: &dyn Files,
-) -> Result<BootstrapRecord, BootstrapError> {
-    let incarnation_id = u128::from_le_bytes(environment.entropy());
-    let record = BootstrapRecord {
-        cluster,
-        id: config.member.0,
-        incarnation_id,
-        incarnation_ids: BTreeMap::new(),
-        is_member: false,
-    };
-    bootstrap_file::write(files, &config.data_dir, &record)?;
-    Ok(record)
-}
-
-/// Returns whether the member that wrote `record` never took part in the cluster.
-fn never_took_part(record: &BootstrapRecord, cluster: u128) -> bool {
-    !record.is_member && record.cluster == cluster
-}
-
-/// Returns whether `record` holds an earlier rejection: the cluster knows this member under another
-/// incarnation id.
-fn was_rejected(record: &BootstrapRecord) -> bool {
-    record
-        .incarnation_ids
-        .get(&record.id)
-        .is_some_and(|incarnation_id| *incarnation_id != record.incarnation_id)
-}
-
-/// Records that this member takes part in the cluster. From then on, an empty Raft log is treated as data
-/// loss.
-pub fn mark_as_member(
-    files: &dyn Files,
-    directory: &Path,
-    bootstrapped: &Bootstrapped,
-) -> Result<(), BootstrapError> {
-    let Some(record) = bootstrap_file::read(files, directory)? else {
-        return Err(BootstrapError::Foreign { directory: directory.display().to_string() });
-    };
-    let record = BootstrapRecord {
-        cluster: bootstrapped.cluster,
-        incarnation_ids: bootstrapped.incarnation_ids.clone(),
-        is_member: true,
-        ..record
-    };
-    Ok(bootstrap_file::write(files, directory, &record)?)
-}
-
-/// Checks that the data directory belongs to this member and this cluster.
-fn check_owner(config: &ReplicaConfig, record: &BootstrapRecord) -> Result<(), BootstrapError> {
-    let is_of_cluster = cluster_id::is_valid(record.cluster, &config.cluster_name, &record.incarnation_ids);
-    if is_of_cluster && record.id == config.member.0 {
-        return Ok(());
-    }
-    Err(BootstrapError::WrongDisk {
-        directory: config.data_dir.display().to_string(),
-        member: record.id,
-        cluster: if is_of_cluster { "this cluster" } else { "another cluster" },
-    })
-}
-
-/// Returns whether the directory entry `name` is ignored when checking that a directory is empty: a temporary
-/// file, the lock file or `lost+found`.
-fn is_ignorable(name: &str) -> bool {
-    name.ends_with(TEMPORARY_ENDING) || [LOCK, LOST_AND_FOUND].contains(&name)
-}
-
-/// Checks that a directory without a bootstrap file is empty.
-pub(super) fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), BootstrapError> {
-    match files.list(directory) {
-        Ok(names) if names.iter().all(|name| is_ignorable(name)) => Ok(()),
-        Ok(_) => Err(BootstrapError::Foreign { directory: directory.display().to_string() }),
-        Err(_) => Ok(()), // a missing directory is created later, and any I/O error is reported then
-    }
-}
-
 /// The state of one member's bootstrap or join.
 #[derive(Debug)]
-pub struct Bootstrap {
+pub(super) struct Bootstrap {
     member: u64,
     cluster: u128,
     directory: String,
@@ -382,8 +70,8 @@ pub struct Bootstrap {
     /// The latest handshake response of each peer.
     handshakes: Mutex<BTreeMap<u64, HandshakeResponse>>,
     name: String,
-    /// Set when this member is admitted as a learner; see [`Bootstrapped::earlier_boot`].
-    earlier_boot: OnceLock<Boot>,
+    /// Set when this member is admitted as a learner; see [`super::Bootstrapped::earlier_boot`].
+    pub earlier_boot: OnceLock<Boot>,
 }
 
 impl Bootstrap {
@@ -458,7 +146,7 @@ impl Bootstrap {
 
     /// Returns the error for a disk that was rejected before. Queries the peers once, only to suggest an
     /// unused member id.
-    async fn repeat_rejection(&self, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> BootstrapError {
+    pub async fn repeat_rejection(&self, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> BootstrapError {
         let result = match self.joins() {
             true => self.join_round().await,
             false => self.bootstrap_round().await,
@@ -654,7 +342,7 @@ impl Bootstrap {
         }
     }
 
-    fn known_incarnation_ids(&self) -> BTreeMap<u64, IncarnationId> {
+    pub fn known_incarnation_ids(&self) -> BTreeMap<u64, IncarnationId> {
         self.incarnation_ids.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 }

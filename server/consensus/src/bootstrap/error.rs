@@ -1,0 +1,114 @@
+//! The errors that keep a member out of its cluster.
+
+use std::path::Path;
+
+use quorate_storage::boot_counter_file::BootCounterFileError;
+use quorate_storage::bootstrap_file::BootstrapFileError;
+
+/// The reasons why a member may not take part in the cluster.
+#[derive(Debug, thiserror::Error)]
+pub enum BootstrapError {
+    /// The directory is empty but the member was in the cluster before.
+    #[error(
+        "member {member} has an empty data directory ({directory}) but took part in this cluster before.\n\
+         A member that lost its disk must not vote again under its old id. Bring the disk back, or replace it:\n  \
+         1. choose an id never used before, say {next}, and set member_id = {next}, join = true on this machine;\n  \
+         2. start this member: it waits for the next step;\n  \
+         3. run: quorate cluster replace {member} {next} --peer <HOST:PORT> --client <HOST:PORT>"
+    )]
+    DiskLost {
+        /// This member's id.
+        member: u64,
+        /// The data directory.
+        directory: String,
+        /// An unused member id to suggest.
+        next: u64,
+    },
+    /// The target directory of a restore is not empty.
+    #[error(
+        "{directory}: cannot restore, because this directory is not empty and a backup is restored into an empty directory only; choose another directory, or move this one away"
+    )]
+    NotEmpty {
+        /// The data directory.
+        directory: String,
+    },
+    /// The directory is not empty, but has no bootstrap file.
+    #[error(
+        "{directory}: not empty, and its file \"founding\" is missing. Choose an empty directory, \
+         or, if this one belonged to a member, replace that member: quorate cluster replace"
+    )]
+    Foreign {
+        /// The data directory.
+        directory: String,
+    },
+    /// The directory belongs to another member or another cluster.
+    #[error(
+        "{directory} belongs to member {member} of {cluster}: check member_id, cluster_name and data_dir. A data \
+         directory holds one member's votes and cannot be used by another"
+    )]
+    WrongDisk {
+        /// The data directory.
+        directory: String,
+        /// The member that owns the directory.
+        member: u64,
+        /// Either "this cluster" or "another cluster".
+        cluster: &'static str,
+    },
+    /// The bootstrap file cannot be read or written.
+    #[error(transparent)]
+    File(#[from] BootstrapFileError),
+    /// The boot counter file cannot be read or written.
+    #[error(transparent)]
+    BootCounter(#[from] BootCounterFileError),
+    /// The directory was rolled back to an older copy.
+    #[error(
+        "{directory} is an older copy of member {member}'s disk: the cluster has recorded boot number {known}, but this \
+         copy has not. It lacks votes and entries that the member acknowledged since, so it must not take \
+         part. Replace the member:\n  \
+         1. empty the directory, and set a member_id never used before and join = true on this machine;\n  \
+         2. start this member: it waits for the next step;\n  \
+         3. run: quorate cluster replace {member} <NEW ID> --peer <HOST:PORT> --client <HOST:PORT>"
+    )]
+    RolledBack {
+        /// This member's id.
+        member: u64,
+        /// The data directory.
+        directory: String,
+        /// The latest boot number that the peers have recorded.
+        known: u64,
+    },
+    /// Another member was restored from a backup of this cluster.
+    #[error(
+        "the member at {address} was restored from a backup of this cluster: it is cluster {restored:032x}, and member \
+         {member} still belongs to {cluster:032x}. Both would take writes that the other never sees. Choose:\n  \
+         to continue with the restored cluster, empty this member's directory, set a member_id never used there and \
+         join = true, start it, and run: quorate cluster add;\n  \
+         to continue with this one, stop the restored member, then start this one again"
+    )]
+    ClusterRestored {
+        /// This member's id.
+        member: u64,
+        /// This member's cluster id.
+        cluster: u128,
+        /// The id of the restored cluster.
+        restored: u128,
+        /// The peer address of the restored member.
+        address: String,
+    },
+    /// The initial members disagree about the cluster's name or initial membership.
+    #[error(
+        "member {peer} is not bootstrapping the same cluster: {reason}; check cluster_name and initial_cluster on both"
+    )]
+    Disagreement {
+        /// The peer that disagrees.
+        peer: u64,
+        /// A description of the mismatch.
+        reason: String,
+    },
+}
+
+impl BootstrapError {
+    pub(crate) fn rolled_back(member: u64, directory: &Path, known: u64) -> BootstrapError {
+        BootstrapError::RolledBack { member, directory: directory.display().to_string(), known }
+    }
+}

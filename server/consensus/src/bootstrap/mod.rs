@@ -1,0 +1,224 @@
+//! Bootstrap and join: decides whether a member with an empty data directory may take part in the cluster.
+//!
+//! A member that lost its disk must never vote again under its old id, because it has forgotten its earlier
+//! votes. So a member with an empty directory queries its peers before it starts Raft:
+//!
+//! ```text
+//!   initial member, empty disk ── Hello{incarnation id} ──▶ every other initial member
+//!        all are bootstrapping too       → exchange and persist incarnation ids, bootstrap
+//!        peer knows this incarnation id  → it has just bootstrapped: proceed
+//!        peer knows a different one      → the disk was lost: fail to start
+//!        peer has no such initial member → this member is new: join instead
+//!
+//!   joining member, empty disk ── Hello{incarnation id} ──▶ the members named in initial_cluster
+//!        listed as a learner → proceed
+//!        listed as a voter   → the disk was lost: fail to start
+//!        not listed          → wait until the operator adds this member
+//! ```
+//!
+//! An *incarnation id* is a random number generated when an empty directory is first used. Bootstrap needs
+//! all initial members running at once; afterwards a majority is enough. The cluster id is derived from the
+//! initial members' incarnation ids. Until a member knows the cluster id, it uses one derived from the
+//! cluster name ([`cluster_id`]). A rejection is persisted in the directory, so that several members that
+//! lost their disks cannot bootstrap a new cluster together.
+//!
+//! A copy of a directory has the same incarnation id as the original, so bootstrap cannot distinguish them.
+//! [`crate::peer_table`] detects and rejects an outdated copy.
+
+mod error;
+mod hello;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use quorate_core::cluster::Boot;
+use quorate_runtime::environment::Environment;
+use quorate_storage::boot_counter_file::{BootCounter, BootCounterFile};
+use quorate_storage::bootstrap_file::{self, BootstrapRecord, IncarnationId};
+use quorate_storage::data_dir::{LOCK, LOST_AND_FOUND};
+use quorate_storage::files::{Files, TEMPORARY_ENDING};
+use quorate_transport::peer::{PeerSwitch, PeerTransport};
+
+pub use error::BootstrapError;
+pub use hello::Hello;
+
+use crate::cluster_id;
+use crate::config::ReplicaConfig;
+use hello::Bootstrap;
+
+/// The result of a successful bootstrap or join: what the member needs to start Raft.
+#[derive(Clone, Debug)]
+pub struct Bootstrapped {
+    /// The cluster's id.
+    pub cluster: u128,
+    /// The incarnation ids of the initial members.
+    pub incarnation_ids: BTreeMap<u64, IncarnationId>,
+    /// Whether the disk has no Raft state yet.
+    pub is_new: bool,
+    /// Whether the data directory is known not to be an old copy of a voter's directory. That holds if this
+    /// process created it, or if a quorum has just confirmed that the member is a learner.
+    pub is_verified: bool,
+    /// The latest boot that the cluster recorded for this member id before the member got its current disk.
+    /// Set only for a member that has just joined.
+    pub earlier_boot: Option<Boot>,
+}
+
+/// Reads the bootstrap file. If the disk is empty, queries the peers until this member may take part.
+///
+/// # Errors
+/// [`BootstrapError`] if the member may not take part, or on a disk error.
+pub async fn bootstrap_or_join(
+    config: &ReplicaConfig,
+    environment: &Environment,
+    transport: Arc<dyn PeerTransport>,
+    switch: &PeerSwitch,
+    files: &dyn Files,
+) -> Result<Bootstrapped, BootstrapError> {
+    let cluster = cluster_id::by_name(&config.cluster_name);
+    let stored = bootstrap_file::read(files, &config.data_dir)?;
+    let stored_incarnation_id = stored.as_ref().map(|record| record.incarnation_id);
+    let record = match stored {
+        Some(record) if never_took_part(&record, cluster) && record.id != config.member.0 => {
+            create_record(config, cluster, environment, files)?
+        }
+        Some(record) => {
+            check_owner(config, &record)?;
+            if record.is_member {
+                let BootstrapRecord { cluster, incarnation_ids, .. } = record;
+                return Ok(Bootstrapped {
+                    cluster,
+                    incarnation_ids,
+                    is_new: false,
+                    is_verified: false,
+                    earlier_boot: None,
+                });
+            }
+            record
+        }
+        None => {
+            check_empty(files, &config.data_dir)?;
+            create_record(config, cluster, environment, files)?
+        }
+    };
+    let bootstrap = Bootstrap::new(config, cluster, record.incarnation_id, transport);
+    if was_rejected(&record) {
+        return Err(bootstrap.repeat_rejection(&record.incarnation_ids).await);
+    }
+    switch.set(bootstrap.handler());
+    match bootstrap.wait_for_admission(switch).await {
+        Ok((cluster, incarnation_ids)) => {
+            let earlier_boot = bootstrap.earlier_boot.get().copied();
+            let is_verified = earlier_boot.is_some() || stored_incarnation_id != Some(record.incarnation_id);
+            Ok(Bootstrapped { cluster, incarnation_ids, is_new: true, is_verified, earlier_boot })
+        }
+        Err(rejection @ BootstrapError::DiskLost { .. }) => {
+            // Stop responding to peers: they must never mistake this member for a new initial member.
+            switch.clear();
+            let incarnation_ids = bootstrap.known_incarnation_ids();
+            bootstrap_file::write(files, &config.data_dir, &BootstrapRecord { incarnation_ids, ..record })?;
+            Err(rejection)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Reads the boot counter from disk. On a new disk, initializes the counter first.
+///
+/// # Errors
+/// A peer reported during an earlier boot that this disk had been rolled back to an older copy.
+pub fn read_boot_counter(
+    file: &BootCounterFile,
+    member: u64,
+    bootstrapped: &Bootstrapped,
+) -> Result<BootCounter, BootstrapError> {
+    if bootstrapped.is_new {
+        file.write(bootstrapped.earlier_boot.map_or(BootCounter::Bootstrapped, BootCounter::Latest))?;
+    }
+    match file.read()? {
+        BootCounter::RolledBack { known } => {
+            Err(BootstrapError::rolled_back(member, file.directory(), known))
+        }
+        boot_counter => Ok(boot_counter),
+    }
+}
+
+/// Writes a new incarnation id into a directory that is empty or was left by a member that never took part.
+fn create_record(
+    config: &ReplicaConfig,
+    cluster: u128,
+    environment: &Environment,
+    files: &dyn Files,
+) -> Result<BootstrapRecord, BootstrapError> {
+    let incarnation_id = u128::from_le_bytes(environment.entropy());
+    let record = BootstrapRecord {
+        cluster,
+        id: config.member.0,
+        incarnation_id,
+        incarnation_ids: BTreeMap::new(),
+        is_member: false,
+    };
+    bootstrap_file::write(files, &config.data_dir, &record)?;
+    Ok(record)
+}
+
+/// Returns whether the member that wrote `record` never took part in the cluster.
+fn never_took_part(record: &BootstrapRecord, cluster: u128) -> bool {
+    !record.is_member && record.cluster == cluster
+}
+
+/// Returns whether `record` holds an earlier rejection: the cluster knows this member under another
+/// incarnation id.
+fn was_rejected(record: &BootstrapRecord) -> bool {
+    record
+        .incarnation_ids
+        .get(&record.id)
+        .is_some_and(|incarnation_id| *incarnation_id != record.incarnation_id)
+}
+
+/// Records that this member takes part in the cluster. From then on, an empty Raft log is treated as data
+/// loss.
+pub fn mark_as_member(
+    files: &dyn Files,
+    directory: &Path,
+    bootstrapped: &Bootstrapped,
+) -> Result<(), BootstrapError> {
+    let Some(record) = bootstrap_file::read(files, directory)? else {
+        return Err(BootstrapError::Foreign { directory: directory.display().to_string() });
+    };
+    let record = BootstrapRecord {
+        cluster: bootstrapped.cluster,
+        incarnation_ids: bootstrapped.incarnation_ids.clone(),
+        is_member: true,
+        ..record
+    };
+    Ok(bootstrap_file::write(files, directory, &record)?)
+}
+
+/// Checks that the data directory belongs to this member and this cluster.
+fn check_owner(config: &ReplicaConfig, record: &BootstrapRecord) -> Result<(), BootstrapError> {
+    let is_of_cluster = cluster_id::is_valid(record.cluster, &config.cluster_name, &record.incarnation_ids);
+    if is_of_cluster && record.id == config.member.0 {
+        return Ok(());
+    }
+    Err(BootstrapError::WrongDisk {
+        directory: config.data_dir.display().to_string(),
+        member: record.id,
+        cluster: if is_of_cluster { "this cluster" } else { "another cluster" },
+    })
+}
+
+/// Returns whether the directory entry `name` is ignored when checking that a directory is empty: a temporary
+/// file, the lock file or `lost+found`.
+fn is_ignorable(name: &str) -> bool {
+    name.ends_with(TEMPORARY_ENDING) || [LOCK, LOST_AND_FOUND].contains(&name)
+}
+
+/// Checks that a directory without a bootstrap file is empty.
+pub(super) fn check_empty(files: &dyn Files, directory: &Path) -> Result<(), BootstrapError> {
+    match files.list(directory) {
+        Ok(names) if names.iter().all(|name| is_ignorable(name)) => Ok(()),
+        Ok(_) => Err(BootstrapError::Foreign { directory: directory.display().to_string() }),
+        Err(_) => Ok(()), // a missing directory is created later, and any I/O error is reported then
+    }
+}
