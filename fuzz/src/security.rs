@@ -17,8 +17,8 @@ pub fn credentials(data: &[u8]) {
 
 pub fn credentials_of_all_kinds() -> Vec<Vec<u8>> {
     let challenge = digest_md5::challenge(NONCE);
-    let answer = digest_md5::answer(&challenge, LOGIN, URI, "client").expect("the challenge has a nonce");
-    vec![JAAS_FILE.into(), jks_body(), challenge.into(), answer.response.into()]
+    let response = digest_md5::respond(&challenge, LOGIN, URI, "client").expect("the challenge has a nonce");
+    vec![JAAS_FILE.into(), jks_body(), challenge.into(), response.token.into()]
 }
 
 /// Runs four parsers on `data`, and returns whether each one accepts it. In order, they parse a JAAS file, a
@@ -29,7 +29,7 @@ fn accepted_as(data: &[u8]) -> [bool; 4] {
     [
         jaas::server_modules(&text).and_then(|modules| Mechanisms::of(&modules)).is_ok(),
         key_store::is_jks_body(data),
-        digest_md5::answer(&text, LOGIN, URI, "client").is_some(),
+        digest_md5::respond(&text, LOGIN, URI, "client").is_some(),
         digest_md5::verify(data, NONCE, URI, &passwords).is_ok(),
     ]
 }

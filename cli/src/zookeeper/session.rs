@@ -159,10 +159,10 @@ impl Session {
             || getrandom::u64().map_err(|error| Error::Connection(format!("no random numbers: {error}")));
         let cnonce = format!("{:016x}{:016x}", random()?, random()?);
         // A server without SASL sends no challenge.
-        let answer =
-            digest_md5::answer(&challenge, login, digest_md5::URI, &cnonce).ok_or(Error::AuthFailed)?;
-        let proof = self.exchange_token(connection, &answer.response).await?;
-        if proof == answer.proof { Ok(()) } else { Err(Error::AuthFailed) }
+        let response =
+            digest_md5::respond(&challenge, login, digest_md5::URI, &cnonce).ok_or(Error::AuthFailed)?;
+        let proof = self.exchange_token(connection, &response.token).await?;
+        if proof == response.proof { Ok(()) } else { Err(Error::AuthFailed) }
     }
 
     async fn exchange_token(&mut self, connection: &mut Connection, token: &str) -> Result<String, Error> {

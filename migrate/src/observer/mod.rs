@@ -28,7 +28,7 @@ const EVENT_BYTES: usize = 256;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// How long the leader may send nothing before it counts as dead. A live leader pings twice per ZooKeeper
 /// tick.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(30);
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// What the observer has seen.
 #[derive(Debug)]
@@ -147,7 +147,7 @@ impl ObserverThread {
     /// Synchronizes with one leader and queues its transactions until the connection ends. If that happens
     /// after the synchronization, returns `Ok` with the reason for the disconnect.
     fn follow(&mut self, stream: &TcpStream) -> Result<String, Interruption> {
-        let configured = stream.set_read_timeout(Some(SILENCE_TIMEOUT)).and(stream.set_nodelay(true));
+        let configured = stream.set_read_timeout(Some(READ_TIMEOUT)).and(stream.set_nodelay(true));
         let address = configured
             .and(stream.peer_addr())
             .map_err(|error| Interruption::Disconnected(error.to_string()))?;

@@ -141,7 +141,7 @@ async fn try_cutover(
     cut_over(cluster, &servers, options, &Warnings::default()).await.map(drop)
 }
 
-async fn check_refused(cluster: &Memory, servers: &[&Fixture], options: CutoverOptions, expected: &str) {
+async fn check_rejected(cluster: &Memory, servers: &[&Fixture], options: CutoverOptions, expected: &str) {
     let message =
         try_cutover(&mut cluster.connect(), servers, options).await.expect_err(expected).to_string();
     assert!(message.contains(expected), "{message}");
@@ -168,29 +168,29 @@ async fn a_cutover_adds_what_the_observer_missed_from_the_last_leaders_files() {
         disconnect(first);
         let second = ensemble.lead(0x24, 0x36).await;
         wait_for(&cluster, |record| record.seen == 0x36).await;
-        check_refused(&cluster, &[&leader], CONFIRMED, "server 1 is still running").await;
+        check_rejected(&cluster, &[&leader], CONFIRMED, "server 1 is still running").await;
         drop(ensemble);
         disconnect(second);
         wait_for(&cluster, |record| record.phase == Phase::Stopped).await;
 
-        check_refused(&cluster, &[&leader], CutoverOptions::default(), "do not prove").await;
-        check_refused(&cluster, &[&retired(2)], CONFIRMED, "server 1 was the last leader").await;
-        check_refused(&cluster, &[&leader, &leader], CONFIRMED, "given twice").await;
+        check_rejected(&cluster, &[&leader], CutoverOptions::default(), "do not prove").await;
+        check_rejected(&cluster, &[&retired(2)], CONFIRMED, "server 1 was the last leader").await;
+        check_rejected(&cluster, &[&leader, &leader], CONFIRMED, "given twice").await;
         let (restartable, early, later_epoch, foreign) = (retired(1), retired(1), retired(1), retired(1));
         fs::write(restartable.data_dir().join("myid"), "1").expect("a writable directory");
-        check_refused(&cluster, &[&restartable], CONFIRMED, "can start again").await;
+        check_rejected(&cluster, &[&restartable], CONFIRMED, "can start again").await;
         early.remove(&["log.34"]);
-        check_refused(&cluster, &[&early], CONFIRMED, "the ensemble has committed 0x36").await;
+        check_rejected(&cluster, &[&early], CONFIRMED, "the ensemble has committed 0x36").await;
         later_epoch.write("acceptedEpoch", "1");
-        check_refused(&cluster, &[&later_epoch], CONFIRMED, "did not stop in epoch 0").await;
+        check_rejected(&cluster, &[&later_epoch], CONFIRMED, "did not stop in epoch 0").await;
         foreign.remove(&["log.", "snapshot."]);
         for name in ["snapshot.21.gz", "log.15", "log.23", "log.37"] {
             foreign.write(name, Fixture::copy("3.9-gz").read(name));
         }
-        check_refused(&cluster, &[&foreign], CONFIRMED, "not from the ensemble").await;
+        check_rejected(&cluster, &[&foreign], CONFIRMED, "not from the ensemble").await;
         let reconfigured = retired(1);
         reconfigured.edit("log.34", |log| append_reconfig(log));
-        check_refused(&cluster, &[&reconfigured], CONFIRMED, "servers changed").await;
+        check_rejected(&cluster, &[&reconfigured], CONFIRMED, "servers changed").await;
 
         let mut connection = cluster.connect();
         try_cutover(&mut connection, &[&leader], CONFIRMED).await.expect("the cutover succeeds");

@@ -1,7 +1,7 @@
 //! Both sides of SASL's DIGEST-MD5 mechanism (RFC 2831), as ZooKeeper uses it: authentication only, without a
 //! security layer.
 //!
-//! The server sends a [`challenge`], the client computes an [`answer`], and the server calls [`verify`].
+//! The server sends a [`challenge`], the client calls [`respond`], and the server calls [`verify`].
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ const TOKEN_BYTES_MAX: usize = 4096;
 /// The only valid nonce count, because a nonce is never used twice.
 const FIRST_USE: &[u8] = b"00000001";
 
-/// The client's answer to a challenge.
+/// The client's response to a challenge.
 #[derive(Debug)]
-pub struct Answer {
+pub struct ClientResponse {
     /// The token to send.
-    pub response: String,
+    pub token: String,
     /// The token with which the server proves that it knows the password too.
     pub proof: String,
 }
@@ -28,9 +28,14 @@ pub fn challenge(nonce: &str) -> String {
     format!("realm=\"zk-sasl-md5\",nonce=\"{nonce}\",qop=\"auth\",charset=utf-8,algorithm=md5-sess")
 }
 
-/// Answers the server's `challenge`, using the random `cnonce`. Returns `None` if the challenge is malformed or
+/// Responds to the server's `challenge`, using the random `cnonce`. Returns `None` if the challenge is malformed or
 /// has no nonce.
-pub fn answer(challenge: &str, (user, password): (&str, &str), uri: &str, cnonce: &str) -> Option<Answer> {
+pub fn respond(
+    challenge: &str,
+    (user, password): (&str, &str),
+    uri: &str,
+    cnonce: &str,
+) -> Option<ClientResponse> {
     let directives = parse(challenge.as_bytes())?;
     let (realm, nonce) = (directives.get("realm").map_or(&[][..], Vec::as_slice), directives.get("nonce")?);
     let secret = hash(&[&latin1_if_possible(user), realm, &latin1_if_possible(password)]);
@@ -41,7 +46,7 @@ pub fn answer(challenge: &str, (user, password): (&str, &str), uri: &str, cnonce
         "charset=utf-8,username=\"{user}\",realm=\"{realm}\",nonce=\"{nonce}\",nc=00000001,cnonce=\"{cnonce}\",\
          digest-uri=\"{uri}\",response={digest},qop=auth"
     );
-    Some(Answer { response, proof })
+    Some(ClientResponse { token: response, proof })
 }
 
 /// Verifies the client's response. Returns the user's name, and the token that proves that the server knows the
@@ -178,10 +183,10 @@ mod tests {
     #[test]
     fn the_example_of_the_rfc_is_reproduced() {
         let challenge = r#"realm="elwood.innosoft.com",nonce="OA6MG9tEQGm2hh",qop="auth",algorithm=md5-sess,charset=utf-8"#;
-        let answer = answer(challenge, ("chris", "secret"), "imap/elwood.innosoft.com", "OA6MHXh6VqTrRk")
+        let response = respond(challenge, ("chris", "secret"), "imap/elwood.innosoft.com", "OA6MHXh6VqTrRk")
             .expect("a nonce");
-        assert_eq!(answer.response, RESPONSE);
-        assert_eq!(answer.proof, "rspauth=ea40f60335c427b5527b84dbabcdfffd");
+        assert_eq!(response.token, RESPONSE);
+        assert_eq!(response.proof, "rspauth=ea40f60335c427b5527b84dbabcdfffd");
     }
 
     #[test]
