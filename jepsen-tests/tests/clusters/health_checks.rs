@@ -210,7 +210,7 @@ fn maintenance_survives_registrations_until_it_is_ended() -> Result<(), Failure>
 }
 
 #[test]
-fn the_autoscaler_and_prometheus_tell_other_clusters_and_critical_instances_apart() -> Result<(), Failure> {
+fn the_autoscaler_and_prometheus_distinguish_other_clusters_and_critical_instances() -> Result<(), Failure> {
     run_local(async {
         let cluster = Cluster::start(Options::members(1)).await?;
         for options in ["a --tag x --tag y", "b", "c --cluster west", "d --check ttl:1h"] {

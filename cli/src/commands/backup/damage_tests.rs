@@ -200,7 +200,7 @@ async fn check_printed_times(store: &Store, ranges: &[Range], seed: u64) {
 }
 
 #[tokio::test]
-async fn verify_proves_the_listed_ranges_or_names_what_is_damaged() {
+async fn verify_checks_the_listed_ranges_or_names_what_is_damaged() {
     let (mut passed, mut failed) = (0, 0);
     for seed in 0..SEEDS {
         let directory = tempfile::tempdir().expect("a directory");

@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failure_stands_only_if_it_is_confirmed_and_no_member_succeeds() {
+    fn a_failure_counts_only_if_it_is_confirmed_and_no_member_succeeds() {
         let outcome = |results: &[ProbeResult], is_required| {
             overrule(results.iter().map(|result| (MemberId(2), result)), is_required)
         };
