@@ -34,7 +34,7 @@ class Response:
 
 @dataclass(frozen=True)
 class Api:
-    """Calls Consul's API on a port, from the loopback address `source`, which stands for a host."""
+    """Calls Consul's API on a port, from the loopback address `source`, which represents a host."""
 
     port: int
     source: str = "127.0.0.1"

@@ -128,7 +128,7 @@ def take_over(stack: ExitStack, work: Path, number: int, names: Sequence[str] = 
     epoch = wait_until(cluster.is_following, "the cluster follows")
     if number == 0:
         cluster.expect_failure("not complete", "--timeout=1s", "get", "/app")
-    # Only now may clients try the cluster: before, it would have told them that their sessions had expired.
+    # Only now may clients try the cluster: before, it would have reported that their sessions had expired.
     owner.set_hosts(hosts)
     applications = [APPLICATIONS[name](stack, work, hosts, owner) for name in names]
     writers = [Writer(hosts), Writer(hosts)]

@@ -65,10 +65,10 @@ impl Registry {
     ///   process is never replaced, whatever its generation.
     /// - The instance keeps its last record, including an operator's changes to its mode and weight. If it
     ///   had expired and has a health check, it is critical until the check passes.
-    /// - A deregistration is final, even if it happened while this client was disconnected. To tell a
+    /// - A deregistration is final, even if it happened while this client was disconnected. To distinguish a
     ///   deregistration from a session expiry, the session owns a second ephemeral node, which an expiry
     ///   deletes together with the instance but a deregistration leaves in place. The two cases cannot be
-    ///   told apart if the cluster's change log no longer covers the outage, or if the client may not create
+    ///   distinguished if the cluster's change log no longer covers the outage, or if the client may not create
     ///   that node. A deregistration during an outage longer than the session timeout is then treated as an
     ///   expiry.
     ///

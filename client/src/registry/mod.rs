@@ -354,7 +354,7 @@ impl Registry {
     }
 
     /// Applies `operation`, which registers an instance, and creates an ephemeral node at `marker` in the
-    /// same transaction. The marker lets [`task`] tell a session expiry from a deregistration. It is omitted
+    /// same transaction. The marker lets [`task`] distinguish a session expiry from a deregistration. It is omitted
     /// if an ACL or a quota forbids it.
     async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
         let (mut operations, path) = match (operation.clone(), marker) {

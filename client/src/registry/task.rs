@@ -43,7 +43,7 @@ pub(super) struct RegistrationTask {
     instance: Instance,
     /// The sessions that may own the instance's node, oldest first.
     sessions: VecDeque<SessionId>,
-    /// A random number in the path of this task's marker node, which lets it tell a session expiry from a
+    /// A random number in the path of this task's marker node, which lets it distinguish a session expiry from a
     /// deregistration. The number keeps the paths of several tasks in one session distinct.
     nonce: u32,
     /// The zxid up to which the instance is known not to have been deregistered.

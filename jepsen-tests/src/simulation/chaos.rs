@@ -290,7 +290,7 @@ impl Chaos {
     ///
     /// Only one disk is lost at a time, because some committed entries may have a single copy until the
     /// member is replaced. At least one of the cluster's initial members always keeps its disk. Only those
-    /// members can tell whether a peer with an empty disk has lost its data or has never started.
+    /// members can determine whether a peer with an empty disk has lost its data or has never started.
     fn lose_disk(&mut self) {
         let lost = self.random_host();
         let all_started = self.hosts.iter().all(|host| host.is_open() || host.is_lost());

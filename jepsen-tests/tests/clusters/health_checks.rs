@@ -264,7 +264,7 @@ fn statuses_change_below_the_disk_reserve_and_lookups_survive_a_full_disk() -> R
         }
         cli(&cluster, &format!("link create west --endpoints {} --as east", west.member(1).client)).await;
         expect(&cluster, "/status", json!(["passing", "passing", "passing"])).await;
-        register("web", "leased".into(), 40_000).await.expect("the disk has room");
+        register("web", "leased".into(), 40_000).await.expect("the disk has free space");
 
         let disk = rustix::fs::statvfs(cluster.base_dir()).expect("a file system");
         let free_mb = (disk.f_bavail * disk.f_frsize) >> 20;

@@ -22,7 +22,7 @@ impl Replica {
     /// Exports a snapshot file that includes everything applied on this member so far.
     ///
     /// # Errors
-    /// `Unavailable` if no checkpoint became durable in time, or if the disk has no room for the file.
+    /// `Unavailable` if no checkpoint became durable in time, or if the disk has no space for the file.
     pub async fn snapshot(&self) -> Result<snapshots::Export, Error> {
         let unavailable = |reason: String| Error::new(ErrorKind::Unavailable, reason);
         self.wait_for_id().await;

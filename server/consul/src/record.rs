@@ -204,7 +204,7 @@ impl<'a> Record<'a> {
         }
     }
 
-    /// Returns the instance's checks in Consul's format. A synthetic check stands for its health if no other
+    /// Returns the instance's checks in Consul's format. A synthetic check represents its health if no other
     /// check does, and a critical check is added while it is draining or in maintenance.
     pub fn checks(&self) -> Vec<CheckJson<'_>> {
         let (instance, id) = (&self.entry.instance, &self.alias.id);

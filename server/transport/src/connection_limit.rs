@@ -123,7 +123,7 @@ struct Table {
 #[derive(Debug)]
 struct Entry {
     address: Option<IpAddr>,
-    /// The channel that tells the connection to close when a newer one replaces it. `None` if the connection
+    /// The channel that signals the connection to close when a newer one replaces it. `None` if the connection
     /// may not be replaced.
     close: Option<oneshot::Sender<OwnedSemaphorePermit>>,
 }

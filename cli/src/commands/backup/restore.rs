@@ -89,7 +89,7 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     restored
 }
 
-/// Creates the temporary snapshot next to the data directory, where there is likely to be room for it. Falls back
+/// Creates the temporary snapshot next to the data directory, where there is likely to be space for it. Falls back
 /// to `TMPDIR`, because the parent directory may be missing, or writable only by root.
 fn temporary_snapshot(data_dir: &std::path::Path) -> Outcome<(PathBuf, PartialFile)> {
     let create = |base: &std::path::Path| {

@@ -124,7 +124,7 @@ impl Discovery {
     }
 
     /// Serves the queue of probes that failed on the leader, by asking other members to repeat them. Each
-    /// request gets `None` if the failure stands, or else the result that replaces it.
+    /// request gets `None` if the failure counts, or else the result that replaces it.
     pub(super) async fn request_confirmations(&self, probes_max: usize) {
         // Each batch occupies one of the calls to a peer. Their limit also follows from the limit on open files,
         // and this leaves half of them to others.
@@ -162,7 +162,7 @@ impl Discovery {
     }
 }
 
-/// Returns the result that replaces the leader's failed probe, or `None` if the failure stands. A healthy or
+/// Returns the result that replaces the leader's failed probe, or `None` if the failure counts. A healthy or
 /// degraded result from any other member replaces it. If `is_required` is set and no member confirms the
 /// failure, the result is `Skipped`.
 fn overrule<'a>(

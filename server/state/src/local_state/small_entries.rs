@@ -19,7 +19,7 @@ const CHANGES_MAX: usize = 64;
 const EVENTS_MAX: usize = 4096;
 
 impl LocalState {
-    /// Applies an entry like [`LocalState::apply`], if it is small and nobody holds the locks. Otherwise returns
+    /// Applies an entry like [`LocalState::apply`], if it is small and the locks are free. Otherwise returns
     /// false and changes nothing.
     pub fn try_apply_small(&self, index: u64, header: &EntryHeader, commands: &[Command]) -> bool {
         let Ok(state) = self.state.try_write() else { return false };
