@@ -16,6 +16,8 @@ mod divergent_state;
 mod file_limit;
 mod frames;
 mod grpc_limits;
+mod grpc_locks;
+mod grpc_registry;
 mod grpc_services;
 mod grpc_session;
 mod http_probes;
