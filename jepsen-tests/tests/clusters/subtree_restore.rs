@@ -47,6 +47,9 @@ fn a_restore_is_exact_and_never_lowers_a_counter() -> Result<(), Failure> {
             enqueue().await?;
         }
         client.delete("/app/queue/job-0000000000").await?;
+        client.create("/zookeeper/mine", "").await?;
+        succeed(&cluster, &["create", "/limited"])?;
+        succeed(&cluster, &["quota", "set", "/limited", "--nodes", "1"])?;
         let before = images(&cluster, "/app").await;
         succeed(&cluster, &["backup", "run", "--once", "--to", &location])?;
         let restore = ["backup", "restore", "--from", &location, "--subtree", "/app", "--delete"];
@@ -73,6 +76,16 @@ fn a_restore_is_exact_and_never_lowers_a_counter() -> Result<(), Failure> {
         }
         enqueue().await?;
         client.get("/app/queue/job-0000000005").await?;
+
+        // A restore of the root names what it leaves out of /zookeeper, and how to get the quotas back.
+        succeed(&cluster, &["quota", "delete", "/limited"])?;
+        let root = succeed(&cluster, &[&restore[..5], &["/", "--dry-run"]].concat())?;
+        for warning in ["/zookeeper/mine", "--subtree /zookeeper/quota"] {
+            assert!(root.contains(warning) && !planned.contains(warning), "{root}{planned}");
+        }
+        succeed(&cluster, &[&restore[..5], &["/zookeeper/quota"]].concat())?;
+        let over = client.create("/limited/child", "").await;
+        assert_eq!(over.err().map(|error| error.kind()), Some(ErrorKind::QuotaExceeded));
         Ok(())
     })
 }

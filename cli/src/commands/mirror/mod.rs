@@ -6,7 +6,7 @@
 //! - A [`plain`] copy uses ordinary writes, and keeps only data and ACLs. [`tree_handle`] abstracts over its two
 //!   trees, [`preflight`] checks permissions, [`copy`] writes, and [`compare`](mod@compare) verifies.
 //! - [`follow`] keeps copying while the source changes, and [`report`] prints the results.
-//! - [`system_nodes`] lists what an import or export leaves out of `/zookeeper`.
+//! - [`system_nodes`] lists what a copy leaves out of `/zookeeper`.
 
 mod backup_tree;
 mod compare;

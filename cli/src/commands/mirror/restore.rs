@@ -2,14 +2,17 @@
 
 use quorate_core::bulk::{NodeImage, later, next_version, sequence_of};
 use quorate_core::id::Zxid;
+use quorate_core::path::{self, is_within};
 use quorate_core::state::State;
+use quorate_core::tenants::QUOTA_ROOT;
 use quorate_core::znode::Stat;
 
+use super::copy::SYSTEM_ROOT;
 use super::exact::{self, Target};
 use super::plan::{Nodes, Origin, Planner};
 use super::report::{self, Action};
 use super::scope::{Scope, ancestors};
-use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX};
+use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, system_nodes};
 use crate::bulk::Loader;
 use crate::failure::Outcome;
 
@@ -29,6 +32,7 @@ pub(super) async fn run(
     let mut source: Nodes = persistent.into_iter().map(|node| (node.path.clone(), node)).collect();
     let above: Vec<NodeImage> = ancestors(&scope.top).filter_map(|path| state.node_image(path)).collect();
     let restore_point = state.zxid();
+    warn_of_system_nodes(&state, &scope.top, progress).await;
     drop(state);
 
     // The deletions are read after the target, so that they cover every node that the target lacks.
@@ -81,6 +85,19 @@ pub(super) async fn run(
         &output,
         "clients have changed the subtree since, or own ephemeral nodes in it, which are never replaced",
     )
+}
+
+/// Warns about the nodes in `/zookeeper` that a restore of `top` leaves out: those of users, and quotas.
+async fn warn_of_system_nodes(state: &State, top: &str, progress: &Progress<'_>) {
+    let children = async {
+        let nodes = state.scan(SYSTEM_ROOT, None).filter(|node| path::parent(&node.path) == SYSTEM_ROOT);
+        Some(nodes.map(|node| path::last_name(&node.path).to_owned()).collect())
+    };
+    system_nodes::warn(progress, top, children).await;
+    if is_within(SYSTEM_ROOT, top) && state.scan(QUOTA_ROOT, None).nth(1).is_some() {
+        let warning = format!("quotas are left as they are; to restore them, pass --subtree {QUOTA_ROOT}");
+        progress.bar.suspend(|| progress.output.warn(&warning));
+    }
 }
 
 /// Reads the cluster's nodes in `scope`. Omits each ancestor of an excluded subtree that `source` lacks,
