@@ -129,8 +129,9 @@ enum Command {
         #[arg(long)]
         log: bool,
     },
-    /// Build the server with injected bugs, and show which seed detects each bug.
-    Breaks {
+    /// Simulate each injected bug, and show which seed detects it.
+    #[command(alias = "breaks")]
+    InjectedBugs {
         /// Seeds to try for each injected bug.
         #[arg(long, value_parser = parse_seed_list, default_value = "0..2000")]
         seeds: std::sync::Arc<Vec<u64>>,
@@ -240,7 +241,7 @@ fn main() -> ExitCode {
         Command::Simulate { seeds, jobs, time, twice, fail_fast, .. } => {
             return simulation::main::many(&seeds, jobs, time, twice, fail_fast);
         }
-        Command::Breaks { seeds, jobs, time, bugs } => {
+        Command::InjectedBugs { seeds, jobs, time, bugs } => {
             let names: Vec<&str> = bugs.iter().map(|(_, name)| *name).collect();
             let names = if names.is_empty() { simulation::injected_bugs::all() } else { names };
             return simulation::injected_bugs::show(&names, &seeds, jobs, time);
