@@ -19,6 +19,7 @@ use quorate_core::{roles, text};
 use quorate_transport::security::socket::Caller;
 
 use crate::Coordinator;
+use crate::client_memory::client_of;
 
 /// The digest of a credential. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
@@ -224,10 +225,9 @@ async fn verify_password(
         return Err(Error::new(ErrorKind::AuthFailed, "credential: must be name:password"));
     };
     coordinator.note_revocable_caller();
-    let address = known.iter().find(|identity| identity.scheme == "ip").and_then(|ip| ip.id.parse().ok());
     let user = find_user(coordinator, credential);
     let hash = user.as_ref().map(|user| user.hash.as_str());
-    let is_right = coordinator.passwords().verify(address, name, hash, password).await?;
+    let is_right = coordinator.passwords().verify(client_of(known), name, hash, password).await?;
     // The password may have changed during the verification.
     let identities = user.filter(|_| is_right).map(|user| user.identities());
     identities

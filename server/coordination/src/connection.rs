@@ -22,7 +22,7 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::reply::{Attachment, ReadReply, ReadResult, WriteResult};
 use quorate_core::request::{Consistency, ReadRequest};
 use quorate_runtime::tasks::TaskGuard;
-use quorate_state::client_memory::SHORT_QUEUE_BYTES;
+use quorate_state::client_memory::{SHORT_QUEUE_BYTES, client_of};
 use quorate_state::local_state::AttachParams;
 use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, QueuedRequest, inbox};
 use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_REPLY_BYTES, client_outbox};
@@ -111,7 +111,7 @@ impl Coordinator {
             None => self.new_session(timeout_ms, &connect.identities)?,
             Some((session, password)) => Operation::Attach { session, password, member, timeout_ms },
         };
-        let backlog = self.shared.local.backlog();
+        let backlog = self.shared.local.backlog().for_client(client_of(&connect.identities));
         let (outbox, outbox_reader) =
             client_outbox(Some(&self.shared.metrics.slow_clients_disconnected), backlog.clone());
         let progress = Arc::new(Notify::new());
@@ -134,7 +134,7 @@ impl Coordinator {
                 return Err(Error::new(ErrorKind::Internal, format!("unexpected attach result {other:?}")));
             }
         };
-        let (inbox, requests) = inbox(backlog.clone());
+        let (inbox, requests) = inbox(backlog);
         let closer = outbox.clone();
         let session = SessionLoop {
             coordinator: self.clone(),

@@ -5,6 +5,7 @@ use quorate_core::error::Error;
 use quorate_core::id::{Position, Zxid};
 use quorate_core::request::ReadRequest;
 use quorate_core::watches::WatcherId;
+use quorate_state::client_memory::client_of;
 use quorate_state::sessions::outbox::{OutboxReader, Outgoing, client_outbox};
 
 use crate::Coordinator;
@@ -20,7 +21,8 @@ impl Watcher {
     /// Creates a watcher that receives only the events that `identities` may read.
     pub fn new(coordinator: &Coordinator, identities: Vec<Identity>) -> Watcher {
         let overflows = &coordinator.metrics().slow_clients_disconnected;
-        let (sender, reader) = client_outbox(Some(overflows), coordinator.local().backlog().clone());
+        let backlog = coordinator.backlog().for_client(client_of(&identities));
+        let (sender, reader) = client_outbox(Some(overflows), backlog);
         let id = coordinator.local().add_watcher(sender, identities);
         Watcher { coordinator: coordinator.clone(), id, reader }
     }

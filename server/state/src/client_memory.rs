@@ -10,13 +10,14 @@
 //!
 //! The setting also determines the limits on sessions, which are part of the replicated state.
 //!
-//! A client is an IP address. Callers without one, on the admin socket, are exempt from the limits, so that an
-//! operator can always act.
+//! A client is an IP address, and may use three quarters of each part. Callers without one, on the admin socket,
+//! are exempt from the limits, so that an operator can always act.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::acl::Identity;
@@ -26,6 +27,10 @@ use quorate_core::error::{Error, ErrorKind};
 /// [`Backlog`] is full. They are also charged to the backlog in multiples of it, so that short queues never
 /// touch the shared counter.
 pub const SHORT_QUEUE_BYTES: usize = 64 << 10;
+/// The longest that [`Backlog::wait_for_capacity`] waits.
+const PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The interval at which [`Backlog::wait_for_capacity`] checks the backlog.
+const PAUSE_STEP: Duration = Duration::from_millis(20);
 
 /// Returns how much of a limit one client may use. The rest is kept for other clients.
 pub fn client_share(limit: usize) -> usize {
@@ -34,7 +39,7 @@ pub fn client_share(limit: usize) -> usize {
 
 /// Returns the IP address among the caller's identities, if any. The caller's memory use is charged to that
 /// address.
-pub(crate) fn client_of(identities: &[Identity]) -> Option<IpAddr> {
+pub fn client_of(identities: &[Identity]) -> Option<IpAddr> {
     identities.iter().find(|identity| identity.scheme == "ip")?.id.parse().ok()
 }
 
@@ -128,11 +133,47 @@ impl Drop for Charge {
     }
 }
 
-/// The bytes in the queues of all connections. The default has no limit. Cheap to clone.
+/// The bytes in the queues of all connections, and optionally those of one client. The default has no limit.
+/// Cheap to clone.
+///
+/// A client's bytes count towards the total only up to the client's share. So one client can fill its own
+/// backlog, but never that of the others.
 #[derive(Clone, Debug, Default)]
 pub struct Backlog {
+    total: Arc<Total>,
+    client: Option<Arc<Account>>,
+}
+
+#[derive(Debug, Default)]
+struct Total {
     bytes_max: Option<usize>,
-    bytes: Arc<AtomicUsize>,
+    bytes: AtomicUsize,
+    accounts: Mutex<HashMap<IpAddr, Weak<Account>>>,
+}
+
+/// One client's bytes in the [`Backlog`].
+#[derive(Debug)]
+struct Account {
+    address: IpAddr,
+    bytes_max: usize,
+    bytes: AtomicUsize,
+    total: Arc<Total>,
+}
+
+impl Total {
+    fn accounts(&self) -> MutexGuard<'_, HashMap<IpAddr, Weak<Account>>> {
+        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Account {
+    fn drop(&mut self) {
+        let mut accounts = self.total.accounts();
+        // The client may have a new account already.
+        if accounts.get(&self.address).is_some_and(|account| account.strong_count() == 0) {
+            accounts.remove(&self.address);
+        }
+    }
 }
 
 /// One queue's part of the [`Backlog`], which is released when this is dropped.
@@ -168,28 +209,68 @@ pub fn with_charge(data: Bytes, charge: impl Send + 'static) -> Bytes {
 impl Backlog {
     /// Creates a backlog that is full beyond `bytes_max`.
     pub fn new(bytes_max: usize) -> Backlog {
-        Backlog { bytes_max: Some(bytes_max), bytes: Arc::default() }
+        Backlog { total: Arc::new(Total { bytes_max: Some(bytes_max), ..Total::default() }), client: None }
     }
 
-    /// Returns whether the backlog exceeds its limit. While it does, each session's queue is limited to
-    /// `SHORT_QUEUE_BYTES`.
+    /// Returns a handle that also charges `client`, and is also limited by that client's share.
+    #[must_use]
+    pub fn for_client(&self, client: Option<IpAddr>) -> Backlog {
+        let client = client.zip(self.total.bytes_max).map(|(address, bytes_max)| {
+            let (address, bytes_max) = (address.to_canonical(), client_share(bytes_max));
+            let mut accounts = self.total.accounts();
+            let known = accounts.entry(address).or_default();
+            known.upgrade().unwrap_or_else(|| {
+                let (bytes, total) = (AtomicUsize::new(0), self.total.clone());
+                let account = Arc::new(Account { address, bytes_max, bytes, total });
+                *known = Arc::downgrade(&account);
+                account
+            })
+        });
+        Backlog { total: self.total.clone(), client }
+    }
+
+    /// Returns whether the total exceeds its limit, or the client its share. While that is so, each session's
+    /// queue is limited to `SHORT_QUEUE_BYTES`.
     pub fn is_full(&self) -> bool {
-        self.bytes_max.is_some_and(|max| self.bytes.load(Ordering::Relaxed) > max)
+        self.total.bytes_max.is_some_and(|max| self.total.bytes.load(Ordering::Relaxed) > max)
+            || self.client.as_ref().is_some_and(|own| own.bytes.load(Ordering::Relaxed) > own.bytes_max)
+    }
+
+    /// Waits while the backlog is full, but for at most [`PAUSE_MAX`]. Call this before copying shared data into
+    /// a response, so that many readers take turns instead of being rejected.
+    pub async fn wait_for_capacity(&self) {
+        let deadline = tokio::time::Instant::now() + PAUSE_MAX;
+        while self.is_full() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(PAUSE_STEP).await;
+        }
     }
 
     /// Checks that a new response of `bytes` may be queued. A small one always may.
     ///
     /// # Errors
-    /// `Overloaded` if the backlog exceeds its limit by more than a quarter. Between the limit and that
-    /// point, queues are only kept short, which slows clients down without failing their reads.
+    /// Those of [`Backlog::admit_large`].
     pub fn admit(&self, bytes: usize) -> Result<(), Error> {
-        let is_exceeded = |max: usize| self.bytes.load(Ordering::Relaxed) > max.saturating_add(max / 4);
-        if bytes >= SHORT_QUEUE_BYTES && self.bytes_max.is_some_and(is_exceeded) {
-            let detail = "too many large responses are waiting to be sent on this member; \
-                          retry with backoff or raise client_memory_mb";
-            return Err(Error::new(ErrorKind::Overloaded, detail));
-        }
-        Ok(())
+        if bytes < SHORT_QUEUE_BYTES { Ok(()) } else { self.admit_large() }
+    }
+
+    /// Checks that a new large response may be queued.
+    ///
+    /// # Errors
+    /// `Overloaded` if the total or the client's share is exceeded by more than a quarter. Up to that point,
+    /// queues are only kept short, which slows clients down without failing their reads.
+    pub fn admit_large(&self) -> Result<(), Error> {
+        let exceeds =
+            |bytes: &AtomicUsize, max: usize| bytes.load(Ordering::Relaxed) > max.saturating_add(max / 4);
+        let owner = match (&self.client, self.total.bytes_max) {
+            (Some(own), _) if exceeds(&own.bytes, own.bytes_max) => own.address.to_string(),
+            (_, Some(max)) if exceeds(&self.total.bytes, max) => "all clients".to_owned(),
+            _ => return Ok(()),
+        };
+        let detail = format!(
+            "too many large responses are waiting to be sent to {owner} on this member; \
+             retry with backoff or raise client_memory_mb"
+        );
+        Err(Error::new(ErrorKind::Overloaded, detail))
     }
 
     /// Returns `data`, charged to the backlog until its last clone is dropped. Data shorter than
@@ -201,7 +282,8 @@ impl Backlog {
         }
     }
 
-    /// Like [`Backlog::hold`], but counts `data` once for all callers that pass the same `charge`.
+    /// Like [`Backlog::hold`], but counts `data` once for all callers that pass the same `charge`. The
+    /// first caller's client is charged.
     ///
     /// # Errors
     /// Those of [`Backlog::admit`], unless the data is counted already.
@@ -221,8 +303,17 @@ impl Backlog {
 
     /// Adds `bytes` to the backlog until the result is dropped.
     pub fn share(&self, bytes: usize) -> BacklogShare {
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        self.add(bytes);
         BacklogShare { backlog: self.clone(), bytes }
+    }
+
+    /// Adds `bytes`. The addition wraps around, so this also subtracts.
+    fn add(&self, mut bytes: usize) {
+        if let Some(own) = &self.client {
+            let before = own.bytes.fetch_add(bytes, Ordering::Relaxed);
+            bytes = before.wrapping_add(bytes).min(own.bytes_max).wrapping_sub(before.min(own.bytes_max));
+        }
+        self.total.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 }
 
@@ -236,8 +327,7 @@ impl BacklogShare {
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes - bytes % SHORT_QUEUE_BYTES;
         if bytes != self.bytes {
-            // Atomic addition wraps around, so this also subtracts.
-            self.backlog.bytes.fetch_add(bytes.wrapping_sub(self.bytes), Ordering::Relaxed);
+            self.backlog.add(bytes.wrapping_sub(self.bytes));
             self.bytes = bytes;
         }
     }
@@ -265,7 +355,41 @@ mod tests {
         send(&popular).expect("it takes no more memory");
         backlog.admit(1000).expect("small responses continue");
         drop((unsent, own));
-        assert_eq!(backlog.bytes.load(Ordering::Relaxed), 0);
+        assert_eq!(backlog.total.bytes.load(Ordering::Relaxed), 0);
+    }
+
+    #[test]
+    fn one_client_cannot_fill_the_backlog_of_others() {
+        let backlog = Backlog::new(400);
+        let client = |host| backlog.for_client(Some(IpAddr::from([10, 0, 0, host])));
+        let rejection = |host| client(host).admit_large().err().map_or(String::new(), |error| error.detail);
+        let slow = client(1).share(350);
+        assert!(
+            client(1).is_full() && rejection(1).is_empty(),
+            "just above its share, a client only slows down"
+        );
+        let stalled = client(1).share(10_000);
+        assert!(rejection(1).contains("10.0.0.1"));
+        assert!(!client(2).is_full() && rejection(2).is_empty());
+        let second = client(2).share(250);
+        assert!(rejection(3).contains("all clients"));
+        drop((slow, stalled, second));
+        assert_eq!(backlog.total.bytes.load(Ordering::Relaxed), 0);
+        assert!(backlog.total.accounts().is_empty());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_sender_waits_for_capacity_but_not_forever() {
+        let backlog = Backlog::new(400);
+        let unsent = backlog.share(500);
+        let wait = |limit| tokio::time::timeout(limit, backlog.wait_for_capacity());
+        wait(PAUSE_MAX / 2).await.expect_err("the backlog is full");
+        wait(PAUSE_MAX * 2).await.expect("the wait is limited");
+        let (waited, ()) = tokio::join!(wait(PAUSE_MAX / 2), async move {
+            tokio::time::sleep(PAUSE_STEP * 2).await;
+            drop(unsent);
+        });
+        waited.expect("the response was sent");
     }
 
     #[test]

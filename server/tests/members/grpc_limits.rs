@@ -12,14 +12,19 @@ use quorate_proto::v1::session_client::SessionClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{self, read_result, server_message};
 use tokio_stream::StreamExt;
+use tonic::Streaming;
 use tonic::codec::CompressionEncoding::{self, Gzip, Zstd};
-use tonic::transport::Channel;
+use tonic::transport::{Channel, Endpoint};
 
 use crate::support::{Member, Session, WAIT_TIMEOUT};
 
-async fn connect(member: &Member) -> Channel {
+fn endpoint(member: &Member) -> Endpoint {
     let endpoint = Channel::from_shared(format!("http://127.0.0.1:{}", member.client_port()));
-    endpoint.expect("an address").timeout(WAIT_TIMEOUT).connect().await.expect("the port is open")
+    endpoint.expect("an address").timeout(WAIT_TIMEOUT)
+}
+
+async fn connect(member: &Member) -> Channel {
+    endpoint(member).connect().await.expect("the port is open")
 }
 
 /// Opens a session that sends `requests` in one frame, and returns their replies.
@@ -28,13 +33,26 @@ async fn replies(
     compression: Option<CompressionEncoding>,
     requests: Vec<v1::Request>,
 ) -> Vec<v1::Reply> {
-    let mut client = SessionClient::new(connect(member).await);
+    let count = requests.len();
+    receive(open(endpoint(member), compression, requests).await, count).await
+}
+
+/// Opens a session on a new connection, and sends `requests` in one frame.
+async fn open(
+    endpoint: Endpoint,
+    compression: Option<CompressionEncoding>,
+    requests: Vec<v1::Request>,
+) -> Streaming<v1::ServerFrame> {
+    let mut client = SessionClient::new(endpoint.connect().await.expect("the port is open"));
     if let Some(compression) = compression {
         client = client.send_compressed(compression).accept_compressed(compression);
     }
-    let (count, connect) = (requests.len(), Some(v1::Connect { timeout_ms: 40_000, ..Default::default() }));
+    let connect = Some(v1::Connect { timeout_ms: 40_000, ..Default::default() });
     let frames = tokio_stream::once(v1::ClientFrame { connect, requests, ..Default::default() });
-    let mut frames = client.open(frames).await.expect("the session opens").into_inner();
+    client.open(frames).await.expect("the session opens").into_inner()
+}
+
+async fn receive(mut frames: Streaming<v1::ServerFrame>, count: usize) -> Vec<v1::Reply> {
     let mut replies = Vec::new();
     while replies.len() < count {
         let frame = frames.next().await.expect("the stream stays open").expect("a frame");
@@ -116,6 +134,34 @@ async fn shared_and_compressed_responses_decode_like_any_other() {
             "{compression:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_read_fails_only_its_own_large_reads() {
+    let member = Member::start(&[("--client-memory-mb", "64")]);
+    let get = || {
+        let get = ReadRequest::Get { path: "/".into(), watch: None };
+        vec![read_request(1, get, Consistency::Session).expect("a valid request")]
+    };
+    let rejection = async |host: u8| {
+        let endpoint = endpoint(&member).local_address(Some([127, 0, 0, host].into()));
+        match receive(open(endpoint, None, get()).await, 1).await.remove(0).outcome {
+            Some(Outcome::Error(error)) => Some(error.detail),
+            _ => None,
+        }
+    };
+    // Each round leaves another version of the value unsent. The client is rejected beyond 20 MiB.
+    let mut stalled = Vec::new();
+    let detail = loop {
+        replies(&member, None, vec![write(1, set(900_000))]).await;
+        if let Some(detail) = rejection(1).await {
+            break detail;
+        }
+        stalled.push(open(endpoint(&member).initial_stream_window_size(1_000_u32), None, get()).await);
+        assert!(stalled.len() < 100, "no read was rejected");
+    };
+    assert!(detail.contains("127.0.0.1"), "{detail}");
+    assert_eq!(rejection(2).await, None);
 }
 
 #[tokio::test]
