@@ -4,6 +4,7 @@
 //! lists many nodes once and then waits for events would pin that memory for days. So each large message is
 //! encoded here, into a buffer that is freed once it is sent, and is compressed outside the worker threads.
 
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, ready};
@@ -21,7 +22,7 @@ use tonic::{Response, Status};
 use super::compression::Compression;
 
 /// Messages larger than this many bytes bypass tonic's codec.
-pub(super) const LARGE_MESSAGE_BYTES: usize = 16 << 10;
+pub(crate) const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// Size of the gRPC message prefix: a compression flag and a length.
 pub(super) const PREFIX_BYTES: usize = 1 + size_of::<u32>();
 
@@ -63,7 +64,7 @@ pub(super) fn prefix(is_compressed: bool, length: usize) -> [u8; PREFIX_BYTES] {
     [is_compressed.into(), a, b, c, d]
 }
 
-/// Builds a response whose large messages bypass tonic's encoder.
+/// Builds a response whose large messages bypass tonic's encoder. The `decoding` layer charges them to the client.
 pub fn streaming<M: Message + 'static>(
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response<Streamed<M>> {
@@ -106,21 +107,27 @@ fn framed_if_large(message: &impl Message) -> Option<Bytes> {
 }
 
 /// Sends the large messages of a response built by [`streaming`]. Must be applied to every gRPC response.
-pub fn enable_bypass(response: http::Response<Body>) -> http::Response<Body> {
+/// Messages that wait to be compressed count towards the `backlog` of `client`.
+pub(super) fn enable_bypass(
+    response: http::Response<Body>,
+    backlog: &Backlog,
+    client: Option<IpAddr>,
+) -> http::Response<Body> {
     let Some(slot) = response.extensions().get::<BypassSlot>().cloned() else { return response };
-    let compression = Compression::of(response.headers());
-    response.map(|small| Body::new(InterleavedBody { small, slot, compression, large: None }))
+    let (compression, client) = (Compression::of(response.headers()), backlog.for_client(client));
+    response.map(|small| Body::new(InterleavedBody { small, slot, compression, client, large: None }))
 }
 
 impl Large {
     /// Returns the HTTP frames that carry the message. Compression makes a copy for each stream, so it is skipped
-    /// while the backlog is full.
+    /// while the backlog of the `client` is full. The compressed message counts towards `backlog`.
     fn into_frames(
         self,
         compression: Option<Compression>,
+        client: &Backlog,
         backlog: &Backlog,
     ) -> BoxStream<'static, Result<Bytes, Status>> {
-        let (compression, parts) = match (compression.filter(|_| !backlog.is_full()), self) {
+        let (compression, parts) = match (compression.filter(|_| !client.is_full()), self) {
             (None, Large::Framed(framed)) => return stream::iter([Ok(framed)]).boxed(),
             (None, Large::Parts(parts)) => {
                 let head = Bytes::copy_from_slice(&prefix(false, parts.iter().map(Bytes::len).sum()));
@@ -129,7 +136,7 @@ impl Large {
             (Some(compression), Large::Framed(framed)) => (compression, vec![framed.slice(PREFIX_BYTES..)]),
             (Some(compression), Large::Parts(parts)) => (compression, parts),
         };
-        let (reserved, backlog) = (backlog.share(parts.iter().map(Bytes::len).sum()), backlog.clone());
+        let (reserved, backlog) = (client.share(parts.iter().map(Bytes::len).sum()), backlog.clone());
         let compressed = long_work(move || {
             let mut framed = vec![0; PREFIX_BYTES];
             let failed = |error| Status::internal(format!("cannot compress the response: {error}"));
@@ -148,6 +155,7 @@ struct InterleavedBody {
     small: Body,
     slot: BypassSlot,
     compression: Option<Compression>,
+    client: Backlog,
     /// The remaining frames of the large message that is being sent.
     large: Option<BoxStream<'static, Result<Bytes, Status>>>,
 }
@@ -174,7 +182,7 @@ impl http_body::Body for InterleavedBody {
                 return Poll::Ready(small);
             }
             let Some(large) = self.slot.lock().take() else { return Poll::Pending };
-            self.large = Some(large.into_frames(self.compression, &self.slot.backlog));
+            self.large = Some(large.into_frames(self.compression, &self.client, &self.slot.backlog));
         }
     }
 

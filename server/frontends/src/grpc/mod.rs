@@ -9,7 +9,7 @@
 //! - [`bulk`]: nodes together with their metadata, for restores and imports;
 //! - [`cluster`]: membership, digests, snapshots and sessions;
 //! - [`access`]: the access policy, users and tokens; `authorization`: ends streams whose access is revoked;
-//! - `decoding`: bounds the memory of requests; [`large_responses`], `compression`: send large messages;
+//! - `decoding`: bounds the memory of calls; [`large_responses`], `compression`: send large messages;
 //! - `stale_streams`: ends streams while this member is stale;
 //! - [`request_metrics`]: counts all calls;
 //! - [`startup`]: rejects calls until the member has joined its cluster;
@@ -65,7 +65,6 @@ use tonic::service::Routes;
 use tonic::transport::Server;
 use tonic_health::ServingStatus;
 use tonic_health::server::HealthReporter;
-use tower::util::MapResponseLayer;
 
 use self::caller::ServiceContext;
 use self::reject::reject_plaintext;
@@ -181,8 +180,7 @@ pub async fn serve(
         .layer(link_guard::ConfineLinks)
         .layer(EndStaleStreams::new(coordinator.clone()))
         .layer(decoding::LimitRequests::new(&coordinator))
-        .layer(authorize)
-        .layer(MapResponseLayer::new(large_responses::enable_bypass));
+        .layer(authorize);
     // A client may keep retrying on the same connection forever, for example behind a load balancer. To make
     // it reconnect, a stale member sends GOAWAY. tonic sends GOAWAY only when a server shuts down, so this
     // loop shuts the server down and starts a new one on the same listener. Calls in flight on the old server

@@ -69,7 +69,8 @@ impl XdsService {
         let client = self.clients.register(caller.address);
         let notifications = discovery.subscribe_all();
         let cache = ClientCache::new(self.cache.clone(), discovery, identities);
-        let stream = XdsStream::<V>::new(cache, notifications, client, request.into_inner());
+        let backlog = self.context.coordinator.backlog().for_client(caller.address.map(|own| own.ip()));
+        let stream = XdsStream::<V>::new(cache, notifications, client, backlog, request.into_inner());
         let responses = unfold(Some(stream), |stream| async move {
             let mut stream = stream?;
             match stream.next().await {

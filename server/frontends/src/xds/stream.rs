@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use quorate_coordination::client_memory::Backlog;
 use quorate_core::registry::ServiceName;
 use quorate_discovery::directory::RegistryChange;
 use tokio::sync::broadcast;
@@ -22,6 +23,7 @@ use super::resources::Kind;
 use super::routes;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
+use crate::grpc::large_responses::LARGE_MESSAGE_BYTES;
 
 /// How long a stream waits for the EDS request of a reconnected state-of-the-world client before it sends
 /// resources. Only that request shows which clusters the client still uses. A CDS response that omitted them
@@ -48,6 +50,8 @@ struct Dirty {
 pub struct XdsStream<V: Variant> {
     cache: ClientCache,
     client: ClientHandle,
+    /// The unsent responses of all streams from the client's address.
+    backlog: Backlog,
     has_node: bool,
     requests: Streaming<V::Request>,
     notifications: broadcast::Receiver<RegistryChange>,
@@ -73,11 +77,13 @@ impl<V: Variant> XdsStream<V> {
         cache: ClientCache,
         notifications: broadcast::Receiver<RegistryChange>,
         client: ClientHandle,
+        backlog: Backlog,
         requests: Streaming<V::Request>,
     ) -> XdsStream<V> {
         XdsStream {
             cache,
             client,
+            backlog,
             has_node: false,
             requests,
             notifications,
@@ -105,6 +111,11 @@ impl<V: Variant> XdsStream<V> {
                     self.build_responses();
                 }
                 if let Some(response) = self.unsent.pop_front() {
+                    // Streams share the resources, but each message is a copy. So many clients take turns.
+                    let bytes: usize = response.resources.iter().map(|named| named.1.value.len()).sum();
+                    if bytes > LARGE_MESSAGE_BYTES {
+                        self.backlog.wait_for_capacity().await;
+                    }
                     self.in_flight = self.is_paced.then(|| (response.nonce, Instant::now() + ACK_TIMEOUT));
                     return Ok(Some(V::write(response)));
                 }

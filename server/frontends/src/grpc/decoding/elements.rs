@@ -14,7 +14,7 @@ use quorate_core::error::{Error, ErrorKind};
 use super::wire::{malformed, next_field};
 
 /// Requests up to this many bytes are not counted, because they cannot contain many elements.
-const SMALL_BYTES: usize = 512;
+pub(super) const SMALL_BYTES: usize = 512;
 /// Determines how many repeated elements a request may have: one for every this many bytes of the request
 /// size limit. Elements with real content are larger than this.
 const BYTES_PER_ELEMENT: usize = 20;

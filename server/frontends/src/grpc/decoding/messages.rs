@@ -101,6 +101,11 @@ impl Messages {
         Messages { body, unread: Bytes::new(), compression, limits, client }
     }
 
+    /// Continues with `unread`, which was taken from the body before it was passed to [`Messages::new`].
+    pub fn starting_with(self, unread: Bytes) -> Messages {
+        Messages { unread, ..self }
+    }
+
     /// Returns the next message, which must be within the limit for one request. Returns `None` when the client
     /// has closed its side.
     pub async fn next_request(&mut self) -> Result<Option<Message>, Status> {

@@ -1,4 +1,4 @@
-//! Bounds the memory that gRPC requests take, before anything is decoded.
+//! Bounds the memory that gRPC calls take. Requests are checked before anything is decoded.
 //!
 //! A layer around all services charges each call to its client, and replaces tonic's reading of request
 //! bodies:
@@ -7,37 +7,42 @@
 //! - `elements` counts a message's repeated elements, each of which takes far more memory once decoded;
 //! - `session_frames` decodes the frames of a session stream one request at a time;
 //! - `wire` parses protobuf field headers for those two.
+//!
+//! The same layer charges the large responses that the client has not received yet: see `responses`.
 
 mod elements;
 mod messages;
 mod read_ahead;
+mod responses;
 mod session_frames;
 mod wire;
 
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use http::{Request, Response};
-use http_body::{Frame, SizeHint};
+use http_body::Frame;
 use quorate_coordination::Coordinator;
-use quorate_coordination::client_memory::{Charge, RequestBudget, with_charge};
+use quorate_coordination::client_memory::{Backlog, Charge, RequestBudget};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_transport::security::socket::Caller;
 use tonic::Status;
 use tonic::body::Body;
 use tower::{Layer, Service};
 
-use self::elements::Schema;
+use self::elements::{SMALL_BYTES, Schema};
 use self::messages::Messages;
 use self::read_ahead::read_ahead;
+use self::responses::{Accounting, ChargedBody};
 pub(super) use self::session_frames::{SessionFrame, SessionFrames, Undecoded};
 use super::caller::to_status;
 use super::compression::Compression;
-use super::large_responses::prefix;
+use super::large_responses::{PREFIX_BYTES, enable_bypass, prefix};
 
 /// The path of `Session.Open`, whose handler reads its messages through [`SessionFrames`].
 const SESSION: &str = "/quorate.v1.Session/Open";
@@ -67,9 +72,12 @@ impl RequestLimits {
 
 /// The layer that limits requests.
 #[derive(Clone)]
-pub(super) struct LimitRequests {
+pub(super) struct LimitRequests(Arc<Shared>);
+
+struct Shared {
     limits: Arc<RequestLimits>,
     budget: RequestBudget,
+    backlog: Backlog,
 }
 
 impl LimitRequests {
@@ -79,7 +87,8 @@ impl LimitRequests {
         let bytes = (limits.request_bytes.max(4 << 20) / 4 * 5).min(super::MESSAGE_BYTES_MAX);
         let schema = Schema::new(limits.transaction_operations, bytes);
         let limits = RequestLimits { bytes, configured_bytes: limits.request_bytes, schema };
-        LimitRequests { limits: Arc::new(limits), budget: coordinator.request_budget().clone() }
+        let (budget, backlog) = (coordinator.request_budget().clone(), coordinator.backlog().clone());
+        LimitRequests(Arc::new(Shared { limits: Arc::new(limits), budget, backlog }))
     }
 }
 
@@ -91,7 +100,8 @@ impl<S> Layer<S> for LimitRequests {
     }
 }
 
-/// A response extension with which a handler keeps a charge until its response has been sent.
+/// A response extension with which a handler keeps a charge for its whole result until that has been sent. The
+/// layer then does not charge the single messages.
 #[derive(Clone)]
 pub(super) struct ResponseCharge {
     _charge: Arc<Charge>,
@@ -113,9 +123,11 @@ impl ResponseCharge {
     }
 }
 
-/// The charges of one call.
-struct CallCharges {
-    _call: Charge,
+/// What the request body and the response body of one call share.
+struct Call {
+    shared: Arc<Shared>,
+    client: Option<IpAddr>,
+    charge: Charge,
     /// The charge for the most recent request message.
     message: Mutex<Option<Charge>>,
 }
@@ -142,48 +154,88 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let (mut head, body) = request.into_parts();
-        let address = head.extensions.get::<Caller>().and_then(|caller| caller.address);
-        let mut call = self.layer.budget.charge(address.map(|address| address.ip()));
-        if let Err(error) = call.add(CALL_BYTES) {
+        let client = head.extensions.get::<Caller>().and_then(|caller| Some(caller.address?.ip()));
+        let mut charge = self.layer.0.budget.charge(client);
+        if let Err(error) = charge.add(CALL_BYTES) {
             return Box::pin(async move { Ok(to_status(error).into_http()) });
         }
-        let limits = self.layer.limits.clone();
-        let is_stream = REQUEST_STREAMS.iter().any(|start| head.uri.path().starts_with(*start));
-        let body = if is_stream { read_ahead(body, call.another()) } else { body };
-        let messages = Messages::new(body, Compression::of(&head.headers), limits.clone(), call.another());
-        let charges = Arc::new(CallCharges { _call: call, message: Mutex::default() });
-        let body = if head.uri.path() == SESSION {
-            SessionFrames::attach(messages, limits, &mut head.extensions);
+        let call = Arc::new(Call { shared: self.layer.0.clone(), client, charge, message: Mutex::default() });
+        let (path, limits) = (head.uri.path(), &call.shared.limits);
+        let (accounting, compression) = (Accounting::of(path), Compression::of(&head.headers));
+        let is_stream = REQUEST_STREAMS.iter().any(|start| path.starts_with(*start));
+        let body = if is_stream { read_ahead(body, call.charge.another()) } else { body };
+        let body = if path == SESSION {
+            let messages = Messages::new(body, compression, limits.clone(), call.charge.another());
+            SessionFrames::attach(messages, limits.clone(), &mut head.extensions);
             Body::empty()
         } else {
-            let message_type = limits.schema.request_of(head.uri.path());
-            Body::new(CheckedBody(checked(messages, limits, message_type, charges.clone())))
+            let message_type = limits.schema.request_of(path);
+            Body::new(RequestBody { body, rest: None, compression, message_type, call: call.clone() })
         };
         let response = self.inner.call(Request::from_parts(head, body));
         Box::pin(async move {
-            let mut response = response.await?;
-            let charge = response.extensions_mut().remove();
-            Ok(response.map(|body| Body::new(ChargedBody { body, _call: charges, charge })))
+            let mut response = enable_bypass(response.await?, &call.shared.backlog, client);
+            let accounting = response.extensions_mut().remove().map_or(accounting, Accounting::Whole);
+            Ok(response.map(|body| Body::new(ChargedBody { body, call, accounting })))
         })
     }
 }
 
-/// Returns the request body to pass to tonic. Each message in it has been decompressed and checked against
-/// the limits.
+/// The request body to pass to tonic. Most requests are one small, uncompressed message in one frame, which needs
+/// no check and is passed on as it is. From the first other frame on, all data goes through [`checked`].
+struct RequestBody {
+    body: Body,
+    rest: Option<BoxStream<'static, Result<Bytes, Status>>>,
+    compression: Option<Compression>,
+    message_type: Option<usize>,
+    call: Arc<Call>,
+}
+
+impl http_body::Body for RequestBody {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        loop {
+            if let Some(rest) = &mut self.rest {
+                return rest.poll_next_unpin(context).map_ok(Frame::data);
+            }
+            let data = match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+                Some(Ok(frame)) => frame.into_data().unwrap_or_default(),
+                end => return Poll::Ready(end),
+            };
+            if data.is_empty() || is_one_small_message(&data) {
+                return Poll::Ready(Some(Ok(Frame::data(data))));
+            }
+            let (body, call) = (std::mem::replace(&mut self.body, Body::empty()), self.call.clone());
+            let messages =
+                Messages::new(body, self.compression, call.shared.limits.clone(), call.charge.another());
+            self.rest = Some(checked(messages.starting_with(data), self.message_type, call));
+        }
+    }
+}
+
+fn is_one_small_message(data: &[u8]) -> bool {
+    data.split_first_chunk::<PREFIX_BYTES>()
+        .is_some_and(|(head, message)| message.len() <= SMALL_BYTES && *head == prefix(false, message.len()))
+}
+
+/// Returns the messages with their prefixes. Each has been decompressed and checked against the limits.
 fn checked(
     messages: Messages,
-    limits: Arc<RequestLimits>,
     message_type: Option<usize>,
-    charges: Arc<CallCharges>,
+    call: Arc<Call>,
 ) -> BoxStream<'static, Result<Bytes, Status>> {
-    let checked =
-        stream::try_unfold((messages, limits, charges), move |(mut messages, limits, charges)| async move {
-            let Some(mut message) = messages.next_request().await? else { return Ok(None) };
-            let decoded = limits.schema.check(message_type, &message.bytes).map_err(to_status)?;
-            message.charge.add(decoded).map_err(to_status)?;
-            *charges.message.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.charge);
-            Ok::<_, Status>(Some((message.bytes, (messages, limits, charges))))
-        });
+    let checked = stream::try_unfold((messages, call), move |(mut messages, call)| async move {
+        let Some(mut message) = messages.next_request().await? else { return Ok(None) };
+        let decoded = call.shared.limits.schema.check(message_type, &message.bytes).map_err(to_status)?;
+        message.charge.add(decoded).map_err(to_status)?;
+        *call.message.lock().unwrap_or_else(PoisonError::into_inner) = Some(message.charge);
+        Ok::<_, Status>(Some((message.bytes, (messages, call))))
+    });
     let framed = checked.flat_map(|message| {
         let head = message.as_ref().ok().map(|bytes| Ok(Bytes::copy_from_slice(&prefix(false, bytes.len()))));
         stream::iter(head.into_iter().chain([message]))
@@ -205,31 +257,80 @@ impl http_body::Body for CheckedBody {
     }
 }
 
-/// A response body that keeps its call's charges.
-struct ChargedBody {
-    body: Body,
-    _call: Arc<CallCharges>,
-    charge: Option<ResponseCharge>,
-}
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+    use std::future::poll_fn;
 
-impl http_body::Body for ChargedBody {
-    type Data = Bytes;
-    type Error = Status;
+    use http_body::Body as _;
+    use tonic::Code;
 
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(context);
-        let Some(charge) = &self.charge else { return polled };
-        polled.map_ok(|frame| frame.map_data(|data| with_charge(data, charge.clone())))
+    use super::*;
+
+    const DISCOVER: &str = "/quorate.v1.Registry/Discover";
+
+    /// Returns a layer whose backlog rejects a client beyond 960 KiB.
+    fn layer() -> LimitRequests {
+        let limits = RequestLimits { bytes: 1 << 20, configured_bytes: 0, schema: Schema::new(100, 1 << 20) };
+        let (budget, backlog) = (RequestBudget::new(64 << 20), Backlog::new(1 << 20));
+        LimitRequests(Arc::new(Shared { limits: Arc::new(limits), budget, backlog }))
     }
 
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
+    fn body(frames: Vec<Vec<u8>>) -> Body {
+        Body::new(CheckedBody(stream::iter(frames).map(|frame| Ok(Bytes::from(frame))).boxed()))
     }
 
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
+    /// Calls a service that responds with `bytes` bytes, or echoes its request if that is 0. Returns the frames of
+    /// the response, which count as unsent until they are dropped.
+    async fn call(
+        layer: &LimitRequests,
+        (host, path): (u8, &str),
+        frames: Vec<Vec<u8>>,
+        bytes: usize,
+    ) -> Result<Vec<Bytes>, Code> {
+        let mut service = layer.layer(tower::service_fn(move |request: Request<Body>| async move {
+            let response = if bytes > 0 { body(vec![vec![0; bytes]]) } else { request.into_body() };
+            Ok::<_, Infallible>(Response::new(response))
+        }));
+        let caller = Caller { address: Some(([10, 0, 0, host], 1).into()), ..Caller::default() };
+        let request = Request::builder().uri(path).extension(caller).body(body(frames)).expect("a request");
+        let mut response = service.call(request).await.expect("infallible").into_body();
+        let mut unsent = Vec::new();
+        while let Some(frame) = poll_fn(|context| Pin::new(&mut response).poll_frame(context)).await {
+            match frame.map_err(|status| status.code())?.into_trailers() {
+                Ok(trailers) => return Err(Status::from_header_map(&trailers).expect("a status").code()),
+                Err(frame) => unsent.extend(frame.into_data()),
+            }
+        }
+        Ok(unsent)
+    }
+
+    #[tokio::test]
+    async fn only_a_whole_small_message_skips_the_checks() {
+        let layer = layer();
+        let echo = |frames| call(&layer, (1, DISCOVER), frames, 0);
+        let framed = |message: &[u8]| [&prefix(false, message.len())[..], message].concat();
+        let small = framed(b"abc");
+        assert_eq!(echo(vec![small.clone()]).await, Ok(vec![Bytes::from(small.clone())]));
+        let split = echo(vec![small.clone(), small[..6].to_vec(), small[6..].to_vec()]).await;
+        assert_eq!(split.map(|frames| frames.concat()), Ok(small.repeat(2)));
+        let oversized = prefix(false, 2 << 20).to_vec();
+        assert_eq!(echo(vec![small, oversized]).await, Err(Code::InvalidArgument));
+        assert_eq!(echo(vec![framed(&[0xff; 600])]).await, Err(Code::Internal), "it is not a message");
+    }
+
+    #[tokio::test]
+    async fn large_responses_are_charged_to_their_client_until_they_are_sent() {
+        let layer = layer();
+        let respond = |target, bytes| call(&layer, target, Vec::new(), bytes);
+        let unsent = respond((1, DISCOVER), 2 << 20).await.expect("the first response may have any size");
+        assert_eq!(respond((1, DISCOVER), 20_000).await.err(), Some(Code::ResourceExhausted));
+        let applied = respond((1, "/quorate.v1.Znodes/Multi"), 20_000).await;
+        assert_eq!(applied.err(), Some(Code::Unknown), "`Overloaded` would claim that nothing was written");
+        respond((1, DISCOVER), 100).await.expect("small responses continue");
+        respond((1, SESSION), 20_000).await.expect("a session accounts for its own responses");
+        respond((2, DISCOVER), 20_000).await.expect("another client is not affected");
+        drop(unsent);
+        respond((1, DISCOVER), 20_000).await.expect("sending released the charge");
     }
 }
