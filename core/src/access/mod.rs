@@ -190,21 +190,29 @@ impl Access {
             return Decision::Superuser;
         }
         let mut decision = Decision::NoRule;
-        let mut nodes = vec![&self.root];
-        let mut names = names(path);
-        while !nodes.is_empty() {
-            for rule in nodes.iter().flat_map(|node| &node.rules).map(|index| &self.rules[*index]) {
-                if rule.permissions.intersects(requested)
-                    && self.roles[rule.role_index].is_held_by(identities)
-                {
-                    return Decision::Granted(rule);
-                }
-                decision = Decision::Restricted(rule);
+        for rule in self.rules_on(path).map(|index| &self.rules[index]) {
+            if rule.permissions.intersects(requested) && self.roles[rule.role_index].is_held_by(identities) {
+                return Decision::Granted(rule);
             }
-            let Some(name) = names.next() else { break };
-            nodes = nodes.into_iter().flat_map(|node| node.matching(name)).collect();
+            decision = Decision::Restricted(rule);
         }
         decision
+    }
+
+    /// Returns whether the same rules cover both paths, so that [`Access::decide`] treats them alike.
+    pub(crate) fn has_same_rules(&self, one: &str, other: &str) -> bool {
+        self.rules.is_empty() || self.rules_on(one).eq(self.rules_on(other))
+    }
+
+    /// Returns the indexes of the rules that cover `path`, from the root down.
+    fn rules_on(&self, path: &str) -> impl Iterator<Item = usize> {
+        let mut names = names(path);
+        let levels = std::iter::successors(Some(vec![&self.root]), move |nodes| {
+            let name = names.next()?;
+            let below: Vec<&TrieNode> = nodes.iter().copied().flat_map(|node| node.matching(name)).collect();
+            (!below.is_empty()).then_some(below)
+        });
+        levels.flatten().flat_map(|node| node.rules.iter().copied())
     }
 
     /// Returns whether the caller may traverse `path` when the policy denies access by default. This holds

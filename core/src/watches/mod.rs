@@ -1,7 +1,7 @@
 //! The watches of this member's clients.
 //!
 //! Watches are not replicated. Each belongs to one connection ([`WatcherId`]) and ends with it. After each
-//! apply the member passes every [`crate::change::Change`] to [`Watches::trigger`] (trigger.rs), before it
+//! apply the member passes every [`crate::change::Change`] to [`Watches::match_change`] (trigger.rs), before it
 //! responds to the writer. Each event comes with an ACL; the member checks READ when it delivers the event.
 //! For a client that reconnects, [`Watches::replay`] (replay.rs) finds the missed events.
 //!
@@ -29,8 +29,8 @@ use crate::request::{WatchId, WatchKind};
 
 pub use listing::WatchCounts;
 pub use replay::rearm;
-pub use trigger::Deliver;
 pub(crate) use trigger::ancestors;
+pub use trigger::{Deliver, MatchedWatch, OnMatch, events_by_watcher};
 
 /// Identifies a client connection within one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -27,9 +27,13 @@ use crate::znode::Stat;
 /// connection READ.
 pub type Deliver<'a> = dyn FnMut(WatcherId, WatchEvent, &Arc<[AclEntry]>) + 'a;
 
+/// A callback that receives an event once, with all watches that it matched and the ACL that must grant READ to
+/// each recipient. [`events_by_watcher`] splits it into the events of the connections.
+pub type OnMatch<'a> = dyn FnMut(Arc<EventBody>, &[MatchedWatch], &Arc<[AclEntry]>) + 'a;
+
 /// A watch that matched an event.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct MatchedWatch {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MatchedWatch {
     watcher: WatcherId,
     id: WatchId,
     with_value: bool,
@@ -52,13 +56,22 @@ impl Watches {
     /// One-shot watches that match are removed, even if their event is not delivered. Each event comes with
     /// an ACL, and the caller must check READ before it delivers the event.
     pub fn trigger(&mut self, change: &Change, deliver: &mut Deliver<'_>) {
+        self.match_change(change, &mut |body, matched, acl| {
+            events_by_watcher(&body, matched).for_each(|(watcher, event)| deliver(watcher, event, acl));
+        });
+    }
+
+    /// Like [`Watches::trigger`], but calls `on_match` once for each event instead of once for each connection.
+    pub fn match_change(&mut self, change: &Change, on_match: &mut OnMatch<'_>) {
         if self.count == 0 {
             return;
         }
         for trigger in triggers(change) {
             self.collect_matches(&trigger);
             if !self.matched.is_empty() {
-                self.deliver_matched(&trigger, change, deliver);
+                self.matched.sort_unstable_by_key(|matched_watch| (matched_watch.watcher, matched_watch.id));
+                on_match(Arc::new(body(&trigger, change)), &self.matched, trigger.acl);
+                self.matched.clear();
             }
         }
     }
@@ -92,22 +105,19 @@ impl Watches {
             }
         }
     }
+}
 
-    /// Delivers one event for the collected watches, once per connection.
-    fn deliver_matched(&mut self, trigger: &Trigger<'_>, change: &Change, deliver: &mut Deliver<'_>) {
-        let mut matched = std::mem::take(&mut self.matched);
-        matched.sort_unstable_by_key(|matched_watch| (matched_watch.watcher, matched_watch.id));
-        let body = Arc::new(body(trigger, change));
-        for group in matched.chunk_by(|one, other| one.watcher == other.watcher) {
-            let mut watches: Vec<WatchId> = group.iter().map(|matched_watch| matched_watch.id).collect();
-            watches.dedup();
-            let with_value = group.iter().any(|matched_watch| matched_watch.with_value);
-            let event = WatchEvent { body: body.clone(), with_value, watches };
-            deliver(group[0].watcher, event, trigger.acl);
-        }
-        matched.clear();
-        self.matched = matched;
-    }
+/// Returns one event for each connection among the `matched` watches of [`Watches::match_change`].
+pub fn events_by_watcher(
+    body: &Arc<EventBody>,
+    matched: &[MatchedWatch],
+) -> impl Iterator<Item = (WatcherId, WatchEvent)> {
+    matched.chunk_by(|one, other| one.watcher == other.watcher).map(move |group| {
+        let mut watches: Vec<WatchId> = group.iter().map(|matched_watch| matched_watch.id).collect();
+        watches.dedup();
+        let with_value = group.iter().any(|matched_watch| matched_watch.with_value);
+        (group[0].watcher, WatchEvent { body: body.clone(), with_value, watches })
+    })
 }
 
 /// Returns the events that a change triggers, in order.

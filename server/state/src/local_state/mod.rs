@@ -14,10 +14,12 @@
 //! - the consensus thread waits for neither lock: it reads the [`summary`], applies [`small_entries`] if the locks
 //!   are free, and runs all other work on the state thread.
 //!
-//! [`subscribers`] tracks waiting clients, and [`watches`] serves reads and fires watches.
-//! [`large_reads`] shares large results between sessions. [`session_owners`] limits the sessions of each client.
+//! [`subscribers`] tracks waiting clients, [`watches`] serves reads and registers watches, and [`fan_out`]
+//! fires them. [`large_reads`] shares large results between sessions. [`session_owners`] limits the sessions of
+//! each client.
 //! `quorate_consensus` replicates the commands, which `quorate_coordination` builds from requests.
 
+mod fan_out;
 mod large_reads;
 mod revocation;
 mod session_owners;

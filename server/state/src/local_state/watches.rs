@@ -1,4 +1,4 @@
-//! Serves reads and delivers watch events. A read and the registration of its watch are atomic.
+//! Serves reads and manages watches. A read and the registration of its watch are atomic.
 //!
 //! A watch belongs to a connection, with or without a session. The connection receives events only for nodes
 //! that its authenticated identities may read.
@@ -7,30 +7,25 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use quorate_core::acl::{self, Identity, Permissions};
-use quorate_core::change::{Change, EventBody, Value, WatchEvent};
+use quorate_core::change::{EventBody, Value, WatchEvent};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, Position, SessionId, Zxid};
 use quorate_core::reply::{ReadReply, ReadResult};
 use quorate_core::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::{Caller, State};
 use quorate_core::watches::{WatcherId, Watches, rearm};
-use quorate_core::znode::Stat;
 
+use super::fan_out::{WAKE_BATCH, filter_by_roles};
 use super::large_reads::Found;
-use super::subscribers::{DeferredRead, Wake};
+use super::subscribers::DeferredRead;
 use super::{Inner, LocalState};
-use crate::sessions::outbox::{Outbox, Outgoing, Pushed, weight_of_read};
+use crate::sessions::outbox::{Outbox, Outgoing, weight_of_read};
 
 /// The placeholder id of all watches that [`LocalState::rearm_for_session`] restores. ZooKeeper's protocol
 /// has no watch ids.
 const REARMED: WatchId = WatchId(0);
 /// The zxid −1, which ZooKeeper uses for events that belong to no transaction.
 const NO_TRANSACTION: Zxid = Zxid(u64::MAX);
-
-/// When an event goes to many connections, they are woken in batches of this size. Small batches keep each
-/// connection's memory in the CPU cache, and let the first frames be sent while later ones are still being
-/// encoded.
-const WAKE_BATCH: usize = 16;
 
 /// A connection that can have watches: either a session's connection or a watch request without a session.
 #[derive(Debug)]
@@ -327,26 +322,6 @@ impl LocalState {
 }
 
 impl Inner {
-    pub(super) fn fire(&mut self, state: &State, changes: &[Change]) {
-        let Inner { watches, watchers, wakes, pending_wakes, .. } = self;
-        let mut notified_count = 0;
-        for change in changes {
-            watches.trigger(change, &mut |watcher, event, list| {
-                let Some(Watcher { outbox, identities }) = watchers.get(&watcher) else { return };
-                let Some(event) = filter_by_roles(state, change, event, identities) else { return };
-                if !acl::permits(list, Permissions::READ, identities) {
-                    return;
-                }
-                notified_count += 1;
-                match outbox.push_quietly(Outgoing::Event(event)) {
-                    Pushed::First if notified_count <= WAKE_BATCH => wakes.push(Wake::Outbox(outbox.clone())),
-                    Pushed::First => pending_wakes.push_back(outbox.clone()),
-                    Pushed::Queued | Pushed::Closed => {}
-                }
-            });
-        }
-    }
-
     pub(super) fn add_watcher(&mut self, outbox: Outbox, identities: Vec<Identity>) -> WatcherId {
         self.watcher_last += 1;
         let watcher = WatcherId(self.watcher_last);
@@ -456,26 +431,6 @@ impl Inner {
         }
         Ok(false)
     }
-}
-
-/// Filters an event by the caller's roles. Returns `None` if the roles do not permit reading the event's
-/// path. If the change is to a child that the caller may not read, returns the event without the child's stat
-/// and value.
-fn filter_by_roles(
-    state: &State,
-    change: &Change,
-    event: WatchEvent,
-    identities: &[Identity],
-) -> Option<WatchEvent> {
-    let may_read = |path: &str| state.roles_permit_read(path, identities);
-    if !may_read(&event.body.path) {
-        return None;
-    }
-    if may_read(&change.path) {
-        return Some(event);
-    }
-    let body = EventBody { stat: Stat::default(), value: Value::NotKept, ..(*event.body).clone() };
-    Some(WatchEvent { body: Arc::new(body), ..event })
 }
 
 /// Returns whether a request only concerns the connection's watches, and reads nothing.

@@ -11,14 +11,18 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus::IntCounter;
-use quorate_core::change::{Value, WatchEvent};
+use quorate_core::change::WatchEvent;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, WriteNumber, Zxid};
 use quorate_core::reply::{Child, ReadReply, ReadResult, WriteReply, WriteResult};
 use tokio::sync::Notify;
 
+use super::shared_events::{EventCursor, weight_of_event};
 use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};
 pub use crate::local_state::{Encoding, SharedRead};
+
+/// The estimated bytes of a queued message, without its paths, data and lists.
+pub(super) const MESSAGE_BYTES: usize = 128;
 
 /// Maximum number of queued messages. Beyond this, the connection is closed.
 const MESSAGES_MAX: usize = 256 * 1024;
@@ -129,9 +133,11 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Queue {
-    messages: VecDeque<Outgoing>,
+    entries: VecDeque<Entry>,
+    /// The number of messages in `entries`.
+    messages: usize,
     bytes: usize,
-    /// The part of `bytes` that belongs to read results shared with other connections. Those results are
+    /// The part of `bytes` that belongs to read results and events shared with other connections. Those are
     /// charged to the member-wide backlog separately, so this queue does not charge them again.
     shared_bytes: usize,
     share: BacklogShare,
@@ -140,9 +146,50 @@ struct Queue {
     closed: Option<End>,
 }
 
+#[derive(Debug)]
+enum Entry {
+    Message(Outgoing),
+    Events(EventCursor),
+}
+
 impl Queue {
+    fn push(&mut self, entry: Entry) {
+        let (messages, bytes, shared_bytes) = match &entry {
+            Entry::Message(message) => (1, weight(message), shared_weight(message)),
+            Entry::Events(events) => (events.count(), events.weight(), events.weight() - events.own_weight()),
+        };
+        self.messages += messages;
+        self.bytes += bytes;
+        self.shared_bytes += shared_bytes;
+        self.entries.push_back(entry);
+    }
+
+    fn pop(&mut self) -> Option<Outgoing> {
+        let (message, shared_bytes) = match self.entries.pop_front()? {
+            Entry::Message(message) => {
+                let shared_bytes = shared_weight(&message);
+                (message, shared_bytes)
+            }
+            Entry::Events(events) => {
+                let own_bytes = events.own_weight();
+                let (event, rest) = events.split_first();
+                let message = Outgoing::Event(event);
+                let mut shared_bytes = weight(&message);
+                match rest {
+                    Some(rest) => self.entries.push_front(Entry::Events(rest)),
+                    None => shared_bytes -= own_bytes,
+                }
+                (message, shared_bytes)
+            }
+        };
+        self.messages -= 1;
+        self.bytes -= weight(&message);
+        self.shared_bytes -= shared_bytes;
+        Some(message)
+    }
+
     fn clear(&mut self) {
-        (self.messages, self.bytes, self.shared_bytes) = (VecDeque::new(), 0, 0);
+        (self.entries, self.messages, self.bytes, self.shared_bytes) = (VecDeque::new(), 0, 0, 0);
         self.share.set(0);
     }
 }
@@ -180,7 +227,7 @@ pub fn client_outbox(overflows: Option<&IntCounter>, backlog: Backlog) -> (Outbo
 impl Outbox {
     /// Queues a message. Returns false if the queue is closed, including when this message overflows it.
     pub fn push(&self, message: Outgoing) -> bool {
-        let pushed = self.enqueue(message, false);
+        let pushed = self.enqueue(Entry::Message(message), false);
         if pushed == Pushed::First {
             self.shared.ready.notify_one();
         }
@@ -189,21 +236,25 @@ impl Outbox {
 
     /// Queues a message without waking the reader. After [`Pushed::First`], call [`Outbox::wake`] soon.
     pub fn push_quietly(&self, message: Outgoing) -> Pushed {
-        self.enqueue(message, true)
+        self.enqueue(Entry::Message(message), true)
     }
 
-    fn enqueue(&self, message: Outgoing, quietly: bool) -> Pushed {
+    /// Like [`Outbox::push_quietly`], for events that other connections share. They count towards this queue's
+    /// limits, and reach its reader, one by one.
+    pub(crate) fn push_events_quietly(&self, events: EventCursor) -> Pushed {
+        self.enqueue(Entry::Events(events), true)
+    }
+
+    fn enqueue(&self, entry: Entry, quietly: bool) -> Pushed {
         let mut queue = self.shared.lock();
         if queue.closed.is_some() {
             return Pushed::Closed;
         }
-        let is_first = queue.messages.is_empty() && !queue.wake_is_due;
+        let is_first = queue.entries.is_empty() && !queue.wake_is_due;
         queue.wake_is_due |= is_first && quietly;
-        queue.bytes += weight(&message);
-        queue.shared_bytes += shared_weight(&message);
-        let is_event = matches!(message, Outgoing::Event(_));
-        queue.messages.push_back(message);
-        let (messages, bytes) = (queue.messages.len(), queue.bytes);
+        let is_event = matches!(entry, Entry::Message(Outgoing::Event(_)) | Entry::Events(_));
+        queue.push(entry);
+        let (messages, bytes) = (queue.messages, queue.bytes);
         let own_bytes = bytes - queue.shared_bytes;
         queue.share.set(own_bytes);
         let excess = if messages > MESSAGES_MAX || bytes > BYTES_MAX {
@@ -262,7 +313,7 @@ impl Outbox {
         queue.closed.is_some()
             || queue.bytes < SHORT_QUEUE_BYTES
             || (queue.bytes < READ_BYTES_MAX
-                && queue.messages.len() < READ_MESSAGES_MAX
+                && queue.messages < READ_MESSAGES_MAX
                 && !self.shared.backlog.is_full())
     }
 
@@ -280,7 +331,7 @@ impl Outbox {
     pub fn is_half_full(&self) -> bool {
         let queue = self.shared.lock();
         let messages_max = if self.shared.backlog.is_full() { SHORT_MESSAGES_MAX } else { MESSAGES_MAX };
-        queue.messages.len() > messages_max / 2 || queue.bytes > BYTES_MAX / 2
+        queue.messages > messages_max / 2 || queue.bytes > BYTES_MAX / 2
     }
 
     /// Waits until the reader has taken messages since the last call, or the queue is closed. Only one task
@@ -294,7 +345,7 @@ impl Outbox {
 
     /// Returns the number of queued messages.
     pub fn depth(&self) -> usize {
-        self.shared.lock().messages.len()
+        self.shared.lock().messages
     }
 }
 
@@ -354,7 +405,7 @@ impl OutboxSignal {
             let ready = self.shared.ready.notified();
             {
                 let queue = self.shared.lock();
-                if !queue.messages.is_empty() || queue.closed.is_some() {
+                if !queue.entries.is_empty() || queue.closed.is_some() {
                     return;
                 }
             }
@@ -390,23 +441,19 @@ impl Drop for OutboxReader {
 impl Shared {
     fn try_take(&self, max: usize) -> Option<Result<Vec<Outgoing>, Error>> {
         let mut queue = self.lock();
-        if !queue.messages.is_empty() {
-            let mut bytes = 0;
-            let fitting = queue.messages.iter().take(max).take_while(|message| {
-                let fits = bytes < TAKE_BYTES;
-                bytes += weight(message);
-                fits
-            });
-            let count = fitting.count();
-            let taken: Vec<Outgoing> = queue.messages.drain(..count).collect();
-            queue.bytes -= taken.iter().map(weight).sum::<usize>();
-            if queue.shared_bytes > 0 {
-                queue.shared_bytes -= taken.iter().map(shared_weight).sum::<usize>();
+        if !queue.entries.is_empty() {
+            let capacity = queue.messages.min(max).min(TAKE_BYTES / MESSAGE_BYTES);
+            let (mut taken, bytes_before) = (Vec::with_capacity(capacity), queue.bytes);
+            while taken.len() < max
+                && bytes_before - queue.bytes < TAKE_BYTES
+                && let Some(message) = queue.pop()
+            {
+                taken.push(message);
             }
             let bytes = queue.bytes - queue.shared_bytes;
             queue.share.set(bytes);
-            if queue.messages.is_empty() {
-                queue.messages.shrink_to(SHORT_MESSAGES_MAX);
+            if queue.entries.is_empty() {
+                queue.entries.shrink_to(SHORT_MESSAGES_MAX);
             }
             self.taken.notify_one();
             return Some(Ok(taken));
@@ -425,19 +472,14 @@ impl Shared {
 
 /// Estimates a message's memory use in bytes.
 fn weight(message: &Outgoing) -> usize {
-    128 + match message {
+    let contents = match message {
         Outgoing::Read { reply, .. } => reply.result.as_ref().map_or_else(weight_of_error, weight_of_read),
         Outgoing::Write { reply, .. } => reply.result.as_ref().map_or_else(weight_of_error, weight_of_write),
-        Outgoing::Event(event) => {
-            let value = match &event.body.value {
-                Value::Kept(Some(data)) if event.with_value => data.len(),
-                _ => 0,
-            };
-            event.body.path.len() + value
-        }
+        Outgoing::Event(event) => weight_of_event(event),
         Outgoing::SharedRead { shared, .. } => shared.weight,
         Outgoing::Heartbeat { .. } => 0,
-    }
+    };
+    MESSAGE_BYTES + contents
 }
 
 fn shared_weight(message: &Outgoing) -> usize {
