@@ -485,7 +485,7 @@ def main() -> None:
         recordings["restored"], _ = record_twice(binaries, work / "restored", steps, work)
         recordings["members"], _ = record_twice(binaries, None, MEMBERS, work)
         recordings["fresh"], metrics = record_twice(binaries, None, FRESH, work)
-    folder = out / "answers"
+    folder = out / "responses"
     folder.mkdir(exist_ok=True)
     for name, results in recordings.items():
         lines = (json.dumps(result, ensure_ascii=False, separators=(",", ":")) for result in results)

@@ -59,7 +59,7 @@ pub fn replay(
     names: &HashMap<&str, String>,
 ) -> Vec<Incompatibility> {
     let mut incompatibilities = Vec::new();
-    for line in read(release, &format!("answers/{recording}.jsonl")).lines() {
+    for line in read(release, &format!("responses/{recording}.jsonl")).lines() {
         let step: Step = serde_json::from_str(line).expect("each line is one JSON step");
         let fill = |word: &String| {
             names.iter().fold(word.clone(), |word, (name, value)| word.replace(&format!("{{{name}}}"), value))

@@ -150,7 +150,7 @@ fn released_logs_round_trip_and_replay_to_the_same_digest() {
             kinds.extend(log.kinds);
             log.segments
         };
-        let digests = fs::read_to_string(released(release, "answers/digests.jsonl")).expect("readable");
+        let digests = fs::read_to_string(released(release, "responses/digests.jsonl")).expect("readable");
         let [stopped, killed] = digests.lines().collect::<Vec<_>>()[..] else { panic!("two digests") };
         assert_eq!(check("members.tar.gz", "stopped/log", stopped), 1);
         assert_eq!(check("members.tar.gz", "killed/log", killed), 2);
