@@ -1,6 +1,7 @@
 //! The instances of a service, stored so that its versions share most of their memory. Creating the next version,
 //! and comparing it with the previous one, visits only the instances near a change.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::service::Entry;
@@ -12,29 +13,34 @@ type Chunk = Arc<Vec<Arc<Entry>>>;
 
 /// Entries sorted by id, in copy-on-write chunks. No chunk is empty.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Entries(Vec<Chunk>);
+pub(super) struct Entries {
+    chunks: Vec<Chunk>,
+    /// For each chunk but the first, the lowest id that belongs in it. Searching the chunks' own entries instead
+    /// would cost four cache misses per step.
+    bounds: Arc<Vec<Arc<str>>>,
+}
 
 impl Entries {
     pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.chunks.is_empty()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Entry>> {
-        flatten(&self.0)
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
     }
 
     pub(super) fn get(&self, id: &str) -> Option<&Arc<Entry>> {
-        let chunk = self.0.get(self.chunk_index(id))?;
+        let chunk = self.chunks.get(self.chunk_index(id))?;
         search(chunk, id).ok().map(|position| &chunk[position])
     }
 
     /// Inserts or replaces the entry with this id, or removes it if `entry` is `None`.
     pub(super) fn set(&mut self, id: &str, entry: Option<Arc<Entry>>) {
         let index = self.chunk_index(id);
-        if self.0.is_empty() {
-            self.0.push(Chunk::default());
+        if self.chunks.is_empty() {
+            self.chunks.push(Chunk::default());
         }
-        let chunk = Arc::make_mut(&mut self.0[index]);
+        let chunk = Arc::make_mut(&mut self.chunks[index]);
         match (search(chunk, id), entry) {
             (Ok(position), Some(entry)) => chunk[position] = entry,
             (Ok(position), None) => drop(chunk.remove(position)),
@@ -42,26 +48,35 @@ impl Entries {
             (Err(_), None) => {}
         }
         if chunk.is_empty() {
-            self.0.remove(index);
+            self.chunks.remove(index);
+            if !self.chunks.is_empty() {
+                Arc::make_mut(&mut self.bounds).remove(index.saturating_sub(1));
+            }
         } else if chunk.len() > CHUNK_ENTRIES_MAX {
             let upper = chunk.split_off(CHUNK_ENTRIES_MAX / 2);
-            self.0.insert(index + 1, Arc::new(upper));
+            Arc::make_mut(&mut self.bounds).insert(index, upper[0].instance.id.as_str().into());
+            self.chunks.insert(index + 1, Arc::new(upper));
         }
     }
 
-    /// Returns the entries that may differ from those of `other`. Skips the chunks at the start and at the
-    /// end that both lists share in memory.
+    /// Returns the entries that may differ from those of `other`. Skips the chunks that both lists share in
+    /// memory.
     pub(super) fn unshared<'a>(&'a self, other: &Entries) -> impl Iterator<Item = &'a Arc<Entry>> + use<'a> {
-        let leading = self.0.iter().zip(&other.0).take_while(|(a, b)| Arc::ptr_eq(a, b)).count();
-        let (own, others) = (&self.0[leading..], &other.0[leading..]);
+        let leading = self.chunks.iter().zip(&other.chunks).take_while(|(a, b)| Arc::ptr_eq(a, b)).count();
+        let (own, others) = (&self.chunks[leading..], &other.chunks[leading..]);
         let from_end = own.iter().rev().zip(others.iter().rev());
         let trailing = from_end.take_while(|(a, b)| Arc::ptr_eq(a, b)).count();
-        flatten(&own[..own.len() - trailing])
+        // Two changes may be far apart, with shared chunks between them.
+        let address = |chunk: &Chunk| Arc::as_ptr(chunk).addr();
+        let between: BTreeSet<usize> = others[..others.len() - trailing].iter().map(address).collect();
+        let unshared =
+            own[..own.len() - trailing].iter().filter(move |chunk| !between.contains(&address(chunk)));
+        unshared.flat_map(|chunk| chunk.iter())
     }
 
     /// Returns the index of the chunk that `id` belongs in, or 0 if there are no chunks.
     fn chunk_index(&self, id: &str) -> usize {
-        self.0.partition_point(|chunk| chunk[0].instance.id.as_str() <= id).saturating_sub(1)
+        self.bounds.partition_point(|bound| **bound <= *id)
     }
 }
 
@@ -71,10 +86,6 @@ impl FromIterator<Arc<Entry>> for Entries {
         all.into_iter().for_each(|entry| entries.set(&entry.instance.id, Some(entry.clone())));
         entries
     }
-}
-
-fn flatten(chunks: &[Chunk]) -> impl Iterator<Item = &Arc<Entry>> {
-    chunks.iter().flat_map(|chunk| chunk.iter())
 }
 
 fn search(chunk: &[Arc<Entry>], id: &str) -> Result<usize, usize> {
@@ -89,24 +100,28 @@ mod tests {
     use crate::id::{SessionId, Zxid};
     use crate::registry::Instance;
 
+    fn entry(id: &str, zxid: Zxid) -> Arc<Entry> {
+        let (instance, owner) = (Instance::new(id, "10.0.0.1", 80), SessionId(0));
+        Arc::new(Entry { instance, registered: zxid, changed: zxid, version: 0, owner, is_stale: false })
+    }
+
+    #[test]
+    fn a_comparison_skips_the_entries_between_distant_changes() {
+        let earlier: Entries = (1000..2000).map(|number| entry(&format!("i-{number}"), Zxid(1))).collect();
+        let (mut entries, ids) = (earlier.clone(), ["i-1000", "i-1500", "i-1999"]);
+        ids.iter().for_each(|id| entries.set(id, Some(entry(id, Zxid(2)))));
+        let changed = entries.unshared(&earlier).filter(|entry| entry.changed == Zxid(2));
+        assert_eq!(changed.map(|entry| entry.instance.id.as_str()).collect::<Vec<_>>(), ids);
+        assert!(entries.unshared(&earlier).count() <= ids.len() * CHUNK_ENTRIES_MAX);
+    }
+
     #[test]
     fn entries_match_a_map_and_a_change_copies_one_chunk() {
         let (mut entries, mut model) = (Entries::default(), BTreeMap::new());
         // Inserts 500 entries in a scattered order, replaces them, removes them, and removes them again.
         for step in 0..2000_u64 {
             let (id, earlier) = (format!("i-{}", step * 37 % 500), entries.clone());
-            let entry = (step < 1000).then(|| {
-                let (instance, zxid) = (Instance::new(id.as_str(), "10.0.0.1", 80), Zxid(step));
-                let owner = SessionId(0);
-                Arc::new(Entry {
-                    instance,
-                    registered: zxid,
-                    changed: zxid,
-                    version: 0,
-                    owner,
-                    is_stale: false,
-                })
-            });
+            let entry = (step < 1000).then(|| entry(&id, Zxid(step)));
             entries.set(&id, entry.clone());
             let replaced = match &entry {
                 Some(entry) => model.insert(id.clone(), entry.clone()),

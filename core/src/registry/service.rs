@@ -293,6 +293,10 @@ impl Service {
         let mut delta = Delta::default();
         let mut before = old.entries.unshared(&self.entries).peekable();
         for entry in self.entries.unshared(&old.entries) {
+            // Most entries are shared. Reading their ids would cost two cache misses each.
+            if before.next_if(|old| Arc::ptr_eq(old, entry)).is_some() {
+                continue;
+            }
             while let Some(gone) = before.next_if(|old| old.instance.id < entry.instance.id) {
                 delta.removed.push(gone.instance.id.clone());
             }
