@@ -1,6 +1,7 @@
 //! Adds and removes the checks of a registered instance, and reads their results. Works on any member.
 
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use quorate_core::acl::Identity;
@@ -143,7 +144,8 @@ impl Discovery {
         self.shared.checks.with_scheduler(|scheduler| {
             let mut results = LastResults::new();
             let Some((instances, is_suspended)) = scheduler.instances(service) else { return results };
-            for (id, instance) in instances.iter().filter(|(id, _)| only.is_none_or(|only| only == *id)) {
+            let bound = only.map_or(Bound::Unbounded, Bound::Included);
+            for (id, instance) in instances.range::<str, _>((bound, bound)) {
                 for check in &instance.checks {
                     let Some((state, at)) = &check.last else { continue };
                     let last = LastResult {

@@ -37,29 +37,31 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    /// Counts the failing instances in `watched`, which must include all of them. `established` is the total
-    /// number of instances that have passed their checks at least once; only such instances are counted.
-    pub(super) fn count<'a>(
-        established: usize,
-        watched: impl Iterator<Item = &'a TrackedInstance>,
-    ) -> Failures {
-        let mut failures = Failures { established, ..Failures::default() };
+    /// Returns what one instance contributes to the counts.
+    pub(super) fn of(instance: &TrackedInstance) -> Failures {
+        if !instance.is_established() {
+            return Failures::default();
+        }
         let is_failing =
             |check: &&TrackedCheck| check.is_failing() || check.stored.state.health == Health::Critical;
-        for instance in watched.filter(|instance| instance.is_established()) {
-            let mut failing = instance.checks.iter().filter(is_failing).peekable();
-            failures.failing += usize::from(failing.peek().is_some());
-            let is_removable = failing.any(|check| check.stored.remove_after_ms > 0);
-            failures.removable +=
-                usize::from(is_removable && instance.entry.instance.mode != Mode::Maintenance);
-        }
-        failures
+        let mut failing_checks = instance.checks.iter().filter(is_failing).peekable();
+        let failing = usize::from(failing_checks.peek().is_some());
+        let is_removable = failing_checks.any(|check| check.stored.remove_after_ms > 0);
+        let removable = usize::from(is_removable && instance.entry.instance.mode != Mode::Maintenance);
+        Failures { established: 1, failing, removable }
     }
 
     pub(super) fn add(&mut self, other: Failures) {
         self.established += other.established;
         self.failing += other.failing;
         self.removable += other.removable;
+    }
+
+    /// Takes back counts that were added earlier.
+    pub(super) fn subtract(&mut self, other: Failures) {
+        self.established -= other.established;
+        self.failing -= other.failing;
+        self.removable -= other.removable;
     }
 
     fn is_mass_failure(self, failures_min: usize) -> bool {

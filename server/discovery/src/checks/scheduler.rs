@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - `due` has exactly one element for each tracked check that has a due time;
+//! - an instance is recounted after each change of its record or of a check's last result;
 //! - an instance has at most one update queued or in flight. Results that arrive meanwhile are written next.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -43,12 +44,10 @@ struct TrackedService {
     /// The version of the service that `instances` reflects.
     synced: Arc<Service>,
     instances: BTreeMap<String, TrackedInstance>,
-    /// The ids of the instances that each periodic scan examines. Includes all that are
-    /// [draining or failing](TrackedInstance::needs_attention).
+    /// The ids of the instances that each periodic scan [must examine](TrackedInstance::needs_attention).
     watched: BTreeSet<String>,
-    /// The number of instances that have [passed their checks](TrackedInstance::is_established) since they
-    /// registered.
-    established: usize,
+    /// The sum of the counts of all instances.
+    failures: Failures,
     guard: RemovalGuard,
 }
 
@@ -99,7 +98,7 @@ impl Scheduler {
             synced: Arc::new(Service::empty(name.clone(), Zxid(0))),
             instances: BTreeMap::new(),
             watched: BTreeSet::new(),
-            established: 0,
+            failures: Failures::default(),
             guard: RemovalGuard::default(),
         });
         if Arc::ptr_eq(&tracked.synced, service) {
@@ -123,11 +122,8 @@ impl Scheduler {
                 let due = check.due.unwrap_or_else(first);
                 schedule(&mut self.due, &key, index, check, Some(due));
             }
-            tracked.established += usize::from(instance.is_established());
-            if instance.needs_attention() {
-                tracked.watched.insert(key.1.clone());
-            }
             tracked.instances.insert(key.1, instance);
+            tracked.recount(&entry.instance.id);
         }
         if !service.has_instances() {
             self.services.remove(name);
@@ -150,7 +146,7 @@ impl Scheduler {
                     check.last = Some((state, now));
                 }
                 schedule(&mut self.due, &key, index, check, is_change.then(|| now + EXPIRY_RETRY));
-                service.watched.insert(key.1.clone());
+                service.recount(&key.1);
                 self.queue_unwritten(&key);
                 continue;
             }
@@ -181,16 +177,14 @@ impl Scheduler {
         };
         check.unwritten = check.results.count(&check.stored, result).then(|| state.clone());
         check.last = Some((state, now));
-        if check.is_failing() {
-            service.watched.insert(probe.key.1.clone());
-        }
+        service.recount(&probe.key.1);
         self.queue_unwritten(&probe.key);
     }
 
     /// Restarts the deadline of a TTL check. The member that received the heartbeat writes any change of health.
     pub(super) fn record_heartbeat(&mut self, key: &InstanceKey, id: &str, state: CheckState, now: Instant) {
-        let service = self.services.get_mut(&key.0);
-        let Some(instance) = service.and_then(|service| service.instances.get_mut(&key.1)) else { return };
+        let Some(service) = self.services.get_mut(&key.0) else { return };
+        let Some(instance) = service.instances.get_mut(&key.1) else { return };
         let Some(index) = instance.checks.iter().position(|check| check.stored.id == id) else { return };
         let check = &mut instance.checks[index];
         let Some(ttl_ms) = check.stored.ttl_ms() else { return };
@@ -198,6 +192,7 @@ impl Scheduler {
         check.unwritten = instance.has_pending_update.then(|| state.clone());
         check.last = Some((state, now));
         schedule(&mut self.due, key, index, check, Some(now + milliseconds(ttl_ms)));
+        service.recount(&key.1);
     }
 
     /// Postpones the deadlines of all TTL checks to at least `earliest`.
@@ -219,15 +214,9 @@ impl Scheduler {
     pub(super) fn queue_overdue(&mut self, may_withhold: bool, now: Instant) {
         self.backoff_until.take_if(|until| *until <= now);
         let mut total = Failures::default();
-        let mut by_service = Vec::with_capacity(self.services.len());
-        for TrackedService { instances, watched, established, .. } in self.services.values_mut() {
-            watched.retain(|id| instances.get(id).is_some_and(TrackedInstance::needs_attention));
-            let failures = Failures::count(*established, watched.iter().filter_map(|id| instances.get(id)));
-            total.add(failures);
-            by_service.push(failures);
-        }
-        for ((name, service), failures) in self.services.iter_mut().zip(by_service) {
-            service.guard.update(name, failures, total, now);
+        self.services.values().for_each(|service| total.add(service.failures));
+        for (name, service) in &mut self.services {
+            service.guard.update(name, service.failures, total, now);
             for id in &service.watched {
                 let Some(instance) = service.instances.get_mut(id) else { continue };
                 if instance.has_pending_update {
@@ -298,10 +287,24 @@ impl Scheduler {
 }
 
 impl TrackedService {
+    /// Updates `failures` and `watched` after an instance has been added or changed.
+    fn recount(&mut self, id: &str) {
+        let Some(instance) = self.instances.get_mut(id) else { return };
+        self.failures.subtract(instance.counted);
+        instance.counted = Failures::of(instance);
+        self.failures.add(instance.counted);
+        if instance.needs_attention() {
+            self.watched.insert(id.to_owned());
+        } else {
+            self.watched.remove(id);
+        }
+    }
+
     /// Removes an instance and its scheduled checks. The returned checks keep their due times.
     fn untrack(&mut self, key: &InstanceKey, due: &mut DueChecks) -> Option<TrackedInstance> {
         let instance = self.instances.remove(&key.1)?;
-        self.established -= usize::from(instance.is_established());
+        self.failures.subtract(instance.counted);
+        self.watched.remove(&key.1);
         for (index, check) in instance.checks.iter().enumerate() {
             if let Some(at) = check.due {
                 due.remove(&(at, key.clone(), index));

@@ -215,6 +215,17 @@ fn maintenance_prevents_removal_and_resets_its_timer() {
 }
 
 #[test]
+fn scans_skip_failing_instances_that_are_never_removed() {
+    let mut fixture =
+        Fixture::new([checked("a1", check(Probe::Tcp, 0)), checked("a2", check(Probe::Tcp, 60_000))]);
+    fixture.down = vec!["a1", "a2"];
+    fixture.run(5);
+    let (instances, _) = fixture.scheduler.instances(&key("a1").0).expect("the service is tracked");
+    let scanned = instances.iter().filter(|(_, instance)| instance.needs_attention());
+    assert_eq!(scanned.map(|(id, _)| id.as_str()).collect::<Vec<_>>(), ["a2"]);
+}
+
+#[test]
 fn a_minority_of_failing_instances_is_removed() {
     let mut fixture = Fixture::passing(&["a1", "a2", "a3", "a4"]);
     fixture.down = vec!["a1", "a2"];

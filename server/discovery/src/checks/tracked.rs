@@ -7,6 +7,7 @@ use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, Mode};
 use tokio::time::Instant;
 
 use super::ProbeResult;
+use super::removal::Failures;
 
 /// An instance that has health checks or a drain window.
 #[derive(Debug)]
@@ -18,6 +19,8 @@ pub(super) struct TrackedInstance {
     /// The instance's draining mode, which includes the drain window, and when draining began. Changes of
     /// health or load do not restart the window.
     pub(super) draining_since: Option<(Mode, Instant)>,
+    /// What the instance has contributed to its service's counts.
+    pub(super) counted: Failures,
 }
 
 /// One check of an instance.
@@ -60,9 +63,11 @@ impl TrackedInstance {
         let drained = drained.filter(|(mode, _)| *mode == instance.mode).unwrap_or((instance.mode, now));
         let earlier = earlier.filter(|earlier| is_same_target(&earlier.entry, entry));
         let mut known = earlier.map(|earlier| earlier.checks).unwrap_or_default();
-        let mut checks: Vec<TrackedCheck> = Vec::new();
+        let all = instance.checks();
+        // Most instances have one check, and a growing `Vec` would allocate space for four.
+        let mut checks: Vec<TrackedCheck> = Vec::with_capacity(all.len().min(CHECKS_MAX));
         // Any client that may write the node can store invalid checks in it. These are never run.
-        for stored in instance.checks().into_iter().take(CHECKS_MAX) {
+        for stored in all.into_iter().take(CHECKS_MAX) {
             if stored.validate(instance).is_err() || checks.iter().any(|check| check.stored.id == stored.id) {
                 continue;
             }
@@ -79,8 +84,8 @@ impl TrackedInstance {
             check.critical_since = is_critical.then(|| check.critical_since.unwrap_or(now));
             checks.push(check);
         }
-        let draining_since = is_draining.then_some(drained);
-        Some(TrackedInstance { entry: entry.clone(), checks, has_pending_update, draining_since })
+        let (draining_since, counted) = (is_draining.then_some(drained), Failures::default());
+        Some(TrackedInstance { entry: entry.clone(), checks, has_pending_update, draining_since, counted })
     }
 
     /// Returns whether the instance has checks, and has passed them since it registered.
@@ -88,12 +93,12 @@ impl TrackedInstance {
         !self.checks.is_empty() && !self.entry.instance.has_never_passed()
     }
 
-    /// Returns whether the instance is draining, critical or has a failing check, so that the leader's
-    /// periodic scans must examine it.
+    /// Returns whether the instance may become due for removal or for withholding, so that the leader's periodic
+    /// scans must examine it.
     pub(super) fn needs_attention(&self) -> bool {
         self.draining_since.is_some()
-            || self.entry.instance.health == Health::Critical
-            || self.checks.iter().any(TrackedCheck::is_failing)
+            || self.entry.instance.awaits_withholding()
+            || self.checks.iter().any(|check| check.is_failing() && check.stored.remove_after_ms > 0)
     }
 }
 
