@@ -5,7 +5,7 @@
 //! [`quorate_core::registry`] builds the write that registers an instance; this module retries it on
 //! conflicts.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub(crate) const ATTEMPTS_MAX: usize = 8;
 const REGISTRATIONS_MAX: u32 = 20;
 /// The period over which [`REGISTRATIONS_MAX`] applies.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Maximum number of instances whose registrations are counted. Beyond this, old counts are discarded.
+/// Maximum number of instances whose registrations are counted. Beyond this, the oldest count is discarded.
 const COUNTED_MAX: usize = 65_536;
 
 /// How long an instance lives.
@@ -79,23 +79,30 @@ pub struct Registered {
 /// Rate-limits registrations per instance, to slow down an instance that is flapping.
 #[derive(Debug, Default)]
 pub(super) struct RegistrationLimiter {
-    counts: Mutex<HashMap<(ServiceName, String), (Instant, u32)>>,
+    counts: Mutex<RegistrationCounts>,
+}
+
+#[derive(Debug, Default)]
+struct RegistrationCounts {
+    by_instance: HashMap<(ServiceName, String), u32>,
+    /// The keys of `by_instance`, each with the start of its window, oldest first.
+    windows: VecDeque<(Instant, (ServiceName, String))>,
 }
 
 impl RegistrationLimiter {
     fn admit(&self, service: &ServiceName, id: &str) -> Result<(), Error> {
-        let now = Instant::now();
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        if counts.len() >= COUNTED_MAX {
-            counts.retain(|_, (since, _)| now.duration_since(*since) < WINDOW);
-            if counts.len() >= COUNTED_MAX {
-                counts.clear();
-            }
+        let (RegistrationCounts { by_instance, windows }, now) = (&mut *counts, Instant::now());
+        while let Some((since, key)) = windows.front()
+            && (now.duration_since(*since) >= WINDOW || windows.len() >= COUNTED_MAX)
+        {
+            by_instance.remove(key);
+            windows.pop_front();
         }
-        let (since, count) = counts.entry((service.clone(), id.into())).or_insert((now, 0));
-        if now.duration_since(*since) >= WINDOW {
-            (*since, *count) = (now, 0);
-        }
+        let count = by_instance.entry((service.clone(), id.into())).or_insert_with_key(|key| {
+            windows.push_back((now, key.clone()));
+            0
+        });
         *count += 1;
         if *count > REGISTRATIONS_MAX {
             let seconds = WINDOW.as_secs();

@@ -4,7 +4,7 @@
 //! The index is derived from the instances' records, so all members agree on it. Lookups ignore ASCII case, and
 //! do not check permissions: pass their results to [`Discovery::visible`].
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use quorate_core::id::Zxid;
@@ -15,9 +15,9 @@ use crate::Discovery;
 /// An instance and its service.
 pub type Found = (ServiceName, Arc<Entry>);
 
-/// Maps a Consul node name and a service or check id, both in lowercase, to the matching instances, each as
-/// its service name and instance id.
-type Index = BTreeMap<(String, String), Vec<(ServiceName, String)>>;
+/// Maps a Consul node name, and then a service or check id, to the matching instances. Both keys are in lowercase.
+/// The instances are sorted by service name and instance id.
+type Index = HashMap<String, HashMap<String, Vec<Found>>>;
 
 /// The local instances that have an alias.
 #[derive(Debug, Default)]
@@ -32,22 +32,21 @@ impl Discovery {
     /// Returns the instances that `node` registered as `id`, newest first. There are several only if the id was
     /// registered under different services.
     pub fn find_by_alias(&self, node: &str, id: &str) -> Vec<Found> {
-        let directory = self.directory();
-        directory.aliases.find(&directory.aliases.instances, node, id)
+        find(&self.directory().aliases.instances, node, id)
     }
 
     /// Returns the instances of `node` that have the check `id`, newest first.
     pub fn find_by_check(&self, node: &str, id: &str) -> Vec<Found> {
-        let directory = self.directory();
-        directory.aliases.find(&directory.aliases.checks, node, id)
+        find(&self.directory().aliases.checks, node, id)
     }
 
     /// Returns all instances that `node` registered, in the order of their ids.
     pub fn instances_of_node(&self, node: &str) -> Vec<Found> {
-        let (directory, node) = (self.directory(), node.to_ascii_lowercase());
-        let from_node = directory.aliases.instances.range((node.clone(), String::new())..);
-        let claims = from_node.take_while(|((own, _), _)| *own == node).flat_map(|(_, claims)| claims);
-        claims.filter_map(|claim| directory.aliases.resolve(claim)).collect()
+        let directory = self.directory();
+        let of_node = directory.aliases.instances.get(&node.to_ascii_lowercase());
+        let mut by_id: Vec<_> = of_node.into_iter().flatten().collect();
+        by_id.sort_unstable_by_key(|(id, _)| *id);
+        by_id.into_iter().flat_map(|(_, claims)| claims).cloned().collect()
     }
 }
 
@@ -70,37 +69,36 @@ impl Aliases {
         }
     }
 
-    fn set_claims(&mut self, service: &ServiceName, entry: &Entry, is_claimed: bool) {
+    fn set_claims(&mut self, service: &ServiceName, entry: &Arc<Entry>, is_claimed: bool) {
         let Some(alias) = entry.instance.alias().filter(|_| !entry.is_imported()) else { return };
+        let (node, key) = (alias.node.to_ascii_lowercase(), (service, &entry.instance.id));
         let set = |index: &mut Index, id: &str| {
-            let key = (alias.node.to_ascii_lowercase(), id.to_ascii_lowercase());
-            let claim = (service.clone(), entry.instance.id.clone());
-            let mut claims = index.remove(&key).unwrap_or_default();
-            claims.retain(|other| *other != claim);
+            let (of_node, id) = (index.entry(node.clone()).or_default(), id.to_ascii_lowercase());
+            let mut claims = of_node.remove(&id).unwrap_or_default();
+            claims.retain(|(name, other)| (name, &other.instance.id) != key);
             if is_claimed {
-                // Nearly every key has one claim.
+                // Nearly every id has one claim.
                 claims.reserve_exact(1);
-                claims.insert(claims.partition_point(|other| *other < claim), claim);
+                let position = claims.partition_point(|(name, other)| (name, &other.instance.id) < key);
+                claims.insert(position, (service.clone(), entry.clone()));
             }
             if !claims.is_empty() {
-                index.insert(key, claims);
+                of_node.insert(id, claims);
+            } else if of_node.is_empty() {
+                index.remove(&node);
             }
         };
         set(&mut self.instances, &alias.id);
         entry.instance.checks().iter().for_each(|check| set(&mut self.checks, &check.id));
     }
+}
 
-    fn find(&self, index: &Index, node: &str, id: &str) -> Vec<Found> {
-        let claims = index.get(&(node.to_ascii_lowercase(), id.to_ascii_lowercase()));
-        let mut found: Vec<Found> =
-            claims.into_iter().flatten().filter_map(|claim| self.resolve(claim)).collect();
-        found.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.registered));
-        found
-    }
-
-    fn resolve(&self, (service, id): &(ServiceName, String)) -> Option<Found> {
-        Some((service.clone(), self.services.get(service)?.entry(id)?.clone()))
-    }
+/// Returns the instances that match `node` and `id`, newest first.
+fn find(index: &Index, node: &str, id: &str) -> Vec<Found> {
+    let of_node = index.get(&node.to_ascii_lowercase());
+    let mut found = of_node.and_then(|ids| ids.get(&id.to_ascii_lowercase())).cloned().unwrap_or_default();
+    found.sort_by_key(|(_, entry)| std::cmp::Reverse(entry.registered));
+    found
 }
 
 #[cfg(test)]
@@ -128,7 +126,7 @@ mod tests {
             catalog.settle().iter().for_each(|service| aliases.update(service));
         }
         let ids = |index, node, id| -> String {
-            aliases.find(index, node, id).iter().map(|(_, entry)| entry.instance.id.as_str()).collect()
+            find(index, node, id).iter().map(|(_, entry)| entry.instance.id.as_str()).collect()
         };
         assert_eq!(
             [ids(&aliases.instances, "host-1", "WEB_1"), ids(&aliases.checks, "host-2", "ttl")],
