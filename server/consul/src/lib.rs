@@ -7,8 +7,8 @@
 //! - [`registration`] changes the registry, as described by a [`service_definition`] or a [`check_definition`],
 //!   which are parsed with [`fields`] and [`duration`];
 //! - [`agent`] lists the caller's own instances, and describes the cluster;
-//! - [`query`] encodes the catalog and health results from [`record`]s, [`views`] shares them between callers, and
-//!   [`blocking`] waits until they change.
+//! - [`query`] encodes the catalog and health results from [`record`]s, [`items`] reuses their unchanged parts,
+//!   [`views`] shares them between callers, and [`blocking`] waits until they change.
 //!
 //! KV, sessions, Connect and filter expressions are deliberately absent.
 
@@ -18,6 +18,7 @@ mod check_definition;
 mod duration;
 mod failure;
 mod fields;
+mod items;
 mod node;
 mod query;
 mod record;

@@ -73,15 +73,28 @@ impl Query {
         }
     }
 
-    /// Drops the entries that cannot affect the result. Only the list of services has such entries: it needs
-    /// just one instance for each combination of service name and tags.
-    pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<&Arc<Entry>>) {
-        if self.selection == Selection::Services {
-            let mut seen = BTreeSet::new();
-            entries.retain(|entry| {
-                let tags: Vec<String> = entry.instance.tags().map(str::to_owned).collect();
-                seen.insert((Record::new(service, entry).alias.service, tags))
-            });
+    /// Drops entries that cannot affect the result, so that a small result over a large registry is cheap to encode.
+    /// The list of services needs just one instance for each combination of service name and tags.
+    pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<Arc<Entry>>) {
+        match &self.selection {
+            Selection::Services => {
+                let mut seen = BTreeSet::new();
+                entries.retain(|entry| {
+                    let tags: Vec<String> = entry.instance.tags().map(str::to_owned).collect();
+                    seen.insert((Record::new(service, entry).alias.service, tags))
+                });
+            }
+            Selection::Node(name) => {
+                entries.retain(|entry| is_named(&Record::new(service, entry).alias.node, name));
+            }
+            // Every instance is relevant to `passing`, because its node has a passing check.
+            Selection::State(Some(health @ (Health::Warning | Health::Critical))) => {
+                let status = health_name(*health);
+                entries.retain(|entry| {
+                    Record::new(service, entry).checks().iter().any(|check| check.status == status)
+                });
+            }
+            _ => {}
         }
     }
 
@@ -99,8 +112,7 @@ impl Query {
             Selection::Services => to_json(&tags_by_service(&records)),
             Selection::Nodes => list(nodes().map(|records| records[0].node(datacenter))),
             Selection::Node(name) => {
-                let is_named = |node: &str| node.eq_ignore_ascii_case(name) || node::id_of(node) == *name;
-                let found = nodes().find(|records| is_named(&records[0].alias.node));
+                let found = nodes().find(|records| is_named(&records[0].alias.node, name));
                 to_json(&found.map(|records| node_services(records, datacenter)))
             }
             Selection::State(health) => {
@@ -123,7 +135,8 @@ impl Query {
         }
     }
 
-    fn selects(&self, entry: &Entry) -> bool {
+    /// Returns whether an instance passes the query's filters.
+    pub fn selects(&self, entry: &Entry) -> bool {
         match &self.selection {
             _ if self.needs_node_meta => false,
             Selection::Service { tags, is_passing_only, .. } => {
@@ -133,6 +146,11 @@ impl Query {
             _ => true,
         }
     }
+}
+
+/// Returns whether `name` is the name or the id of `node`.
+fn is_named(node: &str, name: &str) -> bool {
+    node.eq_ignore_ascii_case(name) || node::id_of(node) == name
 }
 
 fn tags_by_service<'a>(records: &'a [Record<'a>]) -> BTreeMap<&'a str, BTreeSet<&'a str>> {

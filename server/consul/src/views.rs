@@ -6,7 +6,7 @@
 //!   another member, and may identify a result that this member skipped.
 //! - Permissions only add to what an anonymous caller may read. So each caller is checked only against the
 //!   *restricted* instances, which such a caller may not read.
-//! - A service is examined again only if it, an ACL or the roles have changed.
+//! - An instance is examined again only if it, an ACL or the roles have changed, or if its service has imports.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,7 +23,8 @@ use quorate_discovery::Discovery;
 use tokio::time::{Instant, sleep};
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::query::Query;
+use crate::items::Items;
+use crate::query::{Query, Selection};
 use crate::request::Call;
 
 /// How long a query's cached results (its view) are kept after its last request began. This must exceed the
@@ -65,6 +66,7 @@ struct Cached {
     /// The encoded results, keyed by a hash of the access-restricted instances that the caller may read.
     /// Callers with the same permissions thus share a result.
     results: HashMap<u128, Encoded>,
+    items: Items,
 }
 
 /// Identifies the state of the registry and of the permissions that a query depends on.
@@ -74,12 +76,14 @@ struct Inputs {
     acl_changes: u64,
 }
 
-/// A service's instances, divided by who may read them.
+/// A service's instances, divided by who may read them. Both lists are sorted by id.
 struct Loaded {
     service: Arc<Service>,
     /// The instances that every caller may read, without those that are irrelevant to the query.
     public: Vec<Arc<Entry>>,
     restricted: Vec<Arc<Entry>>,
+    /// Whether an instance is imported. Its node can be recreated with another ACL while its entry stays the same.
+    has_imports: bool,
 }
 
 /// A query's result. Cheap to clone.
@@ -143,7 +147,7 @@ impl View {
     pub async fn read(&self, call: &Call<'_>, query: &Query, client_index: u64) -> Encoded {
         let mut cached = self.0.lock().await;
         cached.refresh(call, query);
-        let Cached { version, services, results, .. } = &mut *cached;
+        let Cached { version, services, results, items, .. } = &mut *cached;
 
         let (mut granted, mut key) = (HashSet::new(), Xxh3::new());
         for loaded in services.iter().filter(|loaded| !loaded.restricted.is_empty()) {
@@ -162,20 +166,13 @@ impl View {
                     let own = loaded.restricted.iter().filter(|entry| granted.contains(&Arc::as_ptr(entry)));
                     loaded.public.iter().chain(own).map(move |entry| (loaded.service.name(), entry))
                 });
-                let body = query.encode(visible, call.datacenter());
+                let (body, digest) = items.encode(query, visible, call.datacenter());
                 let growth =
                     body.len().saturating_sub(earlier.as_ref().map_or(0, |earlier| earlier.body.len()));
                 call.shared.views.growth.fetch_add(growth, Ordering::Relaxed);
-                let digest = digest_of(&body);
                 let index =
                     earlier.filter(|earlier| earlier.digest == digest).map_or(*version, |same| same.index);
-                Encoded {
-                    index,
-                    digest,
-                    body: body.into_bytes().into_boxed_slice().into(),
-                    charge: SharedCharge::default(),
-                    version: *version,
-                }
+                Encoded { index, digest, body, charge: SharedCharge::default(), version: *version }
             }
         };
         if result.index < client_index && client_index <= *version {
@@ -215,9 +212,10 @@ impl Cached {
         let load = |service: Arc<Service>| {
             let index = self.services.binary_search_by(|known| known.service.name().cmp(service.name()));
             match index.map(|index| &self.services[index]) {
-                Ok(known) if same_permissions.is_some() && Arc::ptr_eq(&known.service, &service) => {
-                    known.clone()
-                }
+                Ok(known) if same_permissions.is_some() => match Arc::ptr_eq(&known.service, &service) {
+                    true => known.clone(),
+                    false => Arc::new(known.updated(discovery, query, service)),
+                },
                 _ => Arc::new(Loaded::new(discovery, query, service)),
             }
         };
@@ -233,14 +231,44 @@ impl Cached {
 
 impl Loaded {
     fn new(discovery: &Discovery, query: &Query, service: Arc<Service>) -> Loaded {
-        let mut public = discovery.public_entries(&service);
-        let mut remaining = public.iter().copied().peekable();
-        let is_restricted =
-            |entry: &&Arc<Entry>| remaining.next_if(|next| Arc::ptr_eq(next, entry)).is_none();
-        let restricted = service.entries().iter().filter(is_restricted).cloned().collect();
-        query.retain_relevant(service.name(), &mut public);
-        let public = public.into_iter().cloned().collect();
-        Loaded { service, public, restricted }
+        let (public, restricted) = (Vec::new(), Vec::new());
+        let mut loaded = Loaded { service: service.clone(), public, restricted, has_imports: false };
+        loaded.add(discovery, query, service.entries());
+        loaded
+    }
+
+    /// Loads another version of the service, given that the permissions are the same. Examines only the instances
+    /// that have changed.
+    fn updated(&self, discovery: &Discovery, query: &Query, service: Arc<Service>) -> Loaded {
+        let delta = service.since(&self.service);
+        let (mut public, mut restricted) = (self.public.clone(), self.restricted.clone());
+        for id in delta.removed.iter().chain(delta.put.iter().map(|entry| &entry.instance.id)) {
+            for list in [&mut public, &mut restricted] {
+                if let Ok(index) = list.binary_search_by(|entry| entry.instance.id.cmp(id)) {
+                    list.remove(index);
+                }
+            }
+        }
+        // In the list of services, one instance stands for all that have the same tags.
+        let needs_dropped = query.selection == Selection::Services && public.len() < self.public.len();
+        if self.has_imports || needs_dropped {
+            return Loaded::new(discovery, query, service);
+        }
+        let mut loaded = Loaded { service, public, restricted, has_imports: false };
+        loaded.add(discovery, query, &delta.put);
+        loaded
+    }
+
+    fn add(&mut self, discovery: &Discovery, query: &Query, entries: &[Arc<Entry>]) {
+        let mut public = discovery.public_entries(self.service.name(), entries).into_iter().peekable();
+        for entry in entries {
+            let is_public = public.next_if(|next| Arc::ptr_eq(next, entry)).is_some();
+            let list = if is_public { &mut self.public } else { &mut self.restricted };
+            let index = list.partition_point(|other| other.instance.id < entry.instance.id);
+            list.insert(index, entry.clone());
+            self.has_imports |= entry.is_imported();
+        }
+        query.retain_relevant(self.service.name(), &mut self.public);
     }
 
     fn is_same(&self, other: &Loaded) -> bool {
@@ -260,16 +288,6 @@ fn readable<'a>(
         Ok(()) => discovery.visible(service.name(), entries, identities),
         Err(_) => Vec::new(),
     }
-}
-
-/// Hashes a response body, ignoring its `ModifyIndex` values. They also increase with changes that the
-/// response does not show, which must not count as a new result.
-fn digest_of(body: &str) -> u128 {
-    let mut digest = Xxh3::new();
-    for part in body.split("\"ModifyIndex\":") {
-        digest.update(part.trim_start_matches(|character: char| character.is_ascii_digit()).as_bytes());
-    }
-    digest.digest128()
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -155,6 +155,21 @@ fn an_unreadable_instance_appears_in_neither_results_nor_errors() {
     ] {
         assert_eq!(send(&member, request, body), (403, "Permission denied".into()), "{request}");
     }
+
+    // The cached results follow later changes, and the hidden instances stay hidden.
+    let checks = || {
+        let (_, body) = send(&member, "GET /v1/health/checks/web", "");
+        let checks: Vec<serde_json::Value> = serde_json::from_str(&body).expect("a JSON list");
+        checks.iter().map(|check| check["ServiceID"].as_str().expect("an id")).collect::<String>()
+    };
+    assert_eq!(checks(), "c");
+    for (id, tag) in [("e", "red"), ("d", "blue")] {
+        let body = format!(r#"{{"ID": "{id}", "Tags": ["{tag}"], "Name": "web", "Check": {{"TTL": "1h"}}}}"#);
+        assert_eq!(send(&member, REGISTER, &body).0, 200);
+    }
+    assert_eq!([services(), checks()], [r#"{"web":["blue","red"]}"#, "cde"]);
+    assert_eq!(send(&member, "PUT /v1/agent/service/deregister/c", "").0, 200);
+    assert_eq!([services(), checks()], [r#"{"web":["blue","red"]}"#, "de"]);
 }
 
 #[test]

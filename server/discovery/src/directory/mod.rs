@@ -235,11 +235,11 @@ impl Discovery {
         self.readable_entries(name, entries, identities)
     }
 
-    /// Returns the instances that every client may read. The read is not audited, because it is not made on
-    /// behalf of a client.
-    pub fn public_entries<'a>(&self, service: &'a Service) -> Vec<&'a Arc<Entry>> {
-        match self.check_roles(service.name(), &[]) {
-            Ok(()) => self.readable_entries(service.name(), service.entries(), &[]),
+    /// Filters `entries` down to the instances that every client may read. The read is not audited, because it is
+    /// not made on behalf of a client.
+    pub fn public_entries<'a>(&self, name: &ServiceName, entries: &'a [Arc<Entry>]) -> Vec<&'a Arc<Entry>> {
+        match self.check_roles(name, &[]) {
+            Ok(()) => self.readable_entries(name, entries, &[]),
             Err(_) => Vec::new(),
         }
     }

@@ -1,0 +1,97 @@
+//! Encodes the successive results of one query. The result for a service is a list with a run of items for each
+//! instance, so only the instances that have changed are encoded again.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_core::registry::{Entry, ServiceName};
+use xxhash_rust::xxh3::Xxh3;
+
+use crate::query::Query;
+use crate::record::Record;
+
+/// The instances of a query's last result, in the result's order.
+#[derive(Default)]
+pub struct Items(Vec<Item>);
+
+/// What one instance contributes to a result.
+struct Item {
+    entry: Arc<Entry>,
+    /// The instance's node and id, by which the result is sorted.
+    order: (String, String),
+    /// List elements, separated by commas. Shares the memory of the last result.
+    json: Bytes,
+    digest: u128,
+}
+
+impl Items {
+    /// Returns the same body as [`Query::encode`], and a digest that is equal for bodies with the same content.
+    pub fn encode<'a>(
+        &mut self,
+        query: &Query,
+        instances: impl Iterator<Item = (&'a ServiceName, &'a Arc<Entry>)>,
+        datacenter: &str,
+    ) -> (Bytes, u128) {
+        if query.service().is_none() {
+            let body = query.encode(instances, datacenter);
+            let digest = digest_of(&body);
+            return (body.into_bytes().into_boxed_slice().into(), digest);
+        }
+        let mut earlier: HashMap<*const Entry, Item> =
+            self.0.drain(..).map(|item| (Arc::as_ptr(&item.entry), item)).collect();
+        for (service, entry) in instances.filter(|(_, entry)| query.selects(entry)) {
+            let known = earlier.remove(&Arc::as_ptr(entry));
+            self.0.push(known.unwrap_or_else(|| Item::new(query, service, entry, datacenter)));
+        }
+        // An instance without checks adds nothing to a list of checks.
+        self.0.retain(|item| !item.json.is_empty());
+        self.0.sort_by(|a, b| a.order.cmp(&b.order));
+        self.join()
+    }
+
+    /// Builds the list, and makes the items refer to it, which releases the previous one.
+    fn join(&mut self) -> (Bytes, u128) {
+        let length: usize = self.0.iter().map(|item| item.json.len() + 1).sum();
+        let (mut body, mut digest) = (Vec::with_capacity(length + 2), Xxh3::new());
+        body.push(b'[');
+        for item in &self.0 {
+            if body.len() > 1 {
+                body.push(b',');
+            }
+            body.extend_from_slice(&item.json);
+            digest.update(&item.digest.to_le_bytes());
+        }
+        body.push(b']');
+        let (body, mut start) = (Bytes::from(body), 1_usize);
+        for item in &mut self.0 {
+            let end = start + item.json.len();
+            (item.json, start) = (body.slice(start..end), end + 1);
+        }
+        (body, digest.digest128())
+    }
+}
+
+impl Item {
+    fn new(query: &Query, service: &ServiceName, entry: &Arc<Entry>, datacenter: &str) -> Item {
+        let list = query.encode(std::iter::once((service, entry)), datacenter);
+        let without_brackets = &list[1..list.len() - 1];
+        let alias = Record::new(service, entry).alias;
+        Item {
+            entry: entry.clone(),
+            order: (alias.node, alias.id),
+            json: Bytes::copy_from_slice(without_brackets.as_bytes()),
+            digest: digest_of(without_brackets),
+        }
+    }
+}
+
+/// Hashes JSON, ignoring its `ModifyIndex` values. They also increase with changes that the response does not
+/// show, which must not count as a new result.
+fn digest_of(json: &str) -> u128 {
+    let mut digest = Xxh3::new();
+    for part in json.split("\"ModifyIndex\":") {
+        digest.update(part.trim_start_matches(|character: char| character.is_ascii_digit()).as_bytes());
+    }
+    digest.digest128()
+}
