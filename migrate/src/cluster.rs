@@ -40,7 +40,8 @@ pub trait Cluster {
     /// Reads one node.
     async fn node(&mut self, path: &str) -> Result<Option<NodeImage>, Self::Error>;
 
-    /// Reads the node at the cursor, and advances it.
+    /// Reads the node at the cursor, and advances it. The order must be depth-first, with siblings in name
+    /// order.
     async fn next_node(&mut self, cursor: &mut Self::Cursor) -> Result<Option<NodeImage>, Self::Error>;
 
     /// Returns the timeout in milliseconds of each session.

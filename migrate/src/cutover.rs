@@ -80,8 +80,8 @@ pub async fn cut_over<C: Cluster>(
     // If the files pass through the position of the copy, only the nodes that changed later are written.
     let dirty = replica.tree.take_dirty().filter(|_| passed == record.complete);
     match &dirty {
-        Some(dirty) => check_nodes(cluster, &replica.tree, dirty.paths.iter().map(String::as_str))?,
-        None => check_nodes(cluster, &replica.tree, replica.tree.paths())?,
+        Some(dirty) => check_nodes(cluster, dirty.paths.iter().filter_map(|path| replica.tree.entry(path)))?,
+        None => check_nodes(cluster, replica.tree.entries())?,
     }
     let epoch = files.accepted_epoch()?.max(record.epoch);
 

@@ -69,7 +69,7 @@ fn check_replica(cluster: &impl Cluster, replica: &Replica, ignore_digest: bool)
     if !ignore_digest {
         replica.check_digest()?;
     }
-    check_nodes(cluster, &replica.tree, replica.tree.paths())
+    check_nodes(cluster, replica.tree.entries())
 }
 
 struct Follower<'a, C> {
@@ -156,7 +156,7 @@ impl<C: Cluster> Follower<'_, C> {
             replica.check_digest()?;
         }
         let dirty = replica.tree.take_dirty().unwrap_or_default();
-        check_nodes(self.target.cluster(), &replica.tree, dirty.paths.iter().map(String::as_str))?;
+        check_nodes(self.target.cluster(), dirty.paths.iter().filter_map(|path| replica.tree.entry(path)))?;
         // The changes may take several requests, so record how far they reach before the first.
         self.target.record.seen = replica.zxid;
         self.target.save().await?;

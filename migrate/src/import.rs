@@ -63,7 +63,7 @@ pub async fn import_files<C: Cluster>(
     if !options.ignore_digest {
         replica.check_digest()?;
     }
-    check_nodes(cluster, &replica.tree, replica.tree.paths())?;
+    check_nodes(cluster, replica.tree.entries())?;
     let epoch = files.accepted_epoch()?;
     let mut target = Target::begin(cluster, report).await?;
     target.copy_all(&replica.tree).await?;

@@ -4,6 +4,7 @@
 //! Every request is guarded by the version of the [`Record`] that this command last wrote. Another command
 //! takes over by writing the record, after which this one's requests fail.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -16,7 +17,7 @@ use crate::cluster::Cluster;
 use crate::error::Error;
 use crate::password::password_of;
 use crate::record::{RECORD_PATH, Record};
-use crate::tree::{Dirty, Tree};
+use crate::tree::{Dirty, Entry, Tree};
 use crate::{Report, Stage};
 
 /// An error lists at most this many paths.
@@ -38,11 +39,11 @@ pub struct Target<'a, C> {
     version: i32,
 }
 
-/// The changes that would make the cluster's contents equal to a source tree.
+/// The changes that would make the cluster's contents equal to a source tree. Parents precede their children.
 #[derive(Default)]
 struct Difference<'a> {
-    written: BTreeSet<&'a str>,
-    deleted: BTreeSet<String>,
+    written: Vec<Entry<'a>>,
+    deleted: Vec<String>,
     /// The sessions that exist in only one of the cluster and the tree, or whose timeouts differ.
     sessions: BTreeSet<u64>,
 }
@@ -94,16 +95,12 @@ fn not_empty(content: &str) -> Error {
 }
 
 /// Fails if the cluster cannot store some of these nodes, and lists them.
-pub fn check_nodes<'a>(
-    cluster: &impl Cluster,
-    tree: &Tree,
-    paths: impl Iterator<Item = &'a str>,
-) -> Result<(), Error> {
+pub fn check_nodes<'a>(cluster: &impl Cluster, nodes: impl Iterator<Item = Entry<'a>>) -> Result<(), Error> {
     let rejection = |node: NodeImage| match is_clusters_own(&node.path) {
         true => Some(format!("{}: Quorate reserves this path", node.path)),
         false => cluster.rejection(&node),
     };
-    let mut rejections = paths.filter_map(|path| tree.image(path).and_then(rejection));
+    let mut rejections = nodes.map(Entry::image).filter_map(rejection);
     let listed: Vec<String> = rejections.by_ref().take(LISTED_MAX).collect();
     if listed.is_empty() {
         return Ok(());
@@ -128,8 +125,8 @@ impl<'a, C: Cluster> Target<'a, C> {
             return Target::take_over(cluster, report).await;
         }
         let mut record = Record::default();
-        for path in Tree::initial().paths() {
-            record.originals.extend(cluster.node(path).await?);
+        for entry in Tree::initial().entries() {
+            record.originals.extend(cluster.node(entry.path).await?);
         }
         // A random first version keeps a command of an aborted migration from matching a later one.
         let random =
@@ -180,16 +177,15 @@ impl<'a, C: Cluster> Target<'a, C> {
     /// Makes the cluster's contents equal to `tree`, regardless of what the cluster held before. Then reads
     /// them back to verify the copy.
     pub async fn copy_all(&mut self, tree: &Tree) -> Result<(), C::Error> {
-        let Difference { written, deleted, sessions } = self.compare(tree).await?;
-        if written.is_empty() && deleted.is_empty() && sessions.is_empty() {
+        let difference = self.compare(tree).await?;
+        if difference.written.is_empty() && difference.deleted.is_empty() && difference.sessions.is_empty() {
             return Ok(());
         }
-        let deleted: Vec<&str> = deleted.iter().map(String::as_str).collect();
-        let queued = self.write(tree, &sessions, &deleted, written.into_iter()).await;
+        let queued = self.write(tree, difference).await;
         queued.map_err(explain::<C>)?;
         self.save().await?;
         let left = self.compare(tree).await?;
-        let path = left.written.first().map(|path| path.to_string()).or(left.deleted.first().cloned());
+        let path = left.written.first().map(|entry| entry.path.to_owned()).or(left.deleted.first().cloned());
         match path.or(left.sessions.first().map(|id| format!("session {id:#x}"))) {
             None => Ok(()),
             Some(what) => {
@@ -203,10 +199,15 @@ impl<'a, C: Cluster> Target<'a, C> {
 
     /// Queues the current state of the dirty nodes and sessions. [`Target::save`] completes the write.
     pub async fn copy_dirty(&mut self, tree: &Tree, dirty: &Dirty) -> Result<(), C::Error> {
-        let (written, deleted): (Vec<&str>, Vec<&str>) =
-            dirty.paths.iter().map(String::as_str).partition(|path| tree.contains(path));
-        let deleted: Vec<&str> = deleted.into_iter().filter(|path| !is_clusters_own(path)).collect();
-        let queued = self.write(tree, &dirty.sessions, &deleted, written.into_iter()).await;
+        let mut difference = Difference { sessions: dirty.sessions.clone(), ..Difference::default() };
+        for path in &dirty.paths {
+            match tree.entry(path) {
+                Some(entry) => difference.written.push(entry),
+                None if is_clusters_own(path) => {}
+                None => difference.deleted.push(path.clone()),
+            }
+        }
+        let queued = self.write(tree, difference).await;
         queued.map_err(explain::<C>)
     }
 
@@ -228,24 +229,18 @@ impl<'a, C: Cluster> Target<'a, C> {
         self.cluster.flush(zxid_floor).await.map(drop).map_err(explain::<C>)
     }
 
-    /// Queues the operations that copy the given sessions and nodes from `tree` and delete the `deleted`
-    /// nodes, in an order that avoids conflicts. `deleted` and `written` must be sorted.
-    async fn write(
-        &mut self,
-        tree: &Tree,
-        sessions: &BTreeSet<u64>,
-        deleted: &[&str],
-        written: impl Iterator<Item = &str>,
-    ) -> Result<(), C::Error> {
+    /// Queues the operations that remove the `difference` from `tree`, in an order that avoids conflicts.
+    async fn write(&mut self, tree: &Tree, difference: Difference<'_>) -> Result<(), C::Error> {
+        let Difference { written, deleted, sessions } = difference;
         for (id, timeout_ms) in sessions.iter().filter_map(|id| Some((*id, *tree.sessions().get(id)?))) {
             let (session, password) = (SessionId(id), password_of(id));
             self.cluster.push(BulkOperation::PutSession { session, password, timeout_ms }).await?;
         }
-        for path in deleted.iter().rev() {
-            self.cluster.push(BulkOperation::Delete { path: (*path).into(), updates_parent: false }).await?;
+        for path in deleted.into_iter().rev() {
+            self.cluster.push(BulkOperation::Delete { path, updates_parent: false }).await?;
         }
-        for (count, node) in (1_u64..).zip(written.filter_map(|path| tree.image(path))) {
-            self.cluster.push(BulkOperation::Replace { node }).await?;
+        for (count, entry) in (1_u64..).zip(written) {
+            self.cluster.push(BulkOperation::Replace { node: entry.image() }).await?;
             if count.is_multiple_of(PROGRESS_NODES) {
                 self.report.progress(Stage::Writing, count);
             }
@@ -256,25 +251,28 @@ impl<'a, C: Cluster> Target<'a, C> {
         Ok(())
     }
 
+    /// Walks the cluster and `tree` side by side, so that no node has to be looked up.
     async fn compare<'t>(&mut self, tree: &'t Tree) -> Result<Difference<'t>, C::Error> {
-        let written = tree.paths().filter(|path| tree.contains(path)).collect();
-        let mut difference = Difference { written, ..Difference::default() };
+        let mut entries: Vec<Entry<'t>> = tree.entries().collect();
+        // The entries are almost in this order already, so a stable sort takes about one pass.
+        entries.sort_by(|first, second| depth_first(first.path, second.path));
+        let (mut entries, mut difference) = (entries.into_iter().peekable(), Difference::default());
         let (mut cursor, mut count) = (C::Cursor::default(), 0_u64);
         while let Some(node) = self.cluster.next_node(&mut cursor).await? {
             count += 1;
             if count.is_multiple_of(PROGRESS_NODES) {
                 self.report.progress(Stage::Comparing, count);
             }
-            match tree.image(&node.path) {
-                Some(source) if is_copy(&source, &node) => {
-                    difference.written.remove(&*node.path);
-                }
-                None if !is_clusters_own(&node.path) => {
-                    difference.deleted.insert(node.path);
-                }
+            while let Some(missing) = entries.next_if(|entry| depth_first(entry.path, &node.path).is_lt()) {
+                difference.written.push(missing);
+            }
+            match entries.next_if(|entry| entry.path == node.path) {
+                Some(entry) if !is_copy(&entry.image(), &node) => difference.written.push(entry),
+                None if !is_clusters_own(&node.path) => difference.deleted.push(node.path),
                 _ => {}
             }
         }
+        difference.written.extend(entries);
         let (ours, theirs) = (self.cluster.sessions().await?, tree.sessions());
         let differs = |id: &&u64| ours.get(id) != theirs.get(id);
         difference.sessions = ours.keys().chain(theirs.keys()).filter(differs).copied().collect();
@@ -305,6 +303,13 @@ impl<'a, C: Cluster> Target<'a, C> {
         self.cluster
             .set_guard(BulkOperation::Check { path: RECORD_PATH.into(), version: Some(self.version) });
     }
+}
+
+/// Compares two paths in the order of [`Cluster::next_node`]. Unlike in the order of strings, `/a/b` precedes
+/// `/a-b`.
+fn depth_first(first: &str, second: &str) -> Ordering {
+    let rank = |byte: u8| if byte == b'/' { 0 } else { byte };
+    first.bytes().map(rank).cmp(second.bytes().map(rank))
 }
 
 /// Returns whether `copy` equals `source`. Ignores the data of quota usage nodes, which the cluster computes

@@ -43,6 +43,35 @@ pub struct Node {
     pub owner: u64,
 }
 
+/// A node of a [`Tree`] that can be imported.
+#[derive(Clone, Copy, Debug)]
+pub struct Entry<'a> {
+    pub path: &'a str,
+    node: &'a Node,
+    kind: NodeKind,
+}
+
+impl Entry<'_> {
+    /// Returns the node in the form in which Quorate imports it.
+    pub fn image(self) -> NodeImage {
+        let Entry { path, node, kind } = self;
+        NodeImage {
+            kind,
+            path: path.into(),
+            data: node.data.clone(),
+            acl: node.acl.to_vec(),
+            czxid: Zxid(node.czxid),
+            mzxid: Zxid(node.mzxid),
+            pzxid: Zxid(node.pzxid),
+            ctime: Timestamp(node.ctime),
+            mtime: Timestamp(node.mtime),
+            version: node.version,
+            aversion: node.aversion,
+            sequence: node.sequence,
+        }
+    }
+}
+
 /// The nodes and sessions that were created, changed or deleted.
 #[derive(Debug, Default)]
 pub struct Dirty {
@@ -75,14 +104,15 @@ impl Tree {
         tree
     }
 
-    /// Returns the paths of all nodes, parents first.
-    pub fn paths(&self) -> impl Iterator<Item = &str> {
-        self.nodes.keys().map(|path| &**path)
+    /// Returns all nodes that are not [orphaned](Tree::orphans), sorted by path.
+    pub fn entries(&self) -> impl Iterator<Item = Entry<'_>> {
+        self.nodes.iter().filter_map(|(path, node)| Some(Entry { path, node, kind: self.kind(node.owner)? }))
     }
 
-    /// Returns whether the node exists and is not [orphaned](Tree::orphans).
-    pub fn contains(&self, path: &str) -> bool {
-        self.nodes.get(path).is_some_and(|node| self.kind(node.owner).is_some())
+    /// Returns the node at `path`, unless it is [orphaned](Tree::orphans).
+    pub fn entry(&self, path: &str) -> Option<Entry<'_>> {
+        let (path, node) = self.nodes.get_key_value(path)?;
+        Some(Entry { path, node, kind: self.kind(node.owner)? })
     }
 
     pub fn node_count(&self) -> usize {
@@ -92,26 +122,6 @@ impl Tree {
     /// Returns the timeout in milliseconds of each session.
     pub fn sessions(&self) -> &BTreeMap<u64, u32> {
         &self.sessions
-    }
-
-    /// Returns a node in the form in which Quorate imports it. Returns `None` if the node does not exist, or
-    /// is [orphaned](Tree::orphans).
-    pub fn image(&self, path: &str) -> Option<NodeImage> {
-        let node = self.nodes.get(path)?;
-        Some(NodeImage {
-            kind: self.kind(node.owner)?,
-            path: path.into(),
-            data: node.data.clone(),
-            acl: node.acl.to_vec(),
-            czxid: Zxid(node.czxid),
-            mzxid: Zxid(node.mzxid),
-            pzxid: Zxid(node.pzxid),
-            ctime: Timestamp(node.ctime),
-            mtime: Timestamp(node.mtime),
-            version: node.version,
-            aversion: node.aversion,
-            sequence: node.sequence,
-        })
     }
 
     /// Returns the ephemeral nodes whose session does not exist. ZooKeeper deletes them when it restarts.

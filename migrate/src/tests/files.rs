@@ -8,6 +8,8 @@ use quorate_core::reply::WriteResult;
 use quorate_core::znode::CreateMode;
 
 use super::support::{Failure, Fixture, Memory, Warnings, bodies};
+use crate::target::Target;
+use crate::tree::{Node, Tree};
 use crate::{DigestCheck, ImportOptions, ServerFiles, Summary, abort, import_files};
 
 const OPEN_SESSION: Operation = Operation::OpenSession { timeout_ms: 4000, member: MemberId(1) };
@@ -48,6 +50,22 @@ async fn every_format_yields_what_a_client_saw() {
         let (summary, warnings) = check_exact(&Fixture::copy(name)).await;
         let digest = if name == "3.9-legacy" { DigestCheck::Absent } else { DigestCheck::Verified };
         assert_eq!((summary.digest, summary.sessions, &*warnings), (digest, 1, ""), "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_copy_is_exact_if_names_sort_before_the_slash() {
+    let (mut cluster, warnings) = (Memory::new(), Warnings::default());
+    let state = cluster.state.clone();
+    let mut target = Target::begin(&mut cluster, &warnings).await.expect("the cluster is empty");
+    for paths in [["/a", "/a/b", "/a-b", "/a-b/c", "/a.b"], ["/a", "/a/b", "/a/c", "/a b", "/a.b"]] {
+        let mut tree = Tree::initial();
+        for path in paths {
+            tree.insert(path, Node { acl: AclEntry::open().into(), ..Node::default() });
+        }
+        target.copy_all(&tree).await.expect("the copy is verified");
+        let all: Vec<String> = state.borrow().scan("/", None).map(|node| node.path).collect();
+        assert_eq!(all.iter().filter(|path| path.starts_with("/a")).collect::<Vec<_>>(), paths);
     }
 }
 
