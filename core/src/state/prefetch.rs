@@ -1,6 +1,7 @@
 //! Prefetches the nodes that a batch of commands will access, to reduce cache misses during apply.
 
 use super::State;
+use crate::bulk::BulkOperation;
 use crate::command::{Command, MultiOperation, Operation};
 
 impl State {
@@ -15,6 +16,7 @@ impl State {
                 | Operation::SetData { path, .. }
                 | Operation::SetAcl { path, .. } => paths.push(path),
                 Operation::Multi(operations) => paths.extend(operations.iter().filter_map(path_of)),
+                Operation::Bulk(write) => paths.extend(write.operations.iter().map(BulkOperation::path)),
                 _ => {}
             }
         }
