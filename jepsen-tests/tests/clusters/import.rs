@@ -1,11 +1,14 @@
 //! `quorate import` and `export` through the ZooKeeper frontend of another cluster.
 
 use std::process::{Command, Output};
+use std::time::Duration;
 
+use jepsen_tests::cluster::admin::status;
 use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::{AclEntry, Client, CreateMode, ErrorKind, Permissions};
+use quorate_core::bulk::{BulkOperation, NodeImage};
 use quorate_proto::v1;
 use quorate_proto::v1::bulk_client::BulkClient;
 use tonic::transport::{Channel, Endpoint};
@@ -136,6 +139,32 @@ fn an_import_keeps_stats_counters_acls_and_quotas() -> Result<(), Failure> {
         new.set("/app", "4").await?;
         let again = printed(&quorate(&target, &import)?);
         assert!(again.contains("\"equal\":false") && again.contains("\"raised\":1"), "{again}");
+        Ok(())
+    })
+}
+
+#[test]
+fn checkpoints_are_rarer_while_the_whole_tree_is_imported() -> Result<(), Failure> {
+    const WRITE_KIB: usize = 128;
+    run_local(async {
+        let options = Options::members(1).flag("--checkpoint-log-mb", 1).flag("--checkpoint-seconds", 3600);
+        let cluster = Cluster::start(options).await?;
+        // Wait until the cluster has set its version, which bulk writes need.
+        assert!(quorate(&cluster, &["migrate", "status"])?.status.success());
+        let (mut bulk, mut written_kib) = (bulk_client(&cluster), 0);
+        let (data, acl) = (Some(vec![1_u8; WRITE_KIB << 10].into()), AclEntry::open());
+        let node = NodeImage { path: "/large".into(), data, acl, ..NodeImage::default() };
+        let operations = [BulkOperation::BeginImport { path: "/".into() }, BulkOperation::Replace { node }];
+        let request =
+            v1::BulkWriteRequest { operations: operations.map(Into::into).into(), ..Default::default() };
+        while status(&cluster.member(1).client).await.map_err(Failure::Broken)?.checkpoint_index == 0 {
+            assert!(written_kib < 64 << 10, "the member writes no checkpoint");
+            bulk.write(request.clone()).await.expect("the node is written");
+            written_kib += WRITE_KIB;
+            // Write slowly, so that an early checkpoint would be complete well before the expected size.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        assert!(written_kib >= 4 << 10, "a checkpoint after {written_kib} KiB");
         Ok(())
     })
 }

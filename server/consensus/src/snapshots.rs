@@ -51,6 +51,10 @@ const ENTRIES_BYTES: usize = 1 << 20;
 /// Limits the log that is retained for a peer that is installing a snapshot. The log may grow by at most this
 /// multiple of [`Checkpoints::log_bytes`].
 const HELD_MAX: u64 = 16;
+/// While the whole tree is being imported, a checkpoint is due after this multiple of
+/// [`Checkpoints::log_bytes`]. The tree then grows so fast that nearly every checkpoint is followed by a
+/// compaction of the whole store, which costs as much as the import itself.
+const IMPORT_FACTOR: u64 = 4;
 
 /// Building a snapshot file for an export must leave `reserve / EXPORT_RESERVE_DIVISOR` bytes of disk space
 /// free, where `reserve` is the configured disk reserve. This keeps the free space above `reserve / 4`, below
@@ -350,7 +354,8 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
         if durable > last {
             (before, last) = (last, durable);
         }
-        if matches!(*inner.capacity.borrow(), Capacity::LowDisk | Capacity::DiskFull) {
+        let is_low_on_disk = matches!(*inner.capacity.borrow(), Capacity::LowDisk | Capacity::DiskFull);
+        if is_low_on_disk {
             snapshots.holds.clear();
         }
         let appended = snapshots.log.stats().bytes_written;
@@ -365,7 +370,9 @@ pub(super) async fn run_checkpoints(inner: Arc<Inner>) {
             purged = limit;
         }
         let applied = inner.local.progress_now().index;
-        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes
+        let is_postponed = !is_low_on_disk && inner.local.cluster().imports.contains("/");
+        let factor = if is_postponed { IMPORT_FACTOR } else { 1 };
+        let is_due = appended.saturating_sub(written.0) >= snapshots.policy.log_bytes.saturating_mul(factor)
             || (written.1.elapsed() >= snapshots.policy.interval && applied > durable);
         let is_in_flight = lock(&snapshots.frozen).is_some();
         if is_due && !is_in_flight {
