@@ -155,8 +155,10 @@ fn checkpoints_are_rarer_while_the_whole_tree_is_imported() -> Result<(), Failur
         let (data, acl) = (Some(vec![1_u8; WRITE_KIB << 10].into()), AclEntry::open());
         let node = NodeImage { path: "/large".into(), data, acl, ..NodeImage::default() };
         let operations = [BulkOperation::BeginImport { path: "/".into() }, BulkOperation::Replace { node }];
-        let request =
-            v1::BulkWriteRequest { operations: operations.map(Into::into).into(), ..Default::default() };
+        let request = v1::BulkWriteRequest {
+            operations: operations.map(v1::BulkOperation::from).to_vec(),
+            ..Default::default()
+        };
         while status(&cluster.member(1).client).await.map_err(Failure::Broken)?.checkpoint_index == 0 {
             assert!(written_kib < 64 << 10, "the member writes no checkpoint");
             bulk.write(request.clone()).await.expect("the node is written");
