@@ -67,7 +67,7 @@ impl Faults {
         Ok(path)
     }
 
-    /// Creates the control page, the file that tells a member's shim library which faults to inject, at the
+    /// Creates the control page, the file that selects the faults that a member's shim library injects, at the
     /// path `page`. No faults are set at first.
     pub(super) fn create(page: PathBuf) -> Result<Faults, ClusterError> {
         let failed = |source| ClusterError::Files { path: page.clone(), source };
@@ -76,7 +76,7 @@ impl Faults {
         Ok(Faults { page, file, sequence: 0, settings: Settings::default() })
     }
 
-    /// Returns the path of the control page, the file that tells the member's shim library which faults to
+    /// Returns the path of the control page, the file from which the member's shim library reads the faults to
     /// inject.
     pub(super) fn page(&self) -> &Path {
         &self.page

@@ -68,7 +68,8 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
         ("x-consul-lastcontact", age.as_millis().to_string()),
         ("x-consul-effective-consistency", mode.to_owned()),
     ];
-    let body = coordinator.backlog().hold_shared(result.body, &result.charge)?;
+    let backlog = coordinator.backlog().for_client(call.caller.address.map(|address| address.ip()));
+    let body = backlog.hold_shared(result.body, &result.charge)?;
     Ok(([(header::CONTENT_TYPE, "application/json")], headers, body).into_response())
 }
 

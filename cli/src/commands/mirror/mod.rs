@@ -142,7 +142,7 @@ struct Progress<'a> {
     output: Output,
     bar: &'a ProgressBar,
     copied: &'a mut CopyStats,
-    /// The sender that tells a `--follow` copy to stop copying changes. It is present only while the copy is
+    /// The sender that signals a `--follow` copy to stop copying changes. It is present only while the copy is
     /// following its source.
     following: &'a Cell<Option<oneshot::Sender<()>>>,
 }

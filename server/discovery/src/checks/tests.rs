@@ -248,7 +248,7 @@ fn a_mass_failure_removes_nothing_even_if_instances_recover_at_different_times()
 }
 
 #[test]
-fn a_lasting_partial_failure_is_removed_slowly() {
+fn a_persistent_partial_failure_is_removed_slowly() {
     let mut fixture = Fixture::passing(&["a1", "a2", "a3", "a4"]);
     fixture.down = vec!["a1", "a2", "a3"];
     fixture.run(600);

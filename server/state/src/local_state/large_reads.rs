@@ -17,7 +17,7 @@ use quorate_core::state::{Caller, State};
 use quorate_core::znode::Stat;
 
 use super::LocalState;
-use crate::client_memory::BacklogShare;
+use crate::client_memory::{Backlog, BacklogShare};
 use crate::sessions::outbox::weight_of_read;
 
 /// A list of at least this many children is large.
@@ -110,14 +110,22 @@ impl LocalState {
     }
 
     /// Serves a read. Returns a shared result if it is large, and otherwise the caller's own reply.
-    pub(super) fn read_shared(&self, state: &State, request: &ReadRequest, caller: &Caller<'_>) -> Found {
+    /// A new shared result is charged to `backlog`, that of the first client to request it.
+    pub(super) fn read_shared(
+        &self,
+        state: &State,
+        request: &ReadRequest,
+        caller: &Caller<'_>,
+        backlog: &Backlog,
+    ) -> Found {
         let read = || ReadReply { zxid: state.zxid(), result: state.read(request, caller) };
         match request {
             ReadRequest::Get { path, .. } => {
                 let reply = read();
                 match &reply.result {
                     Ok(ReadResult::Data { data: Some(data), stat }) if data.len() >= LARGE_DATA_BYTES => {
-                        self.cached((ReadRequest::Get { path: path.clone(), watch: None }, *stat), || reply)
+                        let key = (ReadRequest::Get { path: path.clone(), watch: None }, *stat);
+                        self.cached(key, backlog, || reply)
                     }
                     _ => Found::Own(reply),
                 }
@@ -133,30 +141,30 @@ impl LocalState {
                 if let ReadRequest::List { watch, .. } = &mut unwatched {
                     *watch = None;
                 }
-                self.cached((unwatched, stat), read)
+                self.cached((unwatched, stat), backlog, read)
             }
             _ => Found::Own(read()),
         }
     }
 
-    /// Checks that the backlog has capacity for a new response of `bytes`, if necessary by freeing the cache.
-    pub(super) fn admit_response(&self, bytes: usize) -> Result<(), Error> {
-        self.backlog.admit(bytes).or_else(|_| {
+    /// Checks that `backlog` has capacity for a new response of `bytes`, if necessary by freeing the cache.
+    pub(super) fn admit_response(&self, backlog: &Backlog, bytes: usize) -> Result<(), Error> {
+        backlog.admit(bytes).or_else(|_| {
             self.clear_shared_reads();
-            self.backlog.admit(bytes)
+            backlog.admit(bytes)
         })
     }
 
-    fn cached(&self, key: Key, read: impl FnOnce() -> ReadReply) -> Found {
+    fn cached(&self, key: Key, backlog: &Backlog, read: impl FnOnce() -> ReadReply) -> Found {
         if let Some((_, shared)) = self.cache().iter().find(|(known, _)| *known == key) {
             return Found::Shared(shared.clone());
         }
         let reply = read();
         let Ok(weight) = reply.result.as_ref().map(weight_of_read) else { return Found::Own(reply) };
-        if let Err(error) = self.admit_response(weight) {
+        if let Err(error) = self.admit_response(backlog, weight) {
             return Found::Own(ReadReply { zxid: reply.zxid, result: Err(error) });
         }
-        let share = self.backlog.share(weight);
+        let share = backlog.share(weight);
         let shared = Arc::new(SharedRead { reply, weight, encodings: Default::default(), share });
         let mut cache = self.cache();
         cache.retain(|((request, _), _)| *request != key.0);

@@ -133,12 +133,12 @@ impl LocalState {
         let mut found = if is_watch_request(request) {
             Found::Own(ReadReply { zxid, result: Ok(ReadResult::Watch) })
         } else if reader.outbox.accepts_shared_reads() {
-            self.read_shared(state, request, &reader.caller())
+            self.read_shared(state, request, &reader.caller(), reader.outbox.backlog())
         } else {
             Found::Own(ReadReply { zxid, result: state.read(request, &reader.caller()) })
         };
         if let Found::Own(ReadReply { result: Ok(result), .. }) = &found
-            && let Err(error) = self.admit_response(weight_of_read(result))
+            && let Err(error) = self.admit_response(reader.outbox.backlog(), weight_of_read(result))
         {
             found = Found::Own(ReadReply { zxid, result: Err(error) });
         }

@@ -114,7 +114,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_that_is_not_read_is_charged_its_window() {
-        // The client's share of 1.5 MiB has room for one window.
+        // The client's share of 1.5 MiB is enough for one window.
         let budget = RequestBudget::new(2 << 20);
         let client = || budget.charge(Some([10, 0, 0, 1].into()));
         let frames = |count: u8| (0..count).map(|number| vec![number; 16 << 10]);
