@@ -53,10 +53,15 @@ impl Files for DiskFiles {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        // Dropping the handle frees the file's space gradually.
+        let _handle = self.open(path);
         fs::remove_file(path)
     }
 
     fn remove_directory(&self, path: &Path) -> io::Result<()> {
+        let names = self.list(path).unwrap_or_default();
+        // Dropping the handles frees the files' space gradually.
+        let _handles: Vec<_> = names.iter().map(|name| self.open(&path.join(name))).collect();
         match fs::remove_dir_all(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             other => other,
@@ -145,5 +150,19 @@ mod tests {
         assert_eq!(length(), 3 * FREE_STEP + 3);
         drop(last);
         assert_eq!(length(), FREE_STEP);
+    }
+
+    #[test]
+    fn a_closed_file_shrinks_in_steps_when_it_or_its_directory_is_removed() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let observers = ["run", "db"].map(|name| {
+            let file = fs::File::create(directory.path().join(name)).expect("the file is created");
+            file.set_len(3 * FREE_STEP).expect("the file grows");
+            file
+        });
+        DiskFiles.remove(&directory.path().join("run")).expect("the file exists");
+        DiskFiles.remove_directory(directory.path()).expect("the directory exists");
+        let lengths = observers.map(|file| file.metadata().expect("the file is open").len());
+        assert_eq!(lengths, [FREE_STEP; 2]);
     }
 }

@@ -155,8 +155,6 @@ impl SnapshotStore {
         for name in self.names()?.iter().filter(|name| name.ends_with(ENDING)) {
             let path = self.directory.join(name);
             if except != Some(path.as_path()) {
-                // An open handle frees the file's space gradually.
-                let _handle = self.files.open(&path);
                 self.remove(&path)?;
             }
         }
