@@ -19,6 +19,9 @@ use crate::zoo_cfg;
 /// DNS lookup could otherwise delay the exit indefinitely.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// The number of file descriptors for which the kernel's table is allocated at startup. It takes 512 KiB.
+const DESCRIPTOR_TABLE_SIZE: u64 = 1 << 16;
+
 /// Runs one member until SIGTERM or SIGINT.
 pub fn run(
     config_path: Option<PathBuf>,
@@ -93,12 +96,18 @@ pub fn stop_signal() -> impl Future<Output = ()> {
 }
 
 /// Raises the soft limit on open files to the hard limit, because each client connection uses a file
-/// descriptor.
+/// descriptor, and grows the descriptor table. Call this before any thread is started.
 pub fn raise_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let limit = getrlimit(Resource::Nofile);
     let raised = rustix::process::Rlimit { current: limit.maximum, ..limit };
     if let Err(error) = setrlimit(Resource::Nofile, raised) {
         tracing::debug!(%error, "cannot raise the limit on open files");
+    }
+    // Linux doubles the table on demand. In a process with several threads, that blocks `accept` and `open` for
+    // an RCU grace period of 10 ms or more, and with them the other clients of a worker. The table never shrinks.
+    let size = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX).min(DESCRIPTOR_TABLE_SIZE);
+    if let Err(error) = rustix::io::fcntl_dupfd_cloexec(std::io::stderr(), size as i32 - 1) {
+        tracing::debug!(%error, "cannot grow the table of file descriptors");
     }
 }

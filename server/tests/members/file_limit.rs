@@ -13,6 +13,7 @@ const FILES: usize = 200;
 #[test]
 fn a_member_at_its_file_limit_rejects_clients_and_keeps_serving() {
     let member = Member::start_with_files(FILES, &[("--checkpoint-log-mb", "1")]);
+    assert!(member.process_status("FDSize:") >= FILES, "the descriptor table must not grow under load");
     let (mut wire, _) = member.session();
     let mut idle: Vec<TcpStream> = Vec::new();
     let mut rejected_count = 0;

@@ -140,10 +140,15 @@ impl Member {
 
     /// Returns the process's resident anonymous memory, in MiB.
     pub fn resident_mib(&self) -> usize {
+        self.process_status("RssAnon:") / 1024
+    }
+
+    /// Returns the number after `label` in the process's status file.
+    pub fn process_status(&self, label: &str) -> usize {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id()))
             .expect("the process is running");
-        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("an RssAnon line");
-        line.trim_end_matches("kB").trim().parse::<usize>().expect("a number") / 1024
+        let line = status.lines().find_map(|line| line.strip_prefix(label)).expect("a line with the label");
+        line.trim_end_matches("kB").trim().parse().expect("a number")
     }
 
     /// Sends the process a signal, such as `STOP`, `CONT` or `TERM`.
