@@ -10,6 +10,7 @@ use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::injected_bugs::{InjectedBug, is_injected};
 use crate::reply::{Attachment, WriteReply, WriteResult};
 use crate::sessions::Session;
+use crate::tree::PREFETCH_PATHS;
 
 impl State {
     /// Returns the session with this id, if it exists.
@@ -169,18 +170,22 @@ impl State {
         if !is_allowed {
             return Err(Error::new(ErrorKind::BadArguments, "reason does not fit who asks"));
         }
-        let Some(session) = self.sessions.get(&id) else {
+        let Some(session) = self.sessions.get_mut(&id) else {
             return Err(expired());
         };
         // Delete the ephemeral nodes in path order, so that watchers receive the events sorted by path.
-        let slots = session.ephemerals.iter().copied();
+        let slots = std::mem::take(&mut session.ephemerals).into_iter();
         let mut to_delete: Vec<_> = slots.map(|slot| (self.tree.path(slot), slot)).collect();
         to_delete.sort_unstable();
         if is_injected(InjectedBug::EphemeralsNotDeleted) {
             to_delete.clear();
         }
-        for (path, slot) in to_delete {
-            self.remove_node(transaction, slot, &path);
+        transaction.changes.reserve(to_delete.len());
+        for batch in to_delete.chunks(PREFETCH_PATHS) {
+            self.tree.prefetch(&batch.iter().map(|(path, _)| path.as_str()).collect::<Vec<_>>());
+            for (path, slot) in batch {
+                self.remove_node(transaction, *slot, path);
+            }
         }
         self.remove_session(id);
         transaction.ended_session = Some(id);

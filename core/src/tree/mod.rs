@@ -24,6 +24,7 @@ use children::Children;
 pub(crate) use children::Walk;
 use index::NameIndex;
 use node::{DataStorage, INLINE_DATA_MAX, Kind, NO_SLOT, Node, Slot};
+pub(crate) use prefetch::PREFETCH_PATHS;
 use slab::Slab;
 
 /// The slot of the root node, `/`.

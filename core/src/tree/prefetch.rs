@@ -13,7 +13,7 @@ use super::{ROOT, Tree};
 const NODES_MIN: u64 = 1 << 15;
 /// The number of paths prefetched in one batch. With a larger batch, later loads would evict earlier ones
 /// from the CPU cache.
-const BATCH_SIZE: usize = 512;
+pub(crate) const PREFETCH_PATHS: usize = 512;
 
 /// The size of a cache line in bytes.
 const CACHE_LINE_BYTES: usize = 64;
@@ -35,7 +35,7 @@ impl Tree {
         if self.count < NODES_MIN || paths.len() < 2 {
             return;
         }
-        for paths in paths.chunks(BATCH_SIZE) {
+        for paths in paths.chunks(PREFETCH_PATHS) {
             let below_root = paths.iter().filter_map(|path| path.strip_prefix('/'));
             let start = |rest| Walker { at: ROOT, candidate: NO_SLOT, tag: 0, rest };
             let mut walkers: Vec<Walker<'_>> = below_root.map(start).collect();
