@@ -15,7 +15,7 @@ use crate::targets::{Protocol, within};
 use crate::workloads::ensure;
 
 const PATH: &str = "/bystander";
-const INTERVAL: Duration = Duration::from_millis(10);
+pub(super) const INTERVAL: Duration = Duration::from_millis(10);
 /// A set that has not succeeded after this long fails the measurement.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 

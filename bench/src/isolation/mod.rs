@@ -1,9 +1,11 @@
 //! `quorate-bench isolation`: measures how a burst of client work at the leader affects another client.
 //!
 //! Each load gets a new, warmed-up cluster. While one of the [`loads`] runs, a [`bystander`] writes through a
-//! follower. The report has the bystander's longest wait and the number of elections.
+//! follower. The report has the bystander's longest wait, the longest sync of a [`disk_probe`], and the number
+//! of elections.
 
 mod bystander;
+mod disk_probe;
 mod loads;
 
 use std::path::PathBuf;
@@ -22,6 +24,7 @@ use crate::warm_up::WarmUp;
 use crate::workloads::TargetCluster;
 
 use bystander::Bystander;
+use disk_probe::DiskProbe;
 use loads::{Load, Scenario};
 
 /// The session timeout to request. It is the longest that Quorate and ZooKeeper grant by default, so that
@@ -44,7 +47,7 @@ pub struct Isolation {
     /// Factor for the number of clients and the size of each load.
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// Number of measured rounds. One more round runs first, to warm up the load's code paths.
+    /// Number of measured rounds. Unless --warm-up is 0, one more round runs first.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// The latency to add to the network and the disk.
@@ -78,6 +81,8 @@ struct Row {
 struct Round {
     /// The bystander's longest wait.
     longest_wait_ms: f64,
+    /// The longest sync of the disk probe.
+    longest_sync_ms: f64,
     /// The increase of the Raft term, or of ZooKeeper's epoch.
     elections: u64,
     /// The duration of the burst.
@@ -100,8 +105,8 @@ impl Isolation {
             println!("{}: {version}; {settings}", server.protocol().name());
         }
         println!(
-            "\n{:<42} {:<12} {:>24} {:>12} {:>20}",
-            "load", "target", "longest wait, ms", "elections", "load, ms"
+            "\n{:<42} {:<12} {:>24} {:>24} {:>12} {:>20}",
+            "load", "target", "longest wait, ms", "longest sync, ms", "elections", "load, ms"
         );
         let bar = progress_bar((loads.len() * self.targets.len()) as u64);
         let mut rows = Vec::new();
@@ -167,12 +172,14 @@ async fn round(scenario: &Scenario, cluster: &Cluster) -> Outcome<Round> {
     }
     let follower = cluster.endpoint((leader + 1) % MEMBERS).to_owned();
     let bystander = Bystander::start(cluster.protocol(), follower).await?;
+    let probe = DiskProbe::start()?;
 
     let started = Instant::now();
     let outcome = within(LOAD_TIMEOUT, "the load to complete", burst).await;
     let load_time = started.elapsed();
     tokio::time::sleep(AFTERMATH).await;
     let longest_wait = bystander.finish().await?;
+    let longest_sync = probe.finish().await?;
     let elections = cluster.term().await?.saturating_sub(term);
 
     // Ignore errors: a session may have expired during the burst, which `outcome` reports.
@@ -182,6 +189,7 @@ async fn round(scenario: &Scenario, cluster: &Cluster) -> Outcome<Round> {
     .await;
     Ok(Round {
         longest_wait_ms: longest_wait.as_secs_f64() * 1000.0,
+        longest_sync_ms: longest_sync.as_secs_f64() * 1000.0,
         elections,
         load_ms: load_time.as_secs_f64() * 1000.0,
         error: outcome.err().map(|error| error.to_string()),
@@ -206,10 +214,11 @@ impl Row {
     fn print(&self) {
         let each = |cell: fn(&Round) -> String| self.rounds.iter().map(cell).collect::<Vec<_>>().join(" / ");
         println!(
-            "{:<42} {:<12} {:>24} {:>12} {:>20}",
+            "{:<42} {:<12} {:>24} {:>24} {:>12} {:>20}",
             self.load,
             self.target,
             each(|round| format!("{:.1}", round.longest_wait_ms)),
+            each(|round| format!("{:.1}", round.longest_sync_ms)),
             each(|round| round.elections.to_string()),
             each(|round| format!("{:.0}", round.load_ms)),
         );
