@@ -39,6 +39,7 @@ mod log_retention;
 pub mod membership;
 pub mod messages;
 pub mod network;
+mod opaque;
 mod peer_client;
 pub mod peer_service;
 pub mod peer_table;

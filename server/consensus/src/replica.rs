@@ -29,6 +29,7 @@ use crate::fast_failover::FastFailover;
 use crate::leadership::follow_leadership;
 use crate::link_lags::LinkLags;
 use crate::messages::Envelope;
+use crate::opaque::Opaque;
 use crate::peer_service::PeerService;
 use crate::peer_table::PeerTable;
 use crate::proposal_queue::{ProposalQueue, proposal_queue};
@@ -52,14 +53,14 @@ pub type QuorateRaft = openraft::Raft<TypeConfig, StateMachine>;
 /// A handle to this member's Raft node and its background tasks. Cheap to clone.
 #[derive(Clone)]
 pub struct Replica {
-    pub(crate) inner: Arc<Inner>,
+    pub(crate) inner: Opaque<Arc<Inner>>,
 }
 
 /// The state that this crate's modules share.
 pub(crate) struct Inner {
     pub(crate) member: MemberId,
     pub(crate) cluster: u128,
-    pub(crate) raft: QuorateRaft,
+    pub(crate) raft: Opaque<QuorateRaft>,
     pub(crate) transport: Arc<dyn PeerTransport>,
     pub(crate) touches: Arc<dyn SessionTouches>,
     pub(crate) local: Arc<LocalState>,
@@ -186,7 +187,7 @@ impl Replica {
         let inner = Arc::new(Inner {
             member: wiring.member,
             cluster: wiring.cluster,
-            raft: wiring.raft.clone(),
+            raft: Opaque::new(wiring.raft.clone()),
             transport: wiring.transport,
             touches: wiring.touches,
             local: wiring.local,
@@ -233,7 +234,7 @@ impl Replica {
             TaskGuard::spawn("handshakes", peer_table::run(inner.clone())),
             TaskGuard::spawn("boot counter", peer_table::record_boot(inner.clone())),
         ];
-        (Replica { inner }, tasks)
+        (Replica { inner: Opaque::new(inner) }, tasks)
     }
 
     /// Returns the ticker that this member's periodic tasks share.
@@ -253,7 +254,7 @@ impl Replica {
 
     /// Returns the handler for requests on the peer port.
     pub fn peer_service(&self) -> PeerService {
-        PeerService { inner: self.inner.clone() }
+        PeerService { inner: Arc::clone(&self.inner) }
     }
 
     /// Returns this member's estimate of the current cluster time.
