@@ -134,11 +134,11 @@ impl Member {
 
 /// Spawns the background tasks that also run in the simulator, because they do I/O only through the
 /// [`Platform`]. The tasks on which sessions depend run on the state thread, where busy clients cannot delay them.
-fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>, threads: &Threads) -> [TaskGuard; 10] {
+fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>, threads: &Threads) -> [TaskGuard; 11] {
     let Backend { coordinator, discovery, admin, .. } = backend;
     let Threads { state, workers, .. } = threads;
     [
-        state.spawn("wakes", local.clone().run_wakes()),
+        state.spawn("event wakes", local.clone().run_event_wakes()),
         state.spawn("heartbeats", coordinator.clone().run_heartbeats()),
         state.spawn("serving", coordinator.clone().run_serving()),
         state.spawn("resends", coordinator.clone().run_resends()),
@@ -148,5 +148,6 @@ fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>, threads: &Threads) ->
         workers.spawn("first upgrade", admin.clone().run_first_upgrade()),
         workers.spawn("reports", discovery.clone().run_reports()),
         workers.spawn("published membership", admin.clone().run_membership_publisher()),
+        workers.spawn("reply wakes", local.clone().run_reply_wakes()),
     ]
 }

@@ -14,15 +14,11 @@ use quorate_core::znode::Stat;
 use rustc_hash::FxHashMap;
 
 use super::Inner;
-use super::subscribers::Wake;
+use super::wakes::{WAKE_BATCH, Wake};
 use super::watches::Watcher;
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
 use crate::sessions::shared_events::SharedEvents;
 
-/// When an event goes to many connections, they are woken in batches of this size. Small batches keep each
-/// connection's memory in the CPU cache, and let the first frames be sent while later ones are still being
-/// encoded.
-pub(super) const WAKE_BATCH: usize = 16;
 /// The maximum number of events in a batch. A slow connection keeps a whole batch in memory until it has taken
 /// the last event.
 const BATCH_EVENTS_MAX: usize = 256;

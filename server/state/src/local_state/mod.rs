@@ -26,6 +26,7 @@ mod session_owners;
 mod small_entries;
 mod subscribers;
 mod summary;
+mod wakes;
 mod watches;
 
 use std::collections::VecDeque;
@@ -50,9 +51,10 @@ use tokio::sync::{Notify, Semaphore, watch};
 pub use self::large_reads::{Encoding, SharedRead};
 use self::session_owners::SessionOwners;
 pub use self::subscribers::{AttachParams, CallResult};
-use self::subscribers::{Attached, PendingCall, Wake};
+use self::subscribers::{Attached, PendingCall};
 use self::summary::Published;
 pub use self::summary::{Progress, Summary};
+use self::wakes::{Wake, WakeQueue};
 use self::watches::Watcher;
 use crate::client_memory::{Backlog, RequestBudget, client_share};
 use crate::sessions::outbox::Outbox;
@@ -93,6 +95,7 @@ pub struct LocalState {
     progress: watch::Sender<Progress>,
     tenants: watch::Sender<Arc<Tenants>>,
     pending_wakes: Notify,
+    wake_queue: WakeQueue,
     /// Allows one recomputation of the digest at a time.
     digest_scan: Semaphore,
     request_budget: RequestBudget,
@@ -116,7 +119,7 @@ struct Inner {
     /// The tasks to wake once the current entry has been applied. If they were woken earlier, they would only
     /// wait for the locks, and send the entry's replies one at a time.
     wakes: Vec<Wake>,
-    /// Outboxes with a queued event whose reader task has not been woken yet. See [`LocalState::run_wakes`].
+    /// Outboxes with a queued event whose reader task has not been woken yet. See [`LocalState::run_event_wakes`].
     pending_wakes: VecDeque<Outbox>,
 }
 
@@ -159,6 +162,7 @@ impl LocalState {
             progress: watch::Sender::new(progress),
             tenants: watch::Sender::new(tenants),
             pending_wakes: Notify::new(),
+            wake_queue: WakeQueue::default(),
             digest_scan: Semaphore::new(1),
             request_budget: RequestBudget::new(usize::MAX),
             backlog: Backlog::default(),
@@ -321,7 +325,7 @@ impl LocalState {
         let progress = self.finish_entry(&state, index);
         let (wakes, has_pending_wakes) = (std::mem::take(&mut inner.wakes), !inner.pending_wakes.is_empty());
         drop((inner, state));
-        wakes.into_iter().for_each(|wake| self.wake(wake));
+        self.wake_all(wakes);
         if has_pending_wakes {
             self.pending_wakes.notify_one();
         }

@@ -20,6 +20,7 @@ use quorate_core::watches::WatcherId;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::Instant;
 
+use super::wakes::Wake;
 use super::{Inner, LocalState};
 use crate::sessions::in_flight::InFlight;
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
@@ -75,17 +76,6 @@ pub(super) struct PendingCall {
     pub(super) was_resent: bool,
 }
 
-/// A waiting task that must be woken because a command was applied.
-#[derive(Debug)]
-pub(super) enum Wake {
-    /// The reader of an outbox.
-    Outbox(Outbox),
-    /// A session's task, which may be waiting for its writes.
-    Session(Arc<Notify>),
-    /// The caller of a unary call, with its result and the session that the call has attached.
-    Call(oneshot::Sender<CallResult>, CallResult, Option<(SessionId, AttachEpoch)>),
-}
-
 /// When a client resumes its session, it gets an error for each unacknowledged write whose reply was evicted
 /// from the reply cache. At most this many errors are sent, for the newest of those writes.
 const EVICTED_REPORTED_MAX: u64 = 64 << 10;
@@ -120,20 +110,6 @@ impl LocalState {
                 ErrorKind::OutcomeUnknown,
                 format!("{}; retry with the same request_id", rejection.detail),
             ),
-        }
-    }
-
-    /// Wakes a task after an apply. The locks must not be held.
-    pub(super) fn wake(&self, wake: Wake) {
-        match wake {
-            Wake::Outbox(outbox) => outbox.wake(),
-            Wake::Session(progress) => progress.notify_one(),
-            Wake::Call(responder, result, attached) => {
-                if let (Err(_), Some((session, epoch))) = (responder.send(result), attached) {
-                    // The caller was cancelled, so nothing else would detach the session.
-                    self.detach(session, epoch);
-                }
-            }
         }
     }
 

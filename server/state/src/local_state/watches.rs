@@ -15,7 +15,7 @@ use quorate_core::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::{Caller, State};
 use quorate_core::watches::{WatcherId, Watches, rearm};
 
-use super::fan_out::{WAKE_BATCH, filter_by_roles};
+use super::fan_out::filter_by_roles;
 use super::large_reads::Found;
 use super::subscribers::DeferredRead;
 use super::{Inner, LocalState};
@@ -300,24 +300,6 @@ impl LocalState {
             false => inner.attached.iter().map(|(session, attached)| (attached.watcher, *session)).collect(),
         };
         watchers.into_iter().map(|watcher| sessions.get(&watcher).copied()).collect()
-    }
-
-    /// Wakes connections that have queued events, a few at a time. Runs until the member stops.
-    pub async fn run_wakes(self: Arc<Self>) {
-        loop {
-            let woken: Vec<Outbox> = {
-                let pending_wakes = &mut self.lock().pending_wakes;
-                let count = pending_wakes.len().min(WAKE_BATCH);
-                pending_wakes.drain(..count).collect()
-            };
-            if woken.is_empty() {
-                self.pending_wakes.notified().await;
-                continue;
-            }
-            woken.iter().for_each(Outbox::wake);
-            // Let the woken tasks run before waking more.
-            tokio::task::yield_now().await;
-        }
     }
 }
 

@@ -1,0 +1,96 @@
+//! Wakes the tasks that wait for an entry, after it has been applied and the locks have been released.
+//!
+//! Those tasks run on the worker threads. If the applying thread woke them one by one, an idle worker would start
+//! for the first, send one reply and sleep again, at the cost of two context switches per reply. So all but the
+//! smallest sets of tasks are passed to a worker in one step, and are woken from there.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_core::id::{AttachEpoch, SessionId};
+use tokio::sync::{Notify, oneshot};
+
+use super::{CallResult, LocalState};
+use crate::sessions::outbox::Outbox;
+
+/// The applying thread wakes up to this many tasks itself, which is enough for one session's write.
+const DIRECT_WAKES_MAX: usize = 2;
+/// When an event goes to many connections, they are woken in batches of this size. Small batches keep each
+/// connection's memory in the CPU cache, and let the first frames be sent while later ones are still being
+/// encoded.
+pub(super) const WAKE_BATCH: usize = 16;
+
+/// A waiting task that must be woken because a command was applied.
+#[derive(Debug)]
+pub(super) enum Wake {
+    /// The reader of an outbox.
+    Outbox(Outbox),
+    /// A session's task, which may be waiting for its writes.
+    Session(Arc<Notify>),
+    /// The caller of a unary call, with its result and the session that the call has attached.
+    Call(oneshot::Sender<CallResult>, CallResult, Option<(SessionId, AttachEpoch)>),
+}
+
+/// The wake-ups that wait for a worker. Their number is bounded by the writes in flight and the connections.
+#[derive(Debug, Default)]
+pub(super) struct WakeQueue {
+    wakes: Mutex<Vec<Wake>>,
+    ready: Notify,
+}
+
+impl WakeQueue {
+    fn lock(&self) -> MutexGuard<'_, Vec<Wake>> {
+        self.wakes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LocalState {
+    /// Wakes tasks after an apply. The locks must not be held.
+    pub(super) fn wake_all(&self, mut wakes: Vec<Wake>) {
+        if wakes.len() > DIRECT_WAKES_MAX && self.writer.has_threads() {
+            self.wake_queue.lock().append(&mut wakes);
+            self.wake_queue.ready.notify_one();
+        } else {
+            wakes.into_iter().for_each(|wake| self.wake(wake));
+        }
+    }
+
+    /// Wakes the tasks that apply has queued. Must be spawned on the workers. Runs until the member stops.
+    pub async fn run_reply_wakes(self: Arc<Self>) {
+        loop {
+            self.wake_queue.ready.notified().await;
+            let wakes = std::mem::take(&mut *self.wake_queue.lock());
+            wakes.into_iter().for_each(|wake| self.wake(wake));
+        }
+    }
+
+    /// Wakes connections that have queued events, a few at a time. Runs until the member stops.
+    pub async fn run_event_wakes(self: Arc<Self>) {
+        loop {
+            let woken: Vec<Outbox> = {
+                let pending_wakes = &mut self.lock().pending_wakes;
+                let count = pending_wakes.len().min(WAKE_BATCH);
+                pending_wakes.drain(..count).collect()
+            };
+            if woken.is_empty() {
+                self.pending_wakes.notified().await;
+                continue;
+            }
+            woken.iter().for_each(Outbox::wake);
+            // Let the woken tasks run before waking more.
+            tokio::task::yield_now().await;
+        }
+    }
+
+    fn wake(&self, wake: Wake) {
+        match wake {
+            Wake::Outbox(outbox) => outbox.wake(),
+            Wake::Session(progress) => progress.notify_one(),
+            Wake::Call(responder, result, attached) => {
+                if let (Err(_), Some((session, epoch))) = (responder.send(result), attached) {
+                    // The caller was cancelled, so nothing else would detach the session.
+                    self.detach(session, epoch);
+                }
+            }
+        }
+    }
+}
