@@ -193,6 +193,13 @@ impl State {
         !self.hides_role(path, identities) && self.roles_permit_path(path, Permissions::READ, identities)
     }
 
+    /// Returns true if [`State::roles_permit_read`] is certain to treat both paths alike, whatever the caller.
+    pub fn has_same_readers_by_role(&self, one: &str, other: &str) -> bool {
+        let is_special =
+            |path: &str| roles::is_in_roles_subtree(path) || roles::is_admin_only(path) || path == MEMBERSHIP;
+        one == other || !is_special(one) && !is_special(other) && self.access.has_same_rules(one, other)
+    }
+
     pub(super) fn hides_role(&self, path: &str, identities: &[Identity]) -> bool {
         roles::is_in_roles_subtree(path)
             && self.cluster.cluster_version.supports_roles()
