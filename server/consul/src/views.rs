@@ -249,7 +249,7 @@ impl Loaded {
                 }
             }
         }
-        // In the list of services, one instance stands for all that have the same tags.
+        // In the list of services, one instance represents all that have the same tags.
         let needs_dropped = query.selection == Selection::Services && public.len() < self.public.len();
         if self.has_imports || needs_dropped {
             return Loaded::new(discovery, query, service);
