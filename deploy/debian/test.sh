@@ -47,7 +47,8 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
     --client-listen 127.0.0.1:17400 --peer-listen 127.0.0.1:17401 --http-listen 127.0.0.1:17480 2>/tmp/log &
   member=$!
   admin="quorate --endpoints unix:/var/lib/quorate/admin.sock"
-  for _ in $(seq 100); do if $admin create /kept 1 >/dev/null 2>&1; then break; fi; sleep 0.1; done
+  SECONDS=0
+  until $admin create /kept 1 >/dev/null 2>&1 || ((SECONDS >= 60)); do sleep 0.1; done
   $admin get /kept
   dpkg --install /packages/later.deb >/dev/null
   kill -0 $member  # the upgrade must not stop the running member

@@ -59,6 +59,6 @@ unshare --mount --net --pid --fork --kill-child bash -euo pipefail -c '
       --client-listen "127.0.1.$pod:7400" --peer-listen "127.0.1.$pod:7401" --http-listen "127.0.1.$pod:7480" 2>"$work/$pod.log" &
   done
   check=("$(dirname "$quorated")/quorate" --endpoints "unix:$work/0/admin.sock" cluster check)
-  for _ in $(seq 100); do if "${check[@]}" >/dev/null 2>&1; then break; fi; sleep 0.1; done
+  until "${check[@]}" >/dev/null 2>&1 || ((SECONDS >= 60)); do sleep 0.1; done
   "${check[@]}" || { tail "$work"/*.log; exit 1; }
 ' bash "$work" "$quorated"
