@@ -4054,7 +4054,7 @@ pub struct CheckResult {
 /// The last probe result, heartbeat or expiry of a health check.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LastCheckResult {
-    /// The health that this result alone stands for.
+    /// The health that this result alone indicates.
     #[prost(enumeration = "Health", tag = "1")]
     pub health: i32,
     /// The instance's response or output, or the reason for the failure.
