@@ -63,6 +63,8 @@ expect "a member without SASL" AuthFailed right.conf
 start digest.conf sessionRequireClientSASLAuth=true
 expect DIGEST-MD5 sasl:app right.conf
 expect "a wrong password" AuthFailed wrong.conf
+# The client would also fail if the member accepted it, because it checks the member's proof.
+until_true 20 "the member rejects the password" grep -q 'wrong password for user' member.log >/dev/null
 expect "a client without SASL" SESSIONCLOSEDREQUIRESASLAUTH
 
 openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=ca -keyout ca-key.pem -out ca.pem 2>openssl.log
