@@ -10,6 +10,7 @@ mod admission;
 pub mod checks;
 pub mod demand;
 pub mod directory;
+mod lease_turns;
 pub mod links;
 mod maintenance;
 pub mod registrar;
@@ -33,6 +34,7 @@ pub struct Discovery {
 struct Shared {
     directory: directory::Directory,
     limiter: registrar::RegistrationLimiter,
+    lease_turns: lease_turns::LeaseTurns,
     reports: reports::Reports,
     checks: checks::Checks,
 }

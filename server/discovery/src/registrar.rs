@@ -216,9 +216,11 @@ impl Discovery {
                 .map_err(|conflict| self.disclose(conflict, service, &identities))?;
         }
         let mut guard = None;
+        let _turn;
         let mut lease = match lifetime {
             Lifetime::Persistent => None,
             Lifetime::Shared { session, password } => {
+                _turn = self.shared.lease_turns.wait((session, password)).await;
                 Some(self.connect_lease(Some((session, password)), 0, &identities).await?)
             }
             Lifetime::Leased { ttl_ms } => {

@@ -76,6 +76,21 @@ async fn a_registration_retried_on_another_member_gets_the_same_lease() {
 }
 
 #[tokio::test]
+async fn concurrent_registrations_can_share_a_lease() {
+    let member = Member::start(&[]);
+    let registry = RegistryClient::new(connect(&member).await);
+    let lease = register(&registry, TTL_MS, None).await.lease;
+    let calls = (0..20).map(|number| {
+        let (service, instance) = ("orders".into(), instance(&format!("i{number}")));
+        let request = v1::RegisterRequest { service, instance, lease: lease.clone(), ..Default::default() };
+        let mut registry = registry.clone();
+        async move { registry.register(request).await }
+    });
+    futures_util::future::try_join_all(calls).await.expect("each call succeeds");
+    assert_eq!(instances(&registry, &[]).await.len(), 21);
+}
+
+#[tokio::test]
 async fn a_report_made_without_a_quorum_is_written_after_recovery() {
     let [member, other] = Member::start_pair(&[]);
     let registry = RegistryClient::new(connect(&member).await);
