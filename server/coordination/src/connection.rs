@@ -22,9 +22,11 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::reply::{Attachment, ReadReply, ReadResult, WriteResult};
 use quorate_core::request::{Consistency, ReadRequest};
 use quorate_runtime::tasks::TaskGuard;
-use quorate_state::client_memory::{SHORT_QUEUE_BYTES, client_of};
+use quorate_state::client_memory::{IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES, client_of};
 use quorate_state::local_state::AttachParams;
-use quorate_state::sessions::inbox::{InboxReceiver, InboxSender, Incoming, QueuedRequest, inbox};
+use quorate_state::sessions::inbox::{
+    InboxReceiver, InboxSender, Incoming, QueuedRequest, RequestPermit, inbox,
+};
 use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_REPLY_BYTES, client_outbox};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
@@ -289,7 +291,7 @@ impl SessionLoop {
         for waiting in taken.drain(..) {
             match waiting.incoming {
                 Incoming::Read { xid, request, consistency } => {
-                    reads.push((xid, request, consistency));
+                    reads.push((xid, request, consistency, waiting.permit));
                     continue;
                 }
                 Incoming::Write { number, acknowledged, operation } => {
@@ -327,6 +329,7 @@ impl SessionLoop {
                 }
             }
         }
+        taken.shrink_to(IDLE_QUEUE_CAPACITY);
         self.serve_reads(&mut reads).await
     }
 
@@ -366,17 +369,17 @@ impl SessionLoop {
     /// barrier.
     async fn serve_reads(
         &mut self,
-        reads: &mut Vec<(u64, ReadRequest, Consistency)>,
+        reads: &mut Vec<(u64, ReadRequest, Consistency, RequestPermit)>,
     ) -> Result<(), Detached> {
         if reads.is_empty() {
             return Ok(());
         }
-        if !reads.iter().all(|(_, request, consistency)| is_between_writes(request, *consistency)) {
+        if !reads.iter().all(|(_, request, consistency, _)| is_between_writes(request, *consistency)) {
             self.wait_in_flight(0, 0).await?;
         }
         let mut is_linearizable = false;
         let mut at_least = None;
-        for (_, request, consistency) in reads.iter() {
+        for (_, request, consistency, _) in reads.iter() {
             match required_consistency(request, *consistency) {
                 Consistency::Linearizable => is_linearizable = true,
                 Consistency::AtLeast(zxid) => at_least = at_least.max(Some(zxid)),
@@ -397,7 +400,7 @@ impl SessionLoop {
         let local = &self.coordinator.shared.local;
         let waiting_max = (RESERVED_REPLY_BYTES / self.coordinator.limits().znode_bytes.max(1)).max(1);
         let mut slice_end = Instant::now() + TIME_SLICE;
-        for (xid, request, consistency) in reads.drain(..) {
+        for (xid, request, consistency, _permit) in reads.drain(..) {
             if !self.outbox.has_capacity() {
                 self.wait_outbox_capacity().await?;
             }

@@ -13,6 +13,11 @@ const UNKNOWN_CLIENT_MEMORY: usize = 2 << 30;
 /// Client memory must be at least this multiple of `request_bytes`, so that a request of that size fits into
 /// one client's share while it is decoded.
 const REQUESTS_MIN: usize = 16;
+/// By default, a member admits one client connection per this many bytes of its memory. A busy connection takes
+/// up to 150 KiB that do not count as client memory, in buffers and short queues.
+const MEMORY_PER_CONNECTION: u64 = 256 << 10;
+/// The lowest default limit on client connections, which still admits thousands of clients behind one proxy.
+const CONNECTIONS_MIN: u64 = 4096;
 
 /// The threads, connections and memory that a member gives to its clients.
 #[derive(Clone, Debug)]
@@ -57,11 +62,15 @@ impl Settings {
         };
         Ok(Resources {
             worker_threads,
-            client_connections: self.client_connections,
+            client_connections: self.client_connections.or_else(|| memory::limit().map(default_connections)),
             client_connections_per_address: self
                 .client_connections_per_address
                 .unwrap_or(PER_ADDRESS_DEFAULT),
             client_memory_bytes,
         })
     }
+}
+
+fn default_connections(memory_bytes: u64) -> usize {
+    usize::try_from((memory_bytes / MEMORY_PER_CONNECTION).max(CONNECTIONS_MIN)).unwrap_or(usize::MAX)
 }

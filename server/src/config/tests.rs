@@ -55,6 +55,18 @@ fn the_default_file_is_valid_and_matches_the_defaults() {
 }
 
 #[test]
+fn the_default_connections_fit_into_memory() {
+    let config = |client_connections| {
+        let settings = Settings { member_id: Some(1), data_dir: Some("d".into()), ..Settings::default() };
+        Settings { client_connections, ..settings }.into_config().expect("valid").resources
+    };
+    let connections = config(None).client_connections.expect("there is a default") as u64;
+    let memory = quorate_runtime::memory::limit().expect("the memory is known");
+    assert!(connections >= 4096 && connections * (150 << 10) < memory.max(1 << 30), "{connections}");
+    assert_eq!(config(Some(1 << 30)).client_connections, Some(1 << 30));
+}
+
+#[test]
 fn loopback_checks_require_loopback_listeners_or_check_targets() {
     let targets = |change: fn(&mut Settings)| {
         let mut settings: Settings = toml::from_str(DEFAULT_FILE).expect("parses");

@@ -25,8 +25,13 @@ use quorate_core::error::{Error, ErrorKind};
 
 /// The size in bytes below which a session's queue counts as short. Queues are limited to this size while the
 /// [`Backlog`] is full. They are also charged to the backlog in multiples of it, so that short queues never
-/// touch the shared counter.
-pub const SHORT_QUEUE_BYTES: usize = 64 << 10;
+/// touch the shared counter. Each of a client's 10,000 connections can fill several short queues, so this must
+/// stay small.
+pub const SHORT_QUEUE_BYTES: usize = 8 << 10;
+/// The number of elements for which an empty queue of a connection may keep memory. That memory is not charged.
+pub const IDLE_QUEUE_CAPACITY: usize = 32;
+/// A response of at least this many bytes is rejected while the [`Backlog`] is exceeded.
+const LARGE_RESPONSE_BYTES: usize = 16 << 10;
 /// The longest that [`Backlog::wait_for_capacity`] waits.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The interval at which [`Backlog::wait_for_capacity`] checks the backlog.
@@ -250,7 +255,7 @@ impl Backlog {
     /// # Errors
     /// Those of [`Backlog::admit_large`].
     pub fn admit(&self, bytes: usize) -> Result<(), Error> {
-        if bytes < SHORT_QUEUE_BYTES { Ok(()) } else { self.admit_large() }
+        if bytes < LARGE_RESPONSE_BYTES { Ok(()) } else { self.admit_large() }
     }
 
     /// Checks that a new large response may be queued.

@@ -50,7 +50,7 @@ const WRITE_BYTES: usize = 64 << 10;
 /// Maximum number of messages taken from the outbox at once.
 const TAKE_MAX: usize = 512;
 /// A write buffer that grew beyond this many bytes is freed after use.
-pub(super) const BUFFER_BYTES_MAX: usize = 256 << 10;
+pub(super) const BUFFER_BYTES_MAX: usize = 16 << 10;
 
 /// How long a client may take to read the last responses when its connection is closing.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_coordination::client_memory::IDLE_QUEUE_CAPACITY;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -40,6 +41,7 @@ impl PendingRequests {
         let mut pending = self.lock();
         let request = pending.pop_front();
         if pending.is_empty() {
+            pending.shrink_to(IDLE_QUEUE_CAPACITY);
             self.0.taken.notify_one();
         }
         request

@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use quorate_core::id::WriteNumber;
 
-use crate::client_memory::{Backlog, BacklogShare};
+use crate::client_memory::{Backlog, BacklogShare, IDLE_QUEUE_CAPACITY};
 
 /// The writes of one attached session that this member has not applied yet.
 #[derive(Debug, Default)]
@@ -51,6 +51,9 @@ impl InFlight {
             found = *first == number;
             self.weight -= weight;
             self.writes.pop_front();
+        }
+        if self.writes.is_empty() {
+            self.writes.shrink_to(IDLE_QUEUE_CAPACITY);
         }
         self.share.set(self.weight);
         found
@@ -95,5 +98,13 @@ mod tests {
         assert!(in_flight.applied(WriteNumber(2)));
         assert_eq!((in_flight.len(), in_flight.weight()), (2, 4));
         assert!(!in_flight.applied(WriteNumber(1)), "the write was already removed");
+    }
+
+    #[test]
+    fn an_empty_list_frees_the_memory_of_a_burst() {
+        let mut in_flight = InFlight::default();
+        (1..=4096).for_each(|number| in_flight.push(WriteNumber(number), Bytes::new(), 1));
+        in_flight.applied(WriteNumber(4096));
+        assert!(in_flight.writes.capacity() <= IDLE_QUEUE_CAPACITY);
     }
 }

@@ -77,14 +77,20 @@ pub enum Incoming {
     },
 }
 
-/// A queued request. Its bytes count towards the queue's byte limit until it is dropped.
+/// A queued request.
 #[derive(Debug)]
 pub struct QueuedRequest {
     /// The request.
     pub incoming: Incoming,
-    /// Charges the request's bytes to this queue's limit and to the member-wide total of queued bytes, until
-    /// dropped. `None` for a small request that is exempt from both.
-    _permit: Option<(OwnedSemaphorePermit, BacklogShare)>,
+    /// Must be kept until the request has been served.
+    pub permit: RequestPermit,
+}
+
+/// Charges a request's bytes to its queue's limit and to the member-wide total of queued bytes, until dropped.
+#[derive(Debug)]
+pub struct RequestPermit {
+    /// `None` for a small request that is exempt from both.
+    _charges: Option<(OwnedSemaphorePermit, BacklogShare)>,
 }
 
 /// The frontend's end of the queue.
@@ -136,7 +142,8 @@ impl InboxSender {
                 () = self.requests.closed() => return Err(InboxClosed),
             }
         };
-        self.requests.send(QueuedRequest { incoming, _permit: capacity }).await.map_err(|_| InboxClosed)
+        let permit = RequestPermit { _charges: capacity };
+        self.requests.send(QueuedRequest { incoming, permit }).await.map_err(|_| InboxClosed)
     }
 }
 
@@ -267,6 +274,19 @@ mod tests {
             queued += 1;
         }
         assert!(backlog.is_full() && queued < 1_000, "{queued} requests are queued");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn ten_thousand_inboxes_stay_small_while_the_backlog_is_full() {
+        let backlog = Backlog::new(1 << 20);
+        let _unsent = backlog.share(2 << 20);
+        let (sender, _receiver) = inbox(backlog);
+        let timeout = std::time::Duration::from_secs(60);
+        let mut bytes = 0;
+        while tokio::time::timeout(timeout, sender.send(write(100))).await.is_ok() {
+            bytes += size_of::<QueuedRequest>() + 100;
+        }
+        assert!(bytes > 0 && bytes * 10_000 < 200 << 20, "one inbox holds {bytes} bytes");
     }
 
     #[tokio::test(start_paused = true)]

@@ -18,7 +18,7 @@ use quorate_core::reply::{Child, ReadReply, ReadResult, WriteReply, WriteResult}
 use tokio::sync::Notify;
 
 use super::shared_events::{EventCursor, weight_of_event};
-use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};
+use crate::client_memory::{Backlog, BacklogShare, IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES};
 pub use crate::local_state::{Encoding, SharedRead};
 
 /// The estimated bytes of a queued message, without its paths, data and lists.
@@ -453,7 +453,7 @@ impl Shared {
             let bytes = queue.bytes - queue.shared_bytes;
             queue.share.set(bytes);
             if queue.entries.is_empty() {
-                queue.entries.shrink_to(SHORT_MESSAGES_MAX);
+                queue.entries.shrink_to(IDLE_QUEUE_CAPACITY);
             }
             self.taken.notify_one();
             return Some(Ok(taken));
