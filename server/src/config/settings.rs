@@ -217,7 +217,8 @@ pub struct Settings {
     /// Number of threads that serve clients. Default: the available cores minus one, from 1 to 16.
     #[arg(long, env = "QUORATE_WORKER_THREADS")]
     pub worker_threads: Option<usize>,
-    /// Maximum number of client connections. Default: as many as the limit on open files allows.
+    /// Maximum number of client connections. Default: 4 per MiB of memory, and at least 4,096. The limit on
+    /// open files may lower it.
     #[arg(long, env = "QUORATE_CLIENT_CONNECTIONS")]
     pub client_connections: Option<usize>,
     /// Maximum number of client connections from one IP address.
