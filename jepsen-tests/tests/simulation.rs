@@ -6,8 +6,8 @@ use std::time::Duration;
 use jepsen_tests::simulation::runner::{Batch, Summary, run};
 
 /// Fixed bugs, each with a simulation seed that triggered it. After a change to the simulation or to the
-/// server's timing, a seed may no longer trigger its bug. `jepsen-tests breaks --bugs NAME --time 8s` finds a
-/// new seed.
+/// server's timing, a seed may no longer trigger its bug. `jepsen-tests injected-bugs --bugs NAME --time 8s`
+/// finds a new seed.
 const REGRESSION_SEEDS: &[(&str, u64)] = &[
     ("forgets_new_leader", 0),
     ("no_peer_idle_timeout", 1),
