@@ -133,7 +133,7 @@ impl Member {
 }
 
 /// Spawns the background tasks that also run in the simulator, because they do I/O only through the
-/// [`Platform`]. The tasks on which sessions depend run on the state thread, where busy clients cannot delay them.
+/// [`Platform`]. The tasks that keep sessions alive run on the state thread, where busy clients cannot delay them.
 fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>, threads: &Threads) -> [TaskGuard; 11] {
     let Backend { coordinator, discovery, admin, .. } = backend;
     let Threads { state, workers, .. } = threads;
