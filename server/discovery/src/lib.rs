@@ -10,7 +10,7 @@ mod admission;
 pub mod checks;
 pub mod demand;
 pub mod directory;
-mod lease_turns;
+mod lease_locks;
 pub mod links;
 mod maintenance;
 pub mod registrar;
@@ -34,7 +34,7 @@ pub struct Discovery {
 struct Shared {
     directory: directory::Directory,
     limiter: registrar::RegistrationLimiter,
-    lease_turns: lease_turns::LeaseTurns,
+    lease_locks: lease_locks::LeaseLocks,
     reports: reports::Reports,
     checks: checks::Checks,
 }

@@ -216,11 +216,11 @@ impl Discovery {
                 .map_err(|conflict| self.disclose(conflict, service, &identities))?;
         }
         let mut guard = None;
-        let _turn;
+        let _permit;
         let mut lease = match lifetime {
             Lifetime::Persistent => None,
             Lifetime::Shared { session, password } => {
-                _turn = self.shared.lease_turns.wait((session, password)).await;
+                _permit = self.shared.lease_locks.acquire((session, password)).await;
                 Some(self.connect_lease(Some((session, password)), 0, &identities).await?)
             }
             Lifetime::Leased { ttl_ms } => {

@@ -242,7 +242,7 @@ impl Backlog {
     }
 
     /// Waits while the backlog is full, but for at most [`PAUSE_MAX`]. Call this before copying shared data into
-    /// a response, so that many readers take turns instead of being rejected.
+    /// a response, so that many readers are delayed instead of being rejected.
     pub async fn wait_for_capacity(&self) {
         let deadline = tokio::time::Instant::now() + PAUSE_MAX;
         while self.is_full() && tokio::time::Instant::now() < deadline {

@@ -111,7 +111,7 @@ impl<V: Variant> XdsStream<V> {
                     self.build_responses();
                 }
                 if let Some(response) = self.unsent.pop_front() {
-                    // Streams share the resources, but each message is a copy. So many clients take turns.
+                    // Streams share the resources, but each message is a copy, so wait until there is space for it.
                     let bytes: usize = response.resources.iter().map(|named| named.1.value.len()).sum();
                     if bytes > LARGE_MESSAGE_BYTES {
                         self.backlog.wait_for_capacity().await;

@@ -13,13 +13,13 @@ type Lease = (SessionId, [u8; 16]);
 
 /// A queue for each lease that has a registration in progress on this member.
 #[derive(Debug, Default)]
-pub(crate) struct LeaseTurns {
+pub(crate) struct LeaseLocks {
     queues: Mutex<HashMap<Lease, Weak<Semaphore>>>,
 }
 
-impl LeaseTurns {
+impl LeaseLocks {
     /// Waits for the earlier callers with this lease. The next one proceeds when the result is dropped.
-    pub(crate) async fn wait(&self, lease: Lease) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire(&self, lease: Lease) -> OwnedSemaphorePermit {
         self.queue_of(lease).acquire_owned().await.expect("the semaphore is never closed")
     }
 
