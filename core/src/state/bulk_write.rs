@@ -195,6 +195,8 @@ impl State {
         let slot = self.tree.take_slot();
         self.touch_node(slot);
         self.touch_data(slot, data);
+        // The node may have existed before, with the same zxids but another ACL.
+        self.acl_changes += 1;
         let acl = self.acquire_acl(&image.acl);
         self.tree
             .insert(slot, &NewNode { parent, name, kind, acl, data, zxid: image.czxid, time: image.ctime });

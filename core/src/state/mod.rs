@@ -281,8 +281,9 @@ impl State {
         nodes.filter(|node| !self.is_importing(&node.path))
     }
 
-    /// Returns a counter that increases when the ACL of an existing node changes, which triggers no watch. Use it
-    /// with [`State::access`] to invalidate cached permissions. It starts at 0 in a state that was loaded.
+    /// Returns a counter that increases when the ACL of an existing node changes, which triggers no watch, and when
+    /// a bulk write creates a node. Use it with [`State::access`] to invalidate cached permissions. It starts at 0
+    /// in a state that was loaded.
     pub fn acl_changes(&self) -> u64 {
         self.acl_changes
     }

@@ -54,7 +54,8 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::bulk::{BulkOperation, BulkWrite};
+    use crate::acl::AclEntry;
+    use crate::bulk::{BulkOperation, BulkWrite, NodeImage};
     use crate::command::{Command, EntryHeader, Operation, Origin};
 
     fn apply(state: &mut State, operation: Operation) {
@@ -93,6 +94,15 @@ mod tests {
             };
         }
         *stored == expected
+    }
+
+    #[test]
+    fn a_node_that_a_bulk_write_creates_invalidates_cached_permissions() {
+        let mut state = importing();
+        let before = state.acl_changes();
+        let node = NodeImage { path: "/a".into(), acl: AclEntry::open(), ..NodeImage::default() };
+        bulk(&mut state, BulkOperation::Put { node, updates_parent: false });
+        assert!(state.acl_changes() > before);
     }
 
     #[test]
