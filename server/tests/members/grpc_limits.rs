@@ -165,6 +165,7 @@ async fn a_client_that_does_not_read_fails_only_its_own_large_reads() {
 }
 
 #[tokio::test]
+#[ignore = "slow; CI runs it"]
 async fn abandoned_sessions_are_limited_on_every_protocol() {
     let member = Member::start(&[("--client-memory-mb", "64"), ("--session-timeout-max-ms", "600000")]);
     let resumable = member.connect().handshake(&Session { timeout_ms: 600_000, ..Session::default() });

@@ -208,6 +208,7 @@ async fn filtered_out_instances_produce_no_updates() {
 /// A response's zxid must be at least as high as every service version in it. A client passes that zxid to
 /// its next read, which must then not return an older version.
 #[tokio::test]
+#[ignore = "slow; CI runs it"]
 async fn the_zxid_of_a_response_covers_its_versions_during_concurrent_writes() {
     let fixture = &Fixture::start().await;
     // A member limits how often one instance may register, so each write has a new id and is undone.

@@ -77,6 +77,7 @@ fn multi_read(path: &str, times: usize) -> Vec<u8> {
 }
 
 #[test]
+#[ignore = "slow; CI runs it"]
 fn a_client_that_reads_nothing_is_disconnected() {
     let member = Member::start(&[]);
     let (mut witness, _) = member.session();
