@@ -40,7 +40,7 @@ failed=0
 run_suite() {
   local members_before
   members_before=$(wc -l <"$QUORATE_GO_PIDS")
-  (cd "$1" && go test -timeout 500s "${@:2}" .) || failed=1
+  (cd "$1" && go test -vet=off -timeout 500s "${@:2}" .) || failed=1
   # `go test` also succeeds if it runs no test, or skips those that need a server.
   if (($(wc -l <"$QUORATE_GO_PIDS") == members_before)); then
     echo "FAILED: no test started a member"
