@@ -1,7 +1,7 @@
 //! Syncs a small file every 10 ms, and records the longest sync.
 //!
 //! Every write waits for a sync, so a stalled disk delays the bystander whatever the server does. The probe
-//! shows whether a long wait was such a stall. It cannot tell whether the server or the machine caused it.
+//! shows whether a long wait was such a stall. It does not show whether the server or the machine caused it.
 
 use std::io;
 use std::os::unix::fs::FileExt;
