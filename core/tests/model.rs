@@ -19,7 +19,7 @@ use quorate_core::id::{SessionId, WriteNumber};
 use quorate_core::reply::{Child, ReadResult, WriteReply, WriteResult};
 use quorate_core::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::{Applied, Caller, CommandOutcome, State, StateLoader};
-use quorate_core::watches::{WatcherId, Watches};
+use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use runs::config;
 use steps::{Step, identities, resolve, steps, without_detail};
 
@@ -124,14 +124,16 @@ fn watch(step: &WatchStep, watches: &mut Watches, naive: &mut NaiveWatches) {
 fn compare_events(applied: &Applied, watches: &mut Watches, naive: &mut NaiveWatches) {
     for change in &applied.changes {
         let mut received: Vec<Delivery> = Vec::new();
-        watches.trigger(change, &mut |watcher, event, acl| {
-            let body = &event.body;
-            let is_own = body.path == change.path;
-            assert_eq!(*acl, if is_own { change.acl.clone() } else { change.parent_acl.clone() });
-            assert_eq!(body.value, if is_own { change.value.clone() } else { Value::NotKept });
-            assert_eq!(body.position, change.position);
-            let ids = event.watches.iter().map(|id| id.0).collect();
-            received.push((watcher.0, body.kind, body.path.to_string(), ids, event.with_value));
+        watches.match_change(change, &mut |body, matched, acl| {
+            for (watcher, event) in events_by_watcher(&body, matched) {
+                let body = &event.body;
+                let is_own = body.path == change.path;
+                assert_eq!(*acl, if is_own { change.acl.clone() } else { change.parent_acl.clone() });
+                assert_eq!(body.value, if is_own { change.value.clone() } else { Value::NotKept });
+                assert_eq!(body.position, change.position);
+                let ids = event.watches.iter().map(|id| id.0).collect();
+                received.push((watcher.0, body.kind, body.path.to_string(), ids, event.with_value));
+            }
         });
         assert_eq!(received, naive.trigger(change), "{change:?}");
     }

@@ -18,7 +18,7 @@ use quorate_core::id::{Position, Zxid};
 use quorate_core::request::{WatchId, WatchKind};
 use quorate_core::settings::Setting;
 use quorate_core::state::{State, StateLoader};
-use quorate_core::watches::{WatcherId, Watches};
+use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use quorate_core::znode::CreateMode;
 use runs::config;
 use steps::{Step, resolve};
@@ -133,11 +133,13 @@ impl Harness {
         self.copy_password(&applied.outcome);
         for change in applied.changes {
             let Harness { watches, client_watches, sent, .. } = self;
-            watches.trigger(&change, &mut |watcher, event, acl| {
-                assert_eq!(watcher, CLIENT);
-                check_event(&event, acl, &change);
-                for id in &event.watches {
-                    deliver(client_watches, sent, id.0 as usize, &event);
+            watches.match_change(&change, &mut |body, matched, acl| {
+                for (watcher, event) in events_by_watcher(&body, matched) {
+                    assert_eq!(watcher, CLIENT);
+                    check_event(&event, acl, &change);
+                    for id in &event.watches {
+                        deliver(client_watches, sent, id.0 as usize, &event);
+                    }
                 }
             });
             self.changes.push(change);

@@ -17,7 +17,7 @@ use quorate_core::id::{AttachEpoch, MemberId, Position, SessionId, Timestamp, Wr
 use quorate_core::reply::{Attachment, ReadReply, ReadResult, WriteReply, WriteResult};
 use quorate_core::request::{ReadRequest, WatchKind};
 use quorate_core::state::{Caller, CommandOutcome, State};
-use quorate_core::watches::{WatcherId, Watches};
+use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_write, status_from_error};
 use quorate_proto::v1;
@@ -186,9 +186,11 @@ impl Inner {
         let applied = self.state.apply(&header, &command);
         let connections = &self.connections;
         for change in &applied.changes {
-            self.watches.trigger(change, &mut |watcher, event, _| {
-                if let Some(connection) = connections.get(&watcher.0) {
-                    connection.send((&event).into());
+            self.watches.match_change(change, &mut |body, matched, _| {
+                for (watcher, event) in events_by_watcher(&body, matched) {
+                    if let Some(connection) = connections.get(&watcher.0) {
+                        connection.send((&event).into());
+                    }
                 }
             });
         }

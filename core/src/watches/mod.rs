@@ -30,7 +30,7 @@ use crate::request::{WatchId, WatchKind};
 pub use listing::WatchCounts;
 pub use replay::rearm;
 pub(crate) use trigger::ancestors;
-pub use trigger::{Deliver, MatchedWatch, OnMatch, events_by_watcher};
+pub use trigger::{MatchedWatch, OnMatch, events_by_watcher};
 
 /// Identifies a client connection within one member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::*;
 use crate::acl::{AclEntry, Permissions};
-use crate::change::{Change, ChangeKind, EventBody, EventKind, Value};
+use crate::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
 use crate::id::{Position, Zxid};
 use crate::znode::Stat;
 
@@ -33,13 +33,23 @@ fn change(kind: ChangeKind, path: &str) -> Change {
     }
 }
 
+/// Returns the events of a change, each with its connection and the ACL that must grant READ.
+fn events_of(watches: &mut Watches, change: &Change) -> Vec<(WatcherId, WatchEvent, Arc<[AclEntry]>)> {
+    let mut events = Vec::new();
+    watches.match_change(change, &mut |body, matched, acl| {
+        events
+            .extend(events_by_watcher(&body, matched).map(|(watcher, event)| (watcher, event, acl.clone())));
+    });
+    events
+}
+
 /// Triggers a change and returns the delivered events, each formatted as "watcher event path [watch ids]".
 fn fire(watches: &mut Watches, kind: ChangeKind, path: &str) -> Vec<String> {
     let mut events = Vec::new();
-    watches.trigger(&change(kind, path), &mut |watcher, event, _| {
+    for (watcher, event, _) in events_of(watches, &change(kind, path)) {
         let ids: Vec<u64> = event.watches.iter().map(|id| id.0).collect();
         events.push(format!("{} {:?} {} {ids:?}", watcher.0, event.body.kind, event.body.path));
-    });
+    }
     check(watches);
     events
 }
@@ -201,11 +211,11 @@ fn children_changed_uses_the_parent_acl_and_other_events_the_node_acl() {
     let mut events = Vec::new();
     let mut change = change(ChangeKind::Created, "/a/b");
     for _ in 0..2 {
-        watches.trigger(&change, &mut |_, event, acl| {
+        for (_, event, acl) in events_of(&mut watches, &change) {
             assert!(event.with_value);
             let EventBody { kind, stat, value, .. } = &*event.body;
             events.push((*kind, acl[0].id.clone(), stat.version, value.clone()));
-        });
+        }
         change.acl = list("parent:x");
     }
     let secret = Value::Kept(Some(Bytes::from_static(b"secret")));
@@ -227,12 +237,9 @@ fn a_fan_out_shares_one_body_and_is_ordered_by_watcher() {
     for watcher in (0..1000).rev() {
         watches.add(WatcherId(watcher), id(0), "/a", WatchKind::Data, false);
     }
-    let mut events = Vec::new();
-    watches.trigger(&change(ChangeKind::DataChanged, "/a"), &mut |watcher, event, _| {
-        events.push((watcher, event.body));
-    });
-    assert!(events.iter().map(|(watcher, _)| watcher.0).eq(0..1000));
-    assert!(events.iter().all(|(_, body)| Arc::ptr_eq(body, &events[0].1)));
+    let events = events_of(&mut watches, &change(ChangeKind::DataChanged, "/a"));
+    assert!(events.iter().map(|(watcher, ..)| watcher.0).eq(0..1000));
+    assert!(events.iter().all(|(_, event, _)| Arc::ptr_eq(&event.body, &events[0].1.body)));
     check(&watches);
 }
 
@@ -250,8 +257,8 @@ fn replay_returns_the_same_events_as_a_live_watch() {
         let change = change(kind, path);
         let mut watches = Watches::new();
         watches.add(ONE, id(8), watch_path, watch_kind, true);
-        let mut live = Vec::new();
-        watches.trigger(&change, &mut |_, event, acl| live.push((event, acl.clone())));
+        let live: Vec<_> =
+            events_of(&mut watches, &change).into_iter().map(|(_, event, acl)| (event, acl)).collect();
         let replayed = Watches::replay(id(8), watch_path, watch_kind, true, &change);
         assert_eq!(live, replayed, "{kind:?} {path} {watch_kind:?} {watch_path}");
         assert!(live.len() <= 1);

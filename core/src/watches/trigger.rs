@@ -23,10 +23,6 @@ use crate::path;
 use crate::request::{WatchId, WatchKind};
 use crate::znode::Stat;
 
-/// A callback that passes an event to one connection. The callback must check that the given ACL grants the
-/// connection READ.
-pub type Deliver<'a> = dyn FnMut(WatcherId, WatchEvent, &Arc<[AclEntry]>) + 'a;
-
 /// A callback that receives an event once, with all watches that it matched and the ACL that must grant READ to
 /// each recipient. [`events_by_watcher`] splits it into the events of the connections.
 pub type OnMatch<'a> = dyn FnMut(Arc<EventBody>, &[MatchedWatch], &Arc<[AclEntry]>) + 'a;
@@ -52,16 +48,9 @@ pub(super) struct Trigger<'a> {
 }
 
 impl Watches {
-    /// Passes all events of one change to `deliver`, in ZooKeeper's order, once for each connection.
-    /// One-shot watches that match are removed, even if their event is not delivered. Each event comes with
-    /// an ACL, and the caller must check READ before it delivers the event.
-    pub fn trigger(&mut self, change: &Change, deliver: &mut Deliver<'_>) {
-        self.match_change(change, &mut |body, matched, acl| {
-            events_by_watcher(&body, matched).for_each(|(watcher, event)| deliver(watcher, event, acl));
-        });
-    }
-
-    /// Like [`Watches::trigger`], but calls `on_match` once for each event instead of once for each connection.
+    /// Calls `on_match` for each event of one change that matches a watch, in ZooKeeper's order. One-shot watches
+    /// that match are removed, even if their event is not delivered. Each event comes with an ACL, and the caller
+    /// must check READ before it delivers the event.
     pub fn match_change(&mut self, change: &Change, on_match: &mut OnMatch<'_>) {
         if self.count == 0 {
             return;

@@ -9,7 +9,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
 use quorate_core::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::state::{Applied, CommandOutcome, ExpirableNode, State, StateLoader};
-use quorate_core::watches::{WatcherId, Watches};
+use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 
 use super::client::{Client, Connection, initial_identities};
 use super::operations::operation;
@@ -117,14 +117,16 @@ impl World {
         let applied = self.state.apply(&header, &Command { origin, identities, operation });
         let World { watches, clients, output, .. } = self;
         for change in &applied.changes {
-            watches.trigger(change, &mut |watcher, event, list| {
-                let subscriber = clients.iter().find_map(|(name, client)| {
-                    let connection = client.connection.as_ref()?;
-                    (connection.watcher == watcher).then_some((name, connection))
-                });
-                let (name, connection) = subscriber.expect("every watch belongs to a connected client");
-                if acl::permits(list, Permissions::READ, &connection.identities) {
-                    output.push(format!("{name} <- {}", show::event(&event)));
+            watches.match_change(change, &mut |body, matched, list| {
+                for (watcher, event) in events_by_watcher(&body, matched) {
+                    let subscriber = clients.iter().find_map(|(name, client)| {
+                        let connection = client.connection.as_ref()?;
+                        (connection.watcher == watcher).then_some((name, connection))
+                    });
+                    let (name, connection) = subscriber.expect("every watch belongs to a connected client");
+                    if acl::permits(list, Permissions::READ, &connection.identities) {
+                        output.push(format!("{name} <- {}", show::event(&event)));
+                    }
                 }
             });
         }
