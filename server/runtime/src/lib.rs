@@ -13,3 +13,4 @@ pub mod tasks;
 pub mod threads;
 pub mod ticker;
 pub mod traces;
+pub mod weak_table;

@@ -22,6 +22,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_runtime::weak_table::WeakTable;
 
 /// The size in bytes below which a session's queue counts as short. Queues are limited to this size while the
 /// [`Backlog`] is full. They are also charged to the backlog in multiples of it, so that short queues never
@@ -153,7 +154,7 @@ pub struct Backlog {
 struct Total {
     bytes_max: Option<usize>,
     bytes: AtomicUsize,
-    accounts: Mutex<HashMap<IpAddr, Weak<Account>>>,
+    accounts: WeakTable<IpAddr, Account>,
 }
 
 /// One client's bytes in the [`Backlog`].
@@ -162,23 +163,6 @@ struct Account {
     address: IpAddr,
     bytes_max: usize,
     bytes: AtomicUsize,
-    total: Arc<Total>,
-}
-
-impl Total {
-    fn accounts(&self) -> MutexGuard<'_, HashMap<IpAddr, Weak<Account>>> {
-        self.accounts.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for Account {
-    fn drop(&mut self) {
-        let mut accounts = self.total.accounts();
-        // The client may have a new account already.
-        if accounts.get(&self.address).is_some_and(|account| account.strong_count() == 0) {
-            accounts.remove(&self.address);
-        }
-    }
 }
 
 /// One queue's part of the [`Backlog`], which is released when this is dropped.
@@ -222,13 +206,10 @@ impl Backlog {
     pub fn for_client(&self, client: Option<IpAddr>) -> Backlog {
         let client = client.zip(self.total.bytes_max).map(|(address, bytes_max)| {
             let (address, bytes_max) = (address.to_canonical(), client_share(bytes_max));
-            let mut accounts = self.total.accounts();
-            let known = accounts.entry(address).or_default();
-            known.upgrade().unwrap_or_else(|| {
-                let (bytes, total) = (AtomicUsize::new(0), self.total.clone());
-                let account = Arc::new(Account { address, bytes_max, bytes, total });
-                *known = Arc::downgrade(&account);
-                account
+            self.total.accounts.get_or_create(address, || Account {
+                address,
+                bytes_max,
+                bytes: AtomicUsize::new(0),
             })
         });
         Backlog { total: self.total.clone(), client }
@@ -380,7 +361,6 @@ mod tests {
         assert!(rejection(3).contains("all clients"));
         drop((slow, stalled, second));
         assert_eq!(backlog.total.bytes.load(Ordering::Relaxed), 0);
-        assert!(backlog.total.accounts().is_empty());
     }
 
     #[tokio::test(start_paused = true)]

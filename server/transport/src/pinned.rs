@@ -4,13 +4,13 @@
 //! thread, which serves clients, opened a connection, a Raft heartbeat that reused it later would have to
 //! wait for that thread.
 
-use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_runtime::threads::Threads;
+use quorate_runtime::weak_table::WeakTable;
 use tokio::sync::Semaphore;
 
 use crate::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
@@ -23,24 +23,18 @@ pub struct PinnedTransport {
     calls_per_peer: usize,
     /// One semaphore per peer address, which limits concurrent calls from worker threads. Without it, clients
     /// could cause any number of calls, each of which takes a connection on both members.
-    worker_calls: Mutex<BTreeMap<String, Weak<Semaphore>>>,
+    worker_calls: WeakTable<String, Semaphore>,
 }
 
 impl PinnedTransport {
     /// Wraps `inner`. Worker threads may have `calls_per_peer` calls in flight to each peer, and further
     /// calls wait.
     pub fn new(inner: Arc<dyn PeerTransport>, threads: Threads, calls_per_peer: usize) -> PinnedTransport {
-        PinnedTransport { inner, threads, calls_per_peer, worker_calls: Mutex::default() }
+        PinnedTransport { inner, threads, calls_per_peer, worker_calls: WeakTable::default() }
     }
 
     fn worker_calls(&self, address: &str) -> Arc<Semaphore> {
-        let mut known = self.worker_calls.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|_, calls| calls.strong_count() > 0);
-        known.get(address).and_then(Weak::upgrade).unwrap_or_else(|| {
-            let calls = Arc::new(Semaphore::new(self.calls_per_peer));
-            known.insert(address.to_owned(), Arc::downgrade(&calls));
-            calls
-        })
+        self.worker_calls.get_or_create(address.to_owned(), || Semaphore::new(self.calls_per_peer))
     }
 }
 
