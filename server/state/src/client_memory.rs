@@ -31,8 +31,9 @@ use quorate_runtime::weak_table::WeakTable;
 pub const SHORT_QUEUE_BYTES: usize = 8 << 10;
 /// The number of elements for which an empty queue of a connection may keep memory. That memory is not charged.
 pub const IDLE_QUEUE_CAPACITY: usize = 32;
-/// A response of at least this many bytes is rejected while the [`Backlog`] is exceeded.
-const LARGE_RESPONSE_BYTES: usize = 16 << 10;
+/// The threshold in bytes for large messages. A large response is rejected while the [`Backlog`] is exceeded,
+/// and a large gRPC message bypasses tonic's codec.
+pub const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// The longest that [`Backlog::wait_for_capacity`] waits.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The interval at which [`Backlog::wait_for_capacity`] checks the backlog.
@@ -236,7 +237,7 @@ impl Backlog {
     /// # Errors
     /// Those of [`Backlog::admit_large`].
     pub fn admit(&self, bytes: usize) -> Result<(), Error> {
-        if bytes < LARGE_RESPONSE_BYTES { Ok(()) } else { self.admit_large() }
+        if bytes < LARGE_MESSAGE_BYTES { Ok(()) } else { self.admit_large() }
     }
 
     /// Checks that a new large response may be queued.

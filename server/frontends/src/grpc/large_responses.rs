@@ -14,15 +14,13 @@ use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use http_body::Frame;
 use prost::Message;
-use quorate_coordination::client_memory::Backlog;
+use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
 use quorate_runtime::threads::long_work;
 use tonic::body::Body;
 use tonic::{Response, Status};
 
 use super::compression::Compression;
 
-/// Messages larger than this many bytes bypass tonic's codec.
-pub(crate) const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// Size of the gRPC message prefix: a compression flag and a length.
 pub(super) const PREFIX_BYTES: usize = 1 + size_of::<u32>();
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
-use quorate_coordination::client_memory::Backlog;
+use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
 use quorate_core::registry::ServiceName;
 use quorate_discovery::directory::RegistryChange;
 use tokio::sync::broadcast;
@@ -23,7 +23,6 @@ use super::resources::Kind;
 use super::routes;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
-use crate::grpc::large_responses::LARGE_MESSAGE_BYTES;
 
 /// How long a stream waits for the EDS request of a reconnected state-of-the-world client before it sends
 /// resources. Only that request shows which clusters the client still uses. A CDS response that omitted them

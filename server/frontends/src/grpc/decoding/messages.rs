@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body::Body as _;
-use quorate_coordination::client_memory::Charge;
+use quorate_coordination::client_memory::{Charge, LARGE_MESSAGE_BYTES};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::threads::long_work;
 use tokio::time::timeout;
@@ -23,7 +23,7 @@ use tonic::{Code, Status};
 use super::RequestLimits;
 use crate::grpc::caller::to_status;
 use crate::grpc::compression::Compression;
-use crate::grpc::large_responses::{LARGE_MESSAGE_BYTES, PREFIX_BYTES};
+use crate::grpc::large_responses::PREFIX_BYTES;
 
 /// A call fails if an incomplete message makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
