@@ -94,3 +94,51 @@ impl LocalState {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use quorate_core::error::{Error, ErrorKind};
+    use quorate_core::id::MemberId;
+    use quorate_core::state::State;
+    use quorate_runtime::tasks::TaskGuard;
+    use quorate_runtime::threads::ThreadPool;
+    use tokio::time::timeout;
+
+    use super::*;
+
+    /// Completes `count` calls as one entry would, and returns the callers' ends.
+    fn complete_calls(local: &LocalState, count: usize) -> Vec<oneshot::Receiver<CallResult>> {
+        let (mut wakes, mut callers) = (Vec::new(), Vec::new());
+        for _ in 0..count {
+            let (responder, caller) = oneshot::channel();
+            wakes.push(Wake::Call(responder, Err(Error::from(ErrorKind::NoNode)), None));
+            callers.push(caller);
+        }
+        local.wake_all(wakes);
+        callers
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn few_replies_are_sent_directly_and_many_through_the_queue() {
+        let pool = ThreadPool::start(1).expect("the threads start");
+        let writer = pool.threads().state.clone();
+        let local = Arc::new(LocalState::new(MemberId(1), State::new(), 0).written_by(writer));
+        for mut caller in complete_calls(&local, DIRECT_WAKES_MAX) {
+            assert!(caller.try_recv().is_ok(), "a few replies need no worker");
+        }
+        // The task shares this test's thread, so it runs only while the test waits.
+        let _task = TaskGuard::spawn("reply wakes", local.clone().run_reply_wakes());
+        // The task has not started in the first round, and is idle in the second.
+        for _ in 0..2 {
+            let mut callers = complete_calls(&local, DIRECT_WAKES_MAX + 1);
+            callers.extend(complete_calls(&local, DIRECT_WAKES_MAX + 1));
+            assert!(callers.iter_mut().all(|caller| caller.try_recv().is_err()), "many replies are queued");
+            for caller in callers {
+                let reply = timeout(Duration::from_secs(1), caller).await.expect("the task is notified");
+                assert!(reply.is_ok(), "the queue keeps the replies of both entries");
+            }
+        }
+    }
+}
