@@ -86,7 +86,11 @@ async fn deny_by_default(backend: &Backend, access: &AccessAdmin) -> Result<(), 
             Ok(false) => return Err(ServerError::DenyUnsupported),
             Err(error) => {
                 if logged != error.detail {
-                    tracing::warn!(%error, "serving no clients until default_access = \"deny\" is in force");
+                    tracing::warn!(
+                        %error,
+                        "cannot apply default_access = \"deny\" yet; retrying, and serving no clients until \
+                         it is applied"
+                    );
                     logged = error.detail;
                 }
                 tokio::time::sleep(RETRY_INTERVAL).await;

@@ -53,7 +53,8 @@ pub enum ServerError {
     },
     /// The configuration denies by default, which the cluster version cannot enforce.
     #[error(
-        "default_access = \"deny\" requires cluster version 3: remove the key, run `quorate cluster upgrade`, and set it again"
+        "default_access = \"deny\" requires cluster version 3: remove default_access from the \
+         configuration, run `quorate cluster upgrade`, and then add it back"
     )]
     DenyUnsupported,
     /// The trace exporter cannot be started.

@@ -24,7 +24,10 @@ pub fn select(settings: &Settings) -> Result<(), ConfigError> {
         let name = arguments.next().unwrap_or_default();
         let program = std::env::current_exe().unwrap_or_else(|_| name.clone().into());
         let error = Command::new(program).arg0(name).args(arguments).env(VARIABLE, keytab).exec();
-        return Err(failed(format!("cannot select the keytab ({error}); set {VARIABLE}={keytab}")));
+        return Err(failed(format!(
+            "cannot select the keytab: re-executing quorated failed ({error}); set the environment variable \
+             {VARIABLE}={keytab}"
+        )));
     }
     sasl.check_keytab().map_err(failed)
 }

@@ -58,7 +58,7 @@ fn parse(text: &str) -> Result<Targets, String> {
     let filter = text.parse::<Targets>().map_err(|error| error.to_string())?;
     let is_target = text.contains([',', '=', ':']) || text.starts_with("quorate") || text == "openraft";
     match filter.default_level() {
-        None if !is_target => Err(format!("{text:?} is not a level")),
+        None if !is_target => Err(format!("{text:?} is not a log level")),
         _ => Ok(filter),
     }
 }

@@ -250,7 +250,7 @@ impl Gauges {
                 IntGaugeVec::new(
                     Opts::new(
                         "quorate_backup_timestamp_seconds",
-                        "Unix time up to which a backup is complete.",
+                        "Unix time up to which all writes have been backed up.",
                     ),
                     &["name"],
                 ),

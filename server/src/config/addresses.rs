@@ -54,7 +54,7 @@ pub(super) fn parse_initial_members(text: &str) -> Result<BTreeMap<u64, MemberAd
         let Some((id, peer, client)) = parsed else {
             return Err(invalid(
                 "initial_cluster",
-                format!("{part:?} is not ID=PEER_HOST:PORT/CLIENT_HOST:PORT"),
+                format!("invalid entry {part:?}; expected ID=PEER_HOST:PORT/CLIENT_HOST:PORT"),
             ));
         };
         let address = MemberAddress { name: format!("member-{id}"), peer, client, http: String::new() };

@@ -48,7 +48,7 @@ impl Settings {
         ];
         let line = |(key, value): (&str, Option<String>)| {
             let is_own = key.ends_with("_certificate") || key.ends_with("_key") || key == "audit_log";
-            let note = if is_own { "  # replace with the new member's own" } else { "" };
+            let note = if is_own { "  # replace with the new member's own file" } else { "" };
             Some(format!("{key} = {:?}{note}", value?))
         };
         // Each key with its value, and the value that differs from its default.

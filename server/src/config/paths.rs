@@ -47,7 +47,11 @@ pub fn check_literal(key: &'static str, path: &Path) -> Result<(), ConfigError> 
     };
     match path.canonicalize() {
         Ok(literal) => {
-            tracing::warn!("{key}: {unexpanded} is not expanded; using the existing {}", literal.display());
+            tracing::warn!(
+                "{key}: {unexpanded} is not expanded in paths; using the literal path {}, which already \
+                 exists",
+                literal.display()
+            );
             Ok(())
         }
         Err(_) => {

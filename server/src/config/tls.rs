@@ -98,7 +98,8 @@ impl Settings {
                 if let Some((key, _)) = files.into_iter().find(|(_, file)| file.is_some()) {
                     return Err(invalid(
                         key,
-                        "no port uses TLS; set client_tls, peer_tls, http_tls or zookeeper_tls_listen",
+                        "is set, but no port uses TLS; set client_tls, peer_tls, http_tls or \
+                         zookeeper_tls_listen",
                     ));
                 }
             }

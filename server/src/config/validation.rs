@@ -97,7 +97,8 @@ impl Settings {
             return Err(invalid(
                 "election_min_ms",
                 format!(
-                    "must satisfy 2 × heartbeat_ms < election_min_ms < election_max_ms; got {}, {}, {}",
+                    "must satisfy 2 × heartbeat_ms < election_min_ms < election_max_ms; got \
+                     heartbeat_ms = {}, election_min_ms = {}, election_max_ms = {}",
                     timing.heartbeat.as_millis(),
                     timing.election_min.as_millis(),
                     timing.election_max.as_millis()

@@ -2,7 +2,10 @@
 
 /// Prefixes of known ZooKeeper keys, each with an explanation of what Quorate does instead.
 const KNOWN: [(&str, &str); 30] = [
-    ("SASLAuthenticationProvider.", "add the user to the JAAS file, and name it in superUser"),
+    (
+        "SASLAuthenticationProvider.",
+        "to define a SASL superuser, add the user to the JAAS file and set superUser to its name",
+    ),
     ("admin.", "the HTTP port serves /metrics, /readyz and /commands"),
     ("authProvider.", "the schemes digest, ip, x509 and sasl are built in"),
     ("autopurge.", "old logs and checkpoints are deleted automatically"),
@@ -20,31 +23,29 @@ const KNOWN: [(&str, &str); 30] = [
     ("maxCnxns", "connections are bounded by the limit on open files"),
     ("metricsProvider.", "Prometheus metrics are served at /metrics on the HTTP port"),
     ("peerType", "all initial members are voters; add observers with quorate cluster add"),
-    ("portUnification", "members use TLS only with sslQuorum"),
+    ("portUnification", "TLS between members is controlled only by sslQuorum"),
     ("preAllocSize", "log segments have a fixed size"),
     ("quorum.", "members authenticate with certificates; set sslQuorum"),
     ("readonlymode.enabled", "read-only mode is always available to clients that request it"),
     ("serverCnxnFactory", "every port supports TLS"),
     ("skipACL", "ACLs are always checked"),
     ("snap", "checkpoints are controlled by checkpoint_log_mb and checkpoint_seconds"),
-    ("ssl.", "it has no effect on the ports that use TLS"),
+    ("ssl.", "this setting has no effect on Quorate's TLS connections"),
     ("sslQuorumReloadCertFiles", "certificates are always reloaded"),
     ("standaloneEnabled", "members can always be added to a single-member cluster"),
     ("syncEnabled", "every member keeps a log"),
-    ("syncLimit", "the leader always helps a lagging follower catch up"),
+    ("syncLimit", "the leader keeps replicating to a lagging follower, with no time limit"),
 ];
 
 /// Returns the warning to log for an ignored key.
 pub fn warning_for(key: &str) -> String {
     if key == "jute.maxbuffer" {
-        return format!(
-            "{key} is lowered to {} bytes, the most that a node can hold",
-            super::BUFFER_BYTES_MAX
-        );
+        return format!("{key} is lowered to {} bytes, the maximum size of a znode", super::BUFFER_BYTES_MAX);
     }
     if key == "admin.serverAddress" {
         return format!(
-            "{key} is ignored, because the HTTP port authenticates no client; to open it, set http_listen"
+            "{key} is ignored, because the HTTP port does not authenticate clients; to expose that port \
+             anyway, set http_listen"
         );
     }
     if let Some(id) = key.strip_prefix("server.") {

@@ -44,13 +44,21 @@ const TLS_KEYS: [&str; 20] = [
 const FIXED: [(&str, &str, &str); 9] = [
     ("ssl.ocsp", "false", "OCSP is not supported; use revocation lists (tls_crl)"),
     ("ssl.quorum.ocsp", "false", "OCSP is not supported; use revocation lists (tls_crl)"),
-    ("ssl.clientHostnameVerification", "false", "a client's certificate is not compared with its address"),
-    ("ssl.authProvider", "x509", "a certificate always authenticates an x509 identity"),
+    (
+        "ssl.clientHostnameVerification",
+        "false",
+        "Quorate does not verify the host name in a client certificate",
+    ),
+    ("ssl.authProvider", "x509", "client certificates always use the x509 authentication provider"),
     ("fips-mode", "false", "Quorate's cryptography is not FIPS-validated"),
     ("DigestAuthenticationProvider.enabled", "true", "the digest scheme cannot be disabled"),
     ("DigestAuthenticationProvider.digestAlg", "SHA1", "digest identities always use SHA1"),
-    ("sasl.serverconfig", "Server", "rename the section of the JAAS file to Server"),
-    ("security.auth_to_local", "DEFAULT", "rules for Kerberos names are not supported"),
+    (
+        "sasl.serverconfig",
+        "Server",
+        "only the JAAS section named Server is read, so rename your section to Server",
+    ),
+    ("security.auth_to_local", "DEFAULT", "custom mapping rules for Kerberos principals are not supported"),
 ];
 /// The prefixes of keys that cannot be enforced with any value, each with the reason.
 const UNSUPPORTED: [(&str, &str); 3] = [
@@ -155,7 +163,7 @@ fn reject_unsupported(file: &mut File, context: &Context<'_>) -> Result<(), Stri
         }
     }
     if context.has_admin_server && file.flag("admin.needClientAuth")? {
-        return reject("admin.needClientAuth", "the HTTP port requests no client certificate");
+        return reject("admin.needClientAuth", "the HTTP port does not request client certificates");
     }
     Ok(())
 }

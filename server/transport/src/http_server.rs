@@ -29,7 +29,7 @@ const BUFFER_BYTES_MAX: usize = 64 << 10;
 /// The response to plaintext HTTP clients, such as browsers, probes and scrapers, on a port that requires
 /// TLS.
 const TLS_ONLY: &[u8] = b"HTTP/1.1 400 Bad Request\r\ncontent-type: text/plain\r\ncontent-length: 45\r\nconnection: close\r\n\r\n\
-this port requires TLS: write https:// first\n";
+this port requires TLS: use an https:// URL.\n";
 
 /// Serves requests until the future is dropped. Handlers can extract the result of `describe` for their
 /// connection as a [`ConnectInfo`].

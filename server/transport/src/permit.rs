@@ -113,7 +113,10 @@ impl Permit {
         if self.poll_replaced(context).is_pending() && self.poll_timeout(context).is_pending() {
             return Poll::Pending;
         }
-        Poll::Ready(Err(io::Error::new(io::ErrorKind::TimedOut, "the connection timed out or was replaced")))
+        Poll::Ready(Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            "the connection timed out or was closed to make room for a newer connection",
+        )))
     }
 
     fn poll_timeout(&mut self, context: &mut Context<'_>) -> Poll<()> {

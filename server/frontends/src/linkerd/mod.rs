@@ -130,7 +130,7 @@ impl LinkerdService {
         let call_target = self.call_target(target, &path, &identities);
         call_target
             .map(|call_target| (call_target, identities))
-            .ok_or_else(|| Status::not_found(format!("no instance is registered at {path}")))
+            .ok_or_else(|| Status::not_found(format!("no service instance is registered at {path}")))
     }
 }
 

@@ -83,7 +83,7 @@ impl ScalerService {
 fn parse_service(metadata: &HashMap<String, String>) -> Result<ServiceName, Error> {
     let named = |key: &str| metadata.get(key).map(String::as_str).unwrap_or_default();
     if named("service").is_empty() {
-        let detail = "the trigger's metadata has no service: set service to NAME or NAMESPACE/NAME";
+        let detail = "the KEDA trigger's metadata has no service key: set service to NAME or NAMESPACE/NAME";
         return Err(Error::new(ErrorKind::BadArguments, detail));
     }
     match named("service").split_once('/') {

@@ -106,7 +106,7 @@ impl ZooKeeperFrontend {
             );
         }
         if name.len() > ID_BYTES_MAX {
-            return Err(format!("the name has more than {ID_BYTES_MAX} bytes"));
+            return Err(format!("the SASL user name has more than {ID_BYTES_MAX} bytes"));
         }
         let authenticated = [Identity { scheme: "sasl".into(), id: name }].into();
         // This adds the superuser, if `super_identities` names the client.

@@ -125,8 +125,11 @@ impl LocalState {
         if is_reply_cache_full {
             // Close the connection instead of waiting: the acknowledgement that would free the cache may be
             // queued behind this write. After reconnecting, the client sends its acknowledgement first.
-            let detail =
-                format!("acknowledged: too many unacknowledged replies after write {}", acknowledged.0);
+            let detail = format!(
+                "acknowledged: the session has too many unacknowledged replies after write {}; \
+                 reconnect and acknowledge them",
+                acknowledged.0
+            );
             attached.outbox.close(Error::new(ErrorKind::Overloaded, detail));
             return false;
         }

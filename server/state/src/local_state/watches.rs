@@ -330,7 +330,10 @@ impl Inner {
         let watcher = reader.watcher;
         // The connection may have ended during the read. Nothing would remove a watch that is added now.
         if !self.watchers.contains_key(&watcher) {
-            return Err(Error::new(ErrorKind::Unavailable, "the connection has ended"));
+            return Err(Error::new(
+                ErrorKind::Unavailable,
+                "cannot add the watch: the client's connection has ended",
+            ));
         }
         match request {
             ReadRequest::AddWatch { id, path, kind, since, with_value } => {

@@ -88,7 +88,7 @@ pub fn open<'a>(key: &[u8], block: &'a [u8]) -> Result<impl Iterator<Item = Reco
         let (key, value) = record?;
         value
             .map(|value| (key, value))
-            .ok_or_else(|| PieceError::Damaged("a block contains a deletion record".into()))
+            .ok_or_else(|| PieceError::Damaged("a block contains an unexpected deletion record".into()))
     }))
 }
 

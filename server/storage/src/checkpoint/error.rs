@@ -6,9 +6,10 @@ use std::path::{Path, PathBuf};
 use quorate_core::cluster_version::VersionPrefixError;
 
 /// Recovery advice for a corrupt checkpoint that cannot be rebuilt.
-const ADVICE: &str = "The member cannot start: it has neither the full log nor a valid snapshot that the log \
-    continues from, so it cannot rebuild its state. Keep the directory for diagnosis, and add the member again under a \
-    new id with `quorate cluster replace` while the other members have a quorum";
+const ADVICE: &str = "The member cannot start: rebuilding its state requires either the full log, or a \
+     valid snapshot and all log entries after it, and it has neither. Keep the directory for diagnosis, and \
+     add the member again under a new id with `quorate cluster replace` while the other members have a \
+     quorum";
 
 /// An error while reading or writing a checkpoint. It is local to this member and never sent to a client.
 #[derive(Debug, thiserror::Error)]
@@ -43,7 +44,8 @@ pub enum CheckpointError {
     },
     /// The file was written by a newer release.
     #[error(
-        "{} has format {version}, and this release reads format {known}: start the release that wrote it, or a newer one",
+        "{} has format {version}, but this release reads format {known}: start the release that wrote it, \
+         or a newer one",
         path.display()
     )]
     UnknownFormat {
@@ -67,7 +69,8 @@ pub enum CheckpointError {
     Superseded,
     /// A snapshot file was abandoned, because it would use disk space that the log needs.
     #[error(
-        "not enough disk space on the member for a snapshot file: {} MiB of its reserve (disk_reserve_mb) must stay free; free up disk space there",
+        "not enough disk space on the member for a snapshot file: at least {} MiB must stay free (see \
+         disk_reserve_mb); free up disk space on that member",
         free_min >> 20
     )]
     LowDisk {

@@ -109,7 +109,10 @@ impl SledCheckpoints {
         };
         let path = directory.join(name_of(number));
         if !Database::exists(&path) {
-            let what = format!("{CURRENT} points to this directory, but its sled files are missing");
+            let what = format!(
+                "the {CURRENT} file points to this checkpoint directory, but the database files in it are \
+                 missing"
+            );
             return Err(CheckpointError::damaged(&path, what));
         }
         let database = Database::open(&path)?;

@@ -4,10 +4,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 /// Recovery advice for a corrupt or incomplete log.
-const ADVICE: &str = "The member cannot start, because running without these entries could lose acknowledged \
-    writes. Keep the directory for diagnosis, and add the member again under a new id with \
-    `quorate cluster replace` while the other members have a quorum. Restore a copy of the directory only if it was \
-    taken after this member last stopped";
+const ADVICE: &str = "The member cannot start, because running with an incomplete Raft log could lose \
+     acknowledged writes. Keep the directory for diagnosis, and add the member again under a new id with \
+     `quorate cluster replace` while the other members have a quorum. Restore a copy of the directory only \
+     if it was taken after this member last stopped";
 
 /// An error while opening or using the log. It is local to this member and never sent to a client.
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,8 @@ pub enum LogError {
     },
     /// The segment was written by a newer release.
     #[error(
-        "{} has log format {version}, and this release reads format {}: start the release that wrote it, or a newer one",
+        "{} has log format {version}, but this release reads format {}: start the release that wrote it, or \
+         a newer one",
         path.display(), super::format::VERSION
     )]
     UnknownFormat {
@@ -53,8 +54,9 @@ pub enum LogError {
     },
     /// A new log was requested, but the directory already contains segments.
     #[error(
-        "{} already contains a log, but the member has no identity yet: this directory belongs to another \
-         member or to an interrupted restore. Choose an empty data directory, or move this one aside",
+        "{} already contains a log, but this member has not been initialised yet: the directory belongs to \
+         another member or to an interrupted restore. Choose an empty data directory, or move this one \
+         aside",
         path.display()
     )]
     NotEmpty {

@@ -237,7 +237,11 @@ impl LogStore {
         }
         let last = lock(&self.view).state.last;
         if last > Some(applied) {
-            tracing::warn!(%applied, "purging the log: its last entry has a lower index but a later term than the checkpoint");
+            tracing::warn!(
+                %applied,
+                "purging the log, which conflicts with the checkpoint: the last log entry has a lower index \
+                 than the checkpoint, but a later term"
+            );
             self.purge(applied).await?;
             is_changed = true;
         }

@@ -65,7 +65,10 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
         if replay.sealed {
             if is_last {
                 let path = directory.join(segment::file_name(segment.number + 1));
-                let what = format!("{} is sealed, so a later segment must exist", segment.path.display());
+                let what = format!(
+                    "log segment {} is sealed (marked complete), so a later segment must exist",
+                    segment.path.display()
+                );
                 return Err(LogError::Missing { path, what });
             }
             if is_before_last {
@@ -79,7 +82,8 @@ pub fn recover(files: &dyn Files, directory: &Path, growth: u64) -> Result<Optio
         if !is_last {
             let next_segment = &segments[position + 1];
             if position + 2 < segments.len() || tail::batch_headers(next_segment, 0, 2)?.len() > 1 {
-                let what = "the segment is not sealed, but the next segment has been written to";
+                let what = "this log segment is not sealed (marked complete), but the next segment already \
+                     contains data";
                 return Err(LogError::damaged(&segments[position].path, replay.end, what));
             }
             files
@@ -266,7 +270,10 @@ impl Replay {
                 Ok(())
             }
             Some(_) if self.state == state => Ok(()),
-            Some(_) => Err(Malformed("the state record does not match the previous segments".into())),
+            Some(_) => Err(Malformed(
+                "the log state recorded at the start of this segment does not match the previous segments"
+                    .into(),
+            )),
         }
     }
 
@@ -303,7 +310,7 @@ impl Replay {
         let before = inherited.last.map(|id| id.index);
         if self.first_segment > 1 && before > self.state.purged.map(|id| id.index) {
             let path = directory.join(segment::file_name(self.first_segment - 1));
-            let what = "the segment contained entries that had not been purged".into();
+            let what = "this log segment is still needed, because its entries had not been purged".into();
             return Err(LogError::Missing { path, what });
         }
         // Discard a commit index that is beyond the last durable entry. Lowering it to that entry would be

@@ -55,7 +55,10 @@ pub fn classify(segment: &Segment, end: u64, sequence: u64) -> Result<Tail, LogE
         None => valid_batch_after(segment, end, sequence)?,
     };
     if let Some(following) = following {
-        return damaged(format!("an invalid batch is followed by another batch at offset {following}"));
+        return damaged(format!(
+            "a batch in the middle of the log is invalid: it is followed by another batch at offset \
+             {following}"
+        ));
     }
     let header_end = end + BATCH_HEADER as u64;
     if last_byte_set(segment, header_end)?.is_none() {

@@ -58,7 +58,7 @@ impl SnapshotReader {
         let damage = |error| piece_error(&self.path, self.offset, error);
         if self.pieces.is_done() {
             if self.offset != self.length {
-                let what = "trailing bytes after the footer";
+                let what = "the snapshot has trailing bytes after the footer";
                 return Err(CheckpointError::damaged_file(&self.path, self.offset, what));
             }
             return Ok(None);

@@ -77,7 +77,7 @@ impl SnapshotReceiver {
             for record in record_file::records(&body) {
                 let (key, value) = record.map_err(damage)?;
                 let Some(value) = value else {
-                    let what = "the snapshot contains a deletion record";
+                    let what = "the snapshot contains an unexpected deletion record";
                     return Err(CheckpointError::damaged_file(&self.source, self.offset, what));
                 };
                 self.loader.push(key, value).map_err(|error| {

@@ -130,7 +130,7 @@ impl Decoder for Codec {
                 .map_err(|_| malformed("invalid peer frame: a keepalive must contain an 8-byte count")),
             FAILED => postcard::from_bytes(&frame)
                 .map(|error| Some(Frame::Failed(error)))
-                .map_err(|_| malformed("invalid peer frame: cannot decode the error that it carries")),
+                .map_err(|_| malformed("invalid peer frame: cannot decode the payload of an error frame")),
             _ => Err(malformed("invalid peer frame: unknown frame kind")),
         }
     }

@@ -131,7 +131,11 @@ impl Acceptor {
             _ => return None,
         }
         if self.is_closed {
-            self.reject(address, RejectionReason::Closed, "grpc_clients is false; use the admin socket");
+            self.reject(
+                address,
+                RejectionReason::Closed,
+                "gRPC clients are disabled (grpc_clients is false); use the local admin socket",
+            );
             return None;
         }
         let speaks_tls = first[0] == TLS_HANDSHAKE;

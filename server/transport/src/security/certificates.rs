@@ -107,7 +107,8 @@ impl Certificates {
         metrics.set_expiry(active.ends, active.ca_expiry);
         if uses.clients && uses.members.is_some() && files.peer_authorities.is_none() {
             tracing::warn!(
-                "every CA in tls_client_ca can also issue member certificates; set tls_peer_ca to a CA that signs only members"
+                "every CA in tls_client_ca can also issue member certificates, because tls_peer_ca is not \
+                 set; set tls_peer_ca to a CA that signs only member certificates"
             );
         }
         let shared = Shared {
@@ -241,8 +242,8 @@ fn build(
     let client_cas = trust.client_ca_names().filter(|_| files.client_auth != ClientAuth::None);
     if uses.clients && files.client_auth != ClientAuth::None && client_cas.is_none() {
         return Err(TlsError::NoAuthority(
-            "tls_client_ca: missing, and client certificates are enabled: set it to the file of the CAs that sign them, or \
-             set tls_client_auth = \"none\"",
+            "tls_client_ca: missing, but required to verify client certificates; set it to a CA certificate \
+             file, or set tls_client_auth = \"none\"",
         ));
     }
     let of_clients = |accepts_links| {
@@ -288,8 +289,8 @@ fn for_peers(
         (Verifier::new(trust, Remote::DialingPeer), Verifier::new(trust, Remote::DialedPeer));
     (accepting.member_names, dialing.member_names) = (Some(names.clone()), Some(names.clone()));
     accepting.ca_names = trust.peer_ca_names().ok_or(TlsError::NoAuthority(
-        "tls_client_ca: missing, and members authenticate each other with TLS: set it or tls_peer_ca to the file of the \
-         CAs that sign their certificates",
+        "tls_client_ca: missing, but peer TLS needs a CA to verify the other members; set tls_client_ca or \
+         tls_peer_ca to a CA certificate file",
     ))?;
     // Verify this member's own certificate in the way that a peer with the same settings would.
     let unix_time = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));

@@ -45,7 +45,10 @@ impl CipherSuites {
         let selected: Vec<CipherSuite> = recent.iter().copied().filter(is_named).collect();
         if selected.is_empty() {
             let supported: Vec<String> = recent.iter().map(iana_name).collect();
-            return Err(format!("names no supported cipher suite; use any of {}", supported.join(", ")));
+            return Err(format!(
+                "the list contains no supported cipher suite; use any of {}",
+                supported.join(", ")
+            ));
         }
         Ok(CipherSuites(selected))
     }

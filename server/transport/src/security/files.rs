@@ -159,7 +159,10 @@ impl TlsFiles {
                 || at(&self.certificate, "the key store has no private key, or its password is missing");
             return match self.key == self.certificate {
                 true => store.identity.ok_or_else(no_key),
-                false => Err(at(&self.certificate, "is a key store, so name it as the key's file too")),
+                false => Err(at(
+                    &self.certificate,
+                    "this file is a key store, so the certificate and key settings must both point to it",
+                )),
             };
         }
         let (chain, text) = (pem_certificates(&self.certificate, contents)?, contents.text(&self.key));
@@ -188,7 +191,10 @@ impl TlsFiles {
                 !is_mismatch(&CertifiedKey::new(vec![certificate.clone()], own.key.clone()))
             });
             let remedy = match is_behind {
-                true => ", but of a later one: put the member's own first, followed by the CA certificates",
+                true => {
+                    ", but of a later one in that file: put the member's own first, followed by the CA \
+                     certificates"
+                }
                 false => ": use the certificate and key that were made together",
             };
             let (certificate, key) = (self.certificate.clone(), self.key.clone());
@@ -220,8 +226,9 @@ impl TlsFiles {
         let mode = std::fs::metadata(&self.key).map_or(0, |metadata| metadata.permissions().mode());
         if mode & 0o004 != 0 {
             let key = self.key.display();
-            found
-                .push(format!("{key}: every user of this machine can read the private key: chmod o-r {key}"));
+            found.push(format!(
+                "{key}: every user of this machine can read the private key; run: chmod o-r {key}"
+            ));
         }
         found
     }

@@ -14,7 +14,7 @@ const JKS_MAGIC: [u8; 4] = [0xfe, 0xed, 0xfe, 0xed];
 /// The text that JKS hashes between the password and the contents.
 const JKS_SALT: &[u8] = b"Mighty Aphrodite";
 const SHA1_BYTES: usize = 20;
-const DAMAGED: &str = "is a damaged Java key store: copy the file again from its source";
+const DAMAGED: &str = "the file is a damaged Java key store: copy the file again from its source";
 const WRONG_PASSWORD: &str = "the password is wrong, or the file is damaged: check tls_store_password_file or the store's password in zoo.cfg";
 
 /// The passwords of key stores. Its `Debug` output is redacted.
@@ -91,7 +91,9 @@ fn pkcs12(contents: &[u8], password: &str) -> Result<KeyStore, String> {
 
 #[cfg(not(feature = "pkcs12"))]
 fn pkcs12(_contents: &[u8], _password: &str) -> Result<KeyStore, String> {
-    Err("is PKCS12, but this quorated was built without the feature pkcs12; convert the file with openssl pkcs12 -nodes".into())
+    Err("the file is PKCS12, but quorated was built without the pkcs12 feature; convert the file with \
+         openssl pkcs12 -nodes"
+        .into())
 }
 
 /// Reads a JKS file. It consists of a header, the entries, and a SHA-1 hash over the password and the
@@ -130,8 +132,10 @@ fn jks_entries(body: &[u8], password: &[u8]) -> Result<KeyStore, String> {
                 if store.identity.is_none() && !password.is_empty() {
                     store.add_key(
                         chain,
-                        decrypt_key(encrypted, password)
-                            .ok_or("the key has another password than its store")?,
+                        decrypt_key(encrypted, password).ok_or(
+                            "cannot decrypt the private key: its password must be the same as the key \
+                             store's password",
+                        )?,
                     );
                 }
             }

@@ -46,17 +46,19 @@ impl Revocations {
             Some(&DER_SEQUENCE) => vec![CertificateRevocationListDer::from(contents.to_vec())],
             _ => CertificateRevocationListDer::pem_slice_iter(contents)
                 .collect::<Result<_, _>>()
-                .map_err(|error| format!("is a damaged PEM file: {error}"))?,
+                .map_err(|error| format!("the revocation list is a damaged PEM file: {error}"))?,
         };
         if encoded.is_empty() {
-            return Err("contains no certificate revocation list; create one with quorate tls revoke".into());
+            return Err(
+                "the file contains no certificate revocation list; create one with quorate tls revoke".into(),
+            );
         }
         let authorities: Vec<_> =
             authorities.iter().filter_map(|ca| X509Certificate::from_der(ca).ok()).collect();
         let mut revocations = Revocations::default();
         for der in &encoded {
             let (_, parsed) = CertificateRevocationList::from_der(der)
-                .map_err(|error| format!("is not a certificate revocation list: {error}"))?;
+                .map_err(|error| format!("the file is not a certificate revocation list: {error}"))?;
             let list = List {
                 issuer: parsed.issuer().as_raw().to_vec(),
                 key_id: authority_key_id(parsed.extensions()).map(<[u8]>::to_vec),
@@ -72,7 +74,10 @@ impl Revocations {
                 )
             };
             if !issuers.is_empty() && !issuers.iter().any(has_signed) {
-                return Err(format!("the revocation list of {} is not signed by that CA", parsed.issuer()));
+                return Err(format!(
+                    "the revocation list names {} as its issuer, but is not signed by that CA",
+                    parsed.issuer()
+                ));
             }
             let due = parsed.next_update().map(|time| time.timestamp());
             revocations.next_update = revocations.next_update.into_iter().chain(due).min();

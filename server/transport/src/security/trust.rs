@@ -113,7 +113,9 @@ impl Trust {
                 let other = other.display();
                 return Err(at(
                     path,
-                    format!("a link needs a CA of its own, but {other} is trusted with the same CA"),
+                    format!(
+                        "a link needs a CA of its own, but a CA in this file is also configured in {other}"
+                    ),
                 ));
             }
             trust.links.insert(link.to_owned(), authorities);

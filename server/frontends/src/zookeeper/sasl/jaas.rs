@@ -66,7 +66,7 @@ impl Parser<'_> {
             }
             self.symbol(';', "expected ; after }")?;
             if section == SERVER && server.replace(modules).is_some() {
-                return Err("the section Server occurs twice");
+                return Err("the Server section occurs twice");
             }
         }
     }
@@ -87,7 +87,9 @@ impl Parser<'_> {
             match self.token()? {
                 // Java would replace this with a system property. Taken literally it would be a guessable password.
                 Token::Text(value) if value.contains("${") => {
-                    return Err("${…} is not supported; write the value itself");
+                    return Err(
+                        "${…} is not supported; replace the property reference with its literal value",
+                    );
                 }
                 Token::Text(value) => options.insert(key, value),
                 _ => return Err("expected the value of the option"),
@@ -108,7 +110,7 @@ impl Parser<'_> {
                     while self.rest.next_if(|next| *next != '\n').is_some() {}
                 }
                 Some('/') if self.rest.next_if_eq(&'*').is_some() => {
-                    while self.character().ok_or("a comment has no end")? != '*'
+                    while self.character().ok_or("unterminated comment: expected */")? != '*'
                         || self.rest.next_if_eq(&'/').is_none()
                     {}
                 }
@@ -155,7 +157,10 @@ impl Parser<'_> {
     }
 
     fn quoted_character(&mut self) -> Result<char, &'static str> {
-        self.rest.next().filter(|next| *next != '\n').ok_or("a quoted value has no end")
+        self.rest
+            .next()
+            .filter(|next| *next != '\n')
+            .ok_or("unterminated quoted value: expected a closing quote on the same line")
     }
 
     fn character(&mut self) -> Option<char> {

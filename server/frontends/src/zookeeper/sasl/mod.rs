@@ -60,7 +60,8 @@ impl Mechanisms {
             if module.class.ends_with(".Krb5LoginModule") {
                 if !cfg!(feature = "kerberos") {
                     return Err(
-                        "uses Kerberos, but this quorated was built without the feature kerberos".into()
+                        "the JAAS file uses Kerberos, but quorated was built without the kerberos feature"
+                            .into(),
                     );
                 }
                 let principal = module.options.get("principal").filter(|name| *name != "*").cloned();
@@ -134,7 +135,7 @@ impl Exchange {
     ) -> Result<Step, String> {
         match std::mem::replace(self, Exchange::Finished) {
             _ if token.len() > TOKEN_BYTES_MAX => {
-                Err(format!("the token has more than {TOKEN_BYTES_MAX} bytes"))
+                Err(format!("the SASL token has more than {TOKEN_BYTES_MAX} bytes"))
             }
             // This is how ZooKeeper responds without SASL. Its clients then report a failed authentication.
             Exchange::New if mechanisms.is_empty() => Ok(Step { token: None, name: None }),
@@ -156,7 +157,9 @@ impl Exchange {
                     digest_md5::verify(token, &nonce, digest_md5::URI, &mechanisms.passwords)?;
                 Ok(Step { token: Some(proof.into()), name: Some(name) })
             }
-            Exchange::Finished => Err("the exchange has already ended".into()),
+            Exchange::Finished => {
+                Err("received a SASL token after the SASL exchange has already ended".into())
+            }
         }
     }
 
