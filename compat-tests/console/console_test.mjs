@@ -211,7 +211,7 @@ async function upgrade(browser) {
   waitFor(address(OLD));
   const page = await browser.newPage();
   await page.goto(`http://${address(OLD, 85)}/`);
-  await page.getByText("this needs the role reader").waitFor();
+  await page.getByText("this operation needs the role reader").waitFor();
   await page.getByText("You are ip:127.0.0.1").waitFor();
   grant("reader");
   await page.reload();
@@ -221,7 +221,7 @@ async function upgrade(browser) {
     await dialog.getByRole("button", { name: "Upgrade" }).click();
   };
   await finish();
-  await dialog.locator(".error", { hasText: "this needs the role admin" }).waitFor();
+  await dialog.locator(".error", { hasText: "this operation needs the role admin" }).waitFor();
   await page.keyboard.press("Escape");
   grant("admin");
   await finish();

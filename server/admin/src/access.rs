@@ -66,8 +66,8 @@ impl AccessAdmin {
             let mut policy = self.coordinator.access().policy();
             edit(&mut policy)?;
             if self.is_deny_configured && !policy.denies_by_default {
-                let detail =
-                    "default_access: remove default_access = \"deny\" from the members' configuration first";
+                let detail = "default_access: cannot be changed while the configuration sets it; remove \
+                     default_access = \"deny\" from the members' configuration first";
                 return Err(Error::new(ErrorKind::BadArguments, detail));
             }
             let (path, data) = (policy::PATH.to_owned(), policy.to_string());
@@ -249,7 +249,7 @@ fn user_path(name: &str) -> Result<String, Error> {
 fn needs_admin() -> Error {
     Error::new(
         ErrorKind::NoAuth,
-        "this needs the role admin; to grant it, run: quorate role grant admin SCHEME:ID",
+        "this operation needs the role admin; to grant it, run: quorate role grant admin SCHEME:ID",
     )
 }
 

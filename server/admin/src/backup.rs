@@ -111,7 +111,7 @@ impl Backups {
             [("cluster_id", &expected.id, own.id), ("unique_id", &expected.unique_id, own.unique_id)]
         {
             if !expected.is_empty() && !own.is_empty() && *expected != own {
-                let detail = format!("{field}: the backup is of another cluster; this one is {own}");
+                let detail = format!("{field}: the backup is of another cluster; this cluster's id is {own}");
                 return Err(Error::new(ErrorKind::BadArguments, detail));
             }
         }

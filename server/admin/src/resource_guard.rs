@@ -63,7 +63,8 @@ impl ClusterAdmin {
                         free_mb = free >> 20,
                         reserve_mb = reserve_bytes >> 20,
                         directory = %directory.display(),
-                        "free disk is below the reserve: {} rejected while this member is the leader; free up disk space",
+                        "free disk is below the reserve (disk_reserve_mb): {} rejected while this member \
+                         is the leader; free up disk space",
                         if capacity == Capacity::LowDisk { "writes that grow the tree are" } else { "all writes are" }
                     ),
                 }

@@ -143,7 +143,8 @@ impl ClusterClock {
         };
         if timeout(FIRST_SAMPLES_TIMEOUT, settled).await.is_err() {
             tracing::warn!(
-                "could not read the clocks of a majority of the voters in time; cluster time starts from this member's clock"
+                "timed out reading the clocks of a majority of the voters; using this member's clock as \
+                 the initial cluster time"
             );
         }
     }

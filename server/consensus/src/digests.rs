@@ -74,7 +74,9 @@ impl Inner {
         };
         let Some(digest) = digest else {
             return Err(
-                "the member has no digest for this comparison, because it lags or has installed a snapshot since; retry".into(),
+                "the member has no digest of its state at the compared log index, because it lags or has \
+                 since installed a snapshot; retry"
+                    .into(),
             );
         };
         let again = if recompute { Some(digest.wrapping_add(self.local.digest_drift().await)) } else { None };

@@ -243,7 +243,8 @@ impl Inner {
                 }
                 if lost == self.member.0 {
                     return Err(bad_arguments(format!(
-                        "cannot replace member {lost}: it is the running leader, so its disk is not lost"
+                        "cannot replace member {lost}: it is the running leader, and replacement is for \
+                         members that have lost their disk"
                     )));
                 }
                 if known.contains_key(&lost) && healthy == IfHealthy::Reject {
@@ -290,7 +291,8 @@ impl Inner {
     async fn check_unreachable(&self, member: u64) -> Result<(), Error> {
         match self.call_member(member, &PeerRequest::Status, PROBE_TIMEOUT).await {
             Ok(_) => Err(bad_arguments(format!(
-                "member {member} responds, so its disk is not lost; to replace it anyway, pass --allow-healthy"
+                "member {member} still responds, and replacement is for members that have lost their disk; \
+                 to replace it anyway, pass --allow-healthy"
             ))),
             Err(_) => Ok(()),
         }
@@ -344,7 +346,8 @@ impl Inner {
                 && (id == self.member.0 || self.check_unreachable(id).await.is_err())
             {
                 return Err(bad_arguments(format!(
-                    "peer_address: member {id} is running at {}; pass the addresses of the new member",
+                    "peer_address: member {id} is running at {}, so that address is taken; pass the \
+                     addresses of the new member",
                     address.peer
                 )));
             }
@@ -389,7 +392,8 @@ impl Inner {
         };
         timeout(PUBLISH_TIMEOUT, published).await.map_err(|_| {
             unavailable(format!(
-                "cannot remove member {member} until its id is recorded in {PUBLISHED}; try again"
+                "cannot remove member {member} yet: the cluster has not finished recording its id in the \
+                 node {PUBLISHED}; try again"
             ))
         })
     }

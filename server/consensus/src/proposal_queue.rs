@@ -99,7 +99,10 @@ impl ProposalQueue {
         self.sender.try_send(group).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::new(
                 ErrorKind::Overloaded,
-                format!("proposal queue is full ({QUEUE_GROUPS} command groups); retry with backoff"),
+                format!(
+                    "proposal queue is full ({QUEUE_GROUPS} batches of writes are waiting); retry with \
+                     backoff"
+                ),
             ),
             mpsc::error::TrySendError::Closed(_) => stopped(),
         })?;
@@ -116,7 +119,10 @@ impl ProposalQueue {
         self.leader_only.try_send(LeaderCommand { term, command }).map_err(|error| match error {
             mpsc::error::TrySendError::Full(_) => Error::new(
                 ErrorKind::Overloaded,
-                format!("proposal queue is full ({QUEUE_LEADER_ONLY} leader-only commands)"),
+                format!(
+                    "proposal queue is full ({QUEUE_LEADER_ONLY} of the leader's internal commands are \
+                     waiting)"
+                ),
             ),
             mpsc::error::TrySendError::Closed(_) => stopped(),
         })

@@ -45,7 +45,10 @@ impl Barrier {
             if waiting.len() >= WAITING_MAX {
                 return Err(Error::new(
                     ErrorKind::Overloaded,
-                    format!("read barrier: {WAITING_MAX} reads are already waiting; retry with backoff"),
+                    format!(
+                        "too many linearizable reads: {WAITING_MAX} are already waiting for the leader's \
+                         read index; retry with backoff"
+                    ),
                 ));
             }
             waiting.push(sender);

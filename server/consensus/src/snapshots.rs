@@ -298,7 +298,10 @@ impl Snapshots {
         let received = finished.await.and_then(|received| received).map_err(|error| error.to_string())?;
         let meta = received.meta.snapshot_meta();
         if meta.last_log_id < offered.last_log_id {
-            return Err("snapshot rejected: its last log entry is older than the leader announced".into());
+            return Err(
+                "snapshot rejected: it ends at an earlier log entry than the one that the leader announced"
+                    .into(),
+            );
         }
         tracing::info!(index = received.meta.applied.index, "received a snapshot from the leader");
         Ok(Snapshot { meta, snapshot: SnapshotHandle::ReceivedSnapshot(Box::new(received)) })

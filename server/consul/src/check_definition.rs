@@ -140,7 +140,8 @@ fn port_of(fields: &Fields, name: &str, target: &str, address: &str) -> Result<u
         return Ok(port);
     }
     let reason = format!(
-        "names the host {}, but a check may probe only its instance's Address, {}, within check_targets",
+        "names the host {}, but a check may probe only its instance's Address ({}), which must be within \
+         check_targets",
         quoted(host),
         quoted(address)
     );

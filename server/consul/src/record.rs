@@ -199,7 +199,7 @@ impl<'a> Record<'a> {
             check_id: "serfHealth".into(),
             name: "Serf Health Status".into(),
             status: health_name(Health::Passing),
-            output: "nodes are not monitored".into(),
+            output: "this check always passes, because Quorate does not monitor nodes".into(),
             ..CheckJson::default()
         }
     }
@@ -218,7 +218,7 @@ impl<'a> Record<'a> {
         let notes = match (instance.mode, instance.maintenance_reason()) {
             (Mode::Serving, _) => return checks,
             (Mode::Draining { .. }, _) => "the instance is draining",
-            (Mode::Maintenance, "") => "no reason was given",
+            (Mode::Maintenance, "") => "maintenance mode is enabled, but no reason was given",
             (Mode::Maintenance, reason) => reason,
         };
         let name = "Service Maintenance Mode".to_owned();

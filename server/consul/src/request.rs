@@ -33,8 +33,8 @@ const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
 /// Query parameters that would change the result, and what Quorate lacks to honour them.
 const UNSUPPORTED: [(&str, &str); 4] = [
-    ("filter", "filter expressions; select by tag or passing"),
-    ("peer", "cluster peering; instances of linked clusters appear in their services"),
+    ("filter", "filter expressions; use the tag or passing query parameter instead"),
+    ("peer", "cluster peering; instances imported from linked clusters are listed with the local ones"),
     ("sameness-group", "sameness groups"),
     ("hash", "hash-based blocking queries"),
 ];

@@ -270,7 +270,7 @@ pub fn merge_identities(known: &mut Vec<Identity>, authenticated: &[Identity]) -
 pub fn check_count(item_kind: &str, count: usize) -> Result<(), Error> {
     if count > IDENTITIES_MAX {
         let detail =
-            format!("too many {item_kind} of a caller: {count}, at most {IDENTITIES_MAX} are allowed");
+            format!("too many {item_kind}: the client has {count}, but at most {IDENTITIES_MAX} are allowed");
         return Err(Error::new(ErrorKind::TooLarge, detail));
     }
     Ok(())

@@ -133,7 +133,10 @@ impl Coordinator {
         let attachment = match reply.result? {
             WriteResult::SessionOpened(attachment) | WriteResult::Attached(attachment) => attachment,
             other => {
-                return Err(Error::new(ErrorKind::Internal, format!("unexpected attach result {other:?}")));
+                return Err(Error::new(
+                    ErrorKind::Internal,
+                    format!("unexpected result of opening or resuming a session: {other:?}"),
+                ));
             }
         };
         let (inbox, requests) = inbox(backlog);

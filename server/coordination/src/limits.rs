@@ -106,7 +106,11 @@ impl Limits {
     /// Rejects a transaction with too many operations. Frontends call this before they decode the operations.
     pub fn check_operations(&self, count: usize) -> Result<(), Error> {
         if count > self.transaction_operations {
-            return Err(too_large("operations of a transaction", count, self.transaction_operations));
+            return Err(too_large(
+                "operations of a transaction exceed the transaction_operations limit",
+                count,
+                self.transaction_operations,
+            ));
         }
         Ok(())
     }
@@ -116,7 +120,7 @@ impl Limits {
         self.check_path_length(path.len())?;
         let depth = path.bytes().filter(|byte| *byte == b'/').count();
         if depth > self.path_depth {
-            return Err(too_large("elements of path", depth, self.path_depth));
+            return Err(too_large("the path has too many elements", depth, self.path_depth));
         }
         Ok(())
     }
@@ -124,7 +128,11 @@ impl Limits {
     /// Rejects an encoded command that exceeds the request size limit.
     pub fn check_encoded(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.request_bytes {
-            return Err(too_large("bytes of request", bytes, self.request_bytes));
+            return Err(too_large(
+                "bytes of request exceed the request_bytes limit",
+                bytes,
+                self.request_bytes,
+            ));
         }
         Ok(())
     }
@@ -153,26 +161,26 @@ impl Limits {
 
     fn check_path_length(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.path_bytes {
-            return Err(too_large("bytes of path", bytes, self.path_bytes));
+            return Err(too_large("the path has too many bytes", bytes, self.path_bytes));
         }
         Ok(())
     }
 
     pub(super) fn check_data(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.znode_bytes {
-            return Err(too_large("bytes of data", bytes, self.znode_bytes));
+            return Err(too_large("bytes of data exceed the znode_bytes limit", bytes, self.znode_bytes));
         }
         Ok(())
     }
 
     pub(super) fn check_acl(&self, entries: usize) -> Result<(), Error> {
         if entries > self.acl_entries {
-            return Err(too_large("entries of acl", entries, self.acl_entries));
+            return Err(too_large("the acl has too many entries", entries, self.acl_entries));
         }
         Ok(())
     }
 }
 
 fn too_large(field: &str, found: usize, limit: usize) -> Error {
-    Error::new(ErrorKind::TooLarge, format!("{field}: {found}, at most {limit}"))
+    Error::new(ErrorKind::TooLarge, format!("{field}: got {found}, but at most {limit} are allowed"))
 }

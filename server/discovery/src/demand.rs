@@ -109,7 +109,10 @@ impl Discovery {
             Ok(ReadResult::Children { children, .. }) => children,
             Err(error) if error.kind == ErrorKind::NoNode => Vec::new(),
             Ok(other) => {
-                return Err(Error::new(ErrorKind::Internal, format!("unexpected list result {other:?}")));
+                return Err(Error::new(
+                    ErrorKind::Internal,
+                    format!("listing the callers of a service returned an unexpected result: {other:?}"),
+                ));
             }
             Err(error) => return Err(error),
         };

@@ -364,7 +364,8 @@ impl Discovery {
         if lease.inbox.send(write).await.is_err() {
             return Err(Error::new(
                 ErrorKind::Unavailable,
-                "this member lost the lease's session before the registration was written; retry",
+                "cannot register the instance: the session that holds its lease was disconnected from this \
+                 member; retry",
             ));
         }
         loop {

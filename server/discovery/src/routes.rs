@@ -45,7 +45,10 @@ impl Discovery {
             }
             self.create_parents(service.parents(), identities).await?;
         }
-        Err(Error::new(ErrorKind::Overloaded, format!("other clients keep changing the policy of {service}")))
+        Err(Error::new(
+            ErrorKind::Overloaded,
+            format!("cannot update the policy of {service}: other clients keep changing it; retry"),
+        ))
     }
 
     /// Removes a policy that has routes.

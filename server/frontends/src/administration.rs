@@ -86,7 +86,7 @@ impl Administration {
             return Ok(());
         }
         let detail = format!(
-            "this needs the role {}; to grant it, run: quorate role grant {} SCHEME:ID",
+            "this operation needs the role {}; to grant it, run: quorate role grant {} SCHEME:ID",
             role.name(),
             role.name()
         );

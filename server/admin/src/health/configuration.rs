@@ -32,7 +32,8 @@ impl Monitor {
         let conflict = if !foreign.is_empty() {
             format!("initial_cluster lists members that belong to another cluster: {}", foreign.join(", "))
         } else if replica.is_alone_by_accident() {
-            "this member bootstrapped a cluster of one, but initial_cluster or join describes another"
+            "this member bootstrapped a cluster of one member, but initial_cluster or join describes a \
+             different cluster"
                 .to_owned()
         } else {
             return None;

@@ -26,7 +26,8 @@ pub enum BootstrapError {
     },
     /// The target directory of a restore is not empty.
     #[error(
-        "{directory}: cannot restore, because this directory is not empty and a backup is restored into an empty directory only; choose another directory, or move this one away"
+        "{directory}: cannot restore the backup, because this directory is not empty; choose an empty \
+         directory, or move this one away"
     )]
     NotEmpty {
         /// The data directory.
@@ -34,8 +35,9 @@ pub enum BootstrapError {
     },
     /// The directory is not empty, but has no bootstrap file.
     #[error(
-        "{directory}: not empty, and its file \"founding\" is missing. Choose an empty directory, \
-         or, if this one belonged to a member, replace that member: quorate cluster replace"
+        "{directory}: the directory is not empty, and its file \"founding\" is missing, so it is not a \
+         valid data directory. Choose an empty directory, or, if this one belonged to a member, replace \
+         that member: quorate cluster replace"
     )]
     Foreign {
         /// The data directory.
@@ -62,9 +64,9 @@ pub enum BootstrapError {
     BootCounter(#[from] BootCounterFileError),
     /// The directory was rolled back to an older copy.
     #[error(
-        "{directory} is an older copy of member {member}'s disk: the cluster has recorded boot number {known}, but this \
-         copy has not. It lacks votes and entries that the member acknowledged since, so it must not take \
-         part. Replace the member:\n  \
+        "{directory} is an older copy of member {member}'s disk: the cluster has recorded boot number \
+         {known} for this member, but this copy has no record of that boot. It lacks votes and entries \
+         that the member acknowledged since, so it must not take part. Replace the member:\n  \
          1. empty the directory, and set a member_id never used before and join = true on this machine;\n  \
          2. start this member: it waits for the next step;\n  \
          3. run: quorate cluster replace {member} <NEW ID> --peer <HOST:PORT> --client <HOST:PORT>"
@@ -79,10 +81,11 @@ pub enum BootstrapError {
     },
     /// Another member was restored from a backup of this cluster.
     #[error(
-        "the member at {address} was restored from a backup of this cluster: it is cluster {restored:032x}, and member \
-         {member} still belongs to {cluster:032x}. Both would take writes that the other never sees. Choose:\n  \
-         to continue with the restored cluster, empty this member's directory, set a member_id never used there and \
-         join = true, start it, and run: quorate cluster add;\n  \
+        "the member at {address} was restored from a backup of this cluster: it now belongs to cluster \
+         {restored:032x}, while this member ({member}) still belongs to cluster {cluster:032x}. Each \
+         cluster would accept writes that the other never sees. Choose:\n  \
+         to continue with the restored cluster, empty this member's directory, set a member_id never used \
+         there and join = true, start it, and run: quorate cluster add;\n  \
          to continue with this one, stop the restored member, then start this one again"
     )]
     ClusterRestored {

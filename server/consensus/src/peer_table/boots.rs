@@ -120,7 +120,7 @@ pub(crate) async fn record_boot(inner: Arc<Inner>) {
             return;
         }
         if keeps && let Err(error) = inner.queue.try_push(vec![encoded.clone()]) {
-            tracing::debug!(%error, "failed to propose the boot record; will retry");
+            tracing::debug!(%error, "failed to record this member's restart in the Raft log; will retry");
         }
         if keeps {
             sleep(BOOT_RETRY_INTERVAL).await;

@@ -76,7 +76,7 @@ impl Inner {
         }
         let release = cluster_version.release().unwrap_or_default();
         Err(PeerError::Rejected(Rejection::ReleaseTooOld(format!(
-            "{release}: install it, or a later one, for member {member}"
+            "{release}: upgrade member {member} to that release or a later one"
         ))))
     }
 
@@ -224,8 +224,8 @@ impl Inner {
         if missing > 0 {
             tracing::warn!(
                 missing,
-                "this data directory is from an unfinished bootstrap and may be an old copy; it does not vote until more \
-                 of the initial members are running"
+                "this data directory is from an unfinished bootstrap and may be an old copy; this member \
+                 does not vote until more of the initial members are running"
             );
         }
         Ok(())

@@ -71,9 +71,12 @@ impl Discovery {
             check: check.clone(),
             state: state.clone(),
         };
-        timeout(HEARTBEAT_TIMEOUT, self.deliver(heartbeat))
-            .await
-            .map_err(|_| Error::new(ErrorKind::Unavailable, "no leader has recorded the heartbeat; retry"))?;
+        timeout(HEARTBEAT_TIMEOUT, self.deliver(heartbeat)).await.map_err(|_| {
+            Error::new(
+                ErrorKind::Unavailable,
+                "timed out waiting for a leader to record the TTL check's heartbeat; retry",
+            )
+        })?;
         let change = |entry: &Entry| {
             let (mut instance, mut checks) = (entry.instance.clone(), entry.instance.checks());
             let index = find_ttl_check(&checks, id, &check)?;

@@ -171,7 +171,9 @@ fn overrule<'a>(
 ) -> Option<ProbeResult> {
     let mut is_confirmed = !is_required;
     for (member, result) in results {
-        let noted = |response: &str| format!("{response} (from member {member}; the leader's probe failed)");
+        let noted = |response: &str| {
+            format!("{response} (probed from member {member}, because the probe from the leader failed)")
+        };
         match result {
             ProbeResult::Healthy(response) => return Some(ProbeResult::Healthy(noted(response))),
             ProbeResult::Degraded(response) => return Some(ProbeResult::Degraded(noted(response))),

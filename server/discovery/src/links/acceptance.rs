@@ -81,7 +81,7 @@ pub(super) fn check_pattern(pattern: &str) -> Result<(), String> {
             None => name.parse::<ServiceName>().map(drop),
         },
         Some(("config", name)) => configuration::path(name).map(drop),
-        _ => return Err("each entry must start with service: or config:".into()),
+        _ => return Err("each entry must start with \"service:\" or \"config:\"".into()),
     };
     checked.map_err(|error| error.detail)
 }
@@ -186,7 +186,8 @@ impl Acceptance {
         if let Some(item) = self.rejected.first().filter(|_| link.accept.as_ref().is_some_and(Vec::is_empty))
         {
             self.problem = Some(format!(
-                "{item} is not imported, because this cluster restricts who may change it; to import it, run: quorate link create {} … --accept {item} --replace",
+                "{item} is not imported from the linked cluster, because this cluster restricts who may \
+                 change it; to import it, run: quorate link create {} … --accept {item} --replace",
                 link.name
             ));
         }
@@ -231,7 +232,8 @@ impl Links {
             }
             (true, true) => "is restricted in the linked cluster, but every client here can read it",
             (true, false) if !self.is_open_to(link, item) => {
-                "is imported although this cluster restricts who may change it"
+                "is imported although this cluster restricts who may change it, so the link bypasses that \
+                 restriction"
             }
             _ => return None,
         };

@@ -81,7 +81,8 @@ impl Links {
 /// name is probably misspelt, and reporting success would hide that the real export continues.
 pub(super) fn unknown_importer(exported: &str, to: &str) -> Error {
     let detail = format!(
-        "no export to {to}; {exported} is still exported to another cluster: see `quorate link list`"
+        "no export to {to} exists, so nothing was stopped; {exported} is still exported to another \
+         cluster: check the cluster name with `quorate link list`"
     );
     Error::new(ErrorKind::NoNode, detail)
 }

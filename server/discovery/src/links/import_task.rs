@@ -99,7 +99,11 @@ impl ImportTask {
                 self.store_status(StoredStatus { state, problem, ..self.status.clone() }).await;
             }
             if let Err(error) = self.acceptance.review(&self.links, &self.link).await {
-                tracing::debug!(link = self.link.name, %error, "failed to review the imports of a link");
+                tracing::debug!(
+                    link = self.link.name,
+                    %error,
+                    "failed to apply the access rules to the data imported over a link"
+                );
             }
             sleep(RETRY_BACKOFF).await;
         }
@@ -153,7 +157,8 @@ impl ImportTask {
             let state = if message.denied { State::Refused } else { State::Connected };
             let withheld = (message.withheld > 0).then(|| {
                 format!(
-                    "the linked cluster does not let this one read {} of its exports; grant the link's identity read access there",
+                    "the linked cluster denies this cluster read access to {} of its exports; in the \
+                     linked cluster, grant read access to the link's identity",
                     message.withheld
                 )
             });
@@ -195,8 +200,9 @@ impl ImportTask {
         let is_remote = |id: u128| *remote_id == format!("{id:032x}");
         if is_remote(coordinator.cluster_id()) && !coordinator.replica().has_own_id() {
             return Err(StreamError::Rejected(
-                "the link points to this cluster itself, or to another that release 0.1.0 bootstrapped under the same \
-                 name; to distinguish such clusters, run `quorate cluster upgrade` on both"
+                "the link points to this cluster itself, or to a cluster with the same id (release 0.1.0 \
+                 gave clusters of the same name the same id); to give them distinct ids, run `quorate \
+                 cluster upgrade` on both"
                     .into(),
             ));
         }

@@ -169,8 +169,12 @@ impl Links {
             remedy = "run: quorate cluster upgrade";
         }
         let kept: usize = parts.values().map(Vec::len).sum();
-        let problem = (kept < total)
-            .then(|| format!("only {kept} of the {total} instances of {service} fit in its nodes and are imported; {remedy}"));
+        let problem = (kept < total).then(|| {
+            format!(
+                "only {kept} of the {total} instances of {service} are imported, because the rest exceed \
+                 the node size limit; {remedy}"
+            )
+        });
         (
             parts
                 .into_iter()

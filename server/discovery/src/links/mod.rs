@@ -94,8 +94,8 @@ impl Links {
         if self.authorizes_links() {
             link.accept = Some(accept);
         } else if !accept.is_empty() {
-            let detail =
-                "link.accept: the current cluster version does not support it; run: quorate cluster upgrade";
+            let detail = "link.accept: the current cluster version does not support this field; run: quorate \
+                 cluster upgrade";
             return Err(Error::new(ErrorKind::Unimplemented, detail));
         }
         let parents = ["/quorate", LINKS].map(|path| (path.to_owned(), CreateMode::Persistent));

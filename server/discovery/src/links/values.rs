@@ -78,8 +78,10 @@ impl Links {
         match exports.get(to) {
             Some(remaining) => match remaining.iter().find(|other| is_under(prefix, other)) {
                 Some(parent) => {
-                    let detail =
-                        format!("{prefix} is still exported to {to} as part of {parent}: stop that export");
+                    let detail = format!(
+                        "{prefix} is still exported to {to} as part of {parent}: stop the export of \
+                         {parent} instead"
+                    );
                     Err(Error::new(ErrorKind::BadArguments, detail))
                 }
                 None => Ok(()),

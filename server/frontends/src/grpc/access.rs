@@ -80,7 +80,9 @@ impl v1::access_server::Access for AccessService {
         let edit = |policy: &mut Policy| {
             message.changes.iter().try_for_each(|(key, value)| policy.set(key, value))?;
             check_connection(policy.connections, &connection).map_err(|_| {
-                let detail = "connections: this value would lock you out; set it over such a connection";
+                let detail = "connections: this value would lock you out, because your current \
+                     connection does not meet it; reconnect with TLS (and a client certificate, if the \
+                     value requires one) and retry";
                 Error::new(ErrorKind::BadArguments, detail)
             })
         };

@@ -116,7 +116,10 @@ impl v1::bulk_server::Bulk for BulkService {
         if let Some(after) = &after {
             self.check_path(after)?;
             if !is_within(after, &path) {
-                return Err(to_status(Error::new(ErrorKind::BadArguments, "after must be within path")));
+                return Err(to_status(Error::new(
+                    ErrorKind::BadArguments,
+                    "after: the cursor must be a node in the subtree that `path` names",
+                )));
             }
         }
         let limit = if limit == 0 { PAGE_NODES_MAX } else { PAGE_NODES_MAX.min(limit as usize) };

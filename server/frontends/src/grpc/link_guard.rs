@@ -49,7 +49,8 @@ where
         match request.extensions().get::<Caller>().and_then(Caller::link) {
             Some(link) if request.uri().path() != FOLLOW => {
                 let detail = format!(
-                    "a certificate from the CA of link {link} may only import what is exported to it"
+                    "the client certificate was issued by the CA of link {link}, so it may only import the \
+                     data exported to that linked cluster"
                 );
                 Either::Right(ready(Ok(to_status(Error::new(ErrorKind::NoAuth, detail)).into_http())))
             }

@@ -176,8 +176,10 @@ impl v1::links_server::Links for LinksService {
         check_label("name", &message.name).map_err(to_status)?;
         match caller.link() {
             Some(link) if link != message.name => {
-                let detail =
-                    format!("the certificate belongs to link {link}, so create the link with --as {link}");
+                let detail = format!(
+                    "the importing cluster's certificate identifies it as {link}, but it sent another \
+                     name; on that cluster, create the link with --as {link}"
+                );
                 return Err(to_status(Error::new(ErrorKind::NoAuth, detail)));
             }
             None if caller.authenticated.iter().any(|identity| identity.scheme == "x509") => tracing::warn!(

@@ -88,7 +88,7 @@ impl v1::registry_server::Registry for RegistryService {
         if message.lease.is_none() && message.ttl_ms == 0 {
             return Err(to_status(Error::new(
                 ErrorKind::BadArguments,
-                "ttl_ms: Keep requires a leased instance; set ttl_ms or lease",
+                "ttl_ms: the Keep call requires an instance with a lease; set ttl_ms or lease",
             )));
         }
         let registered = self.register_one(request).await?;

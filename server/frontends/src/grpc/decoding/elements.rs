@@ -108,11 +108,22 @@ impl Schema {
         let mut counts = Counts::default();
         self.count(message_type, message, 0, &mut counts)?;
         for (what, found, max) in [
-            ("operations of a transaction", counts.operations, self.operations_max),
-            ("repeated elements of request", counts.elements, self.elements_max),
+            (
+                "operations of a transaction exceed the transaction_operations limit",
+                counts.operations,
+                self.operations_max,
+            ),
+            (
+                "repeated elements in the request's protobuf fields exceed the limit",
+                counts.elements,
+                self.elements_max,
+            ),
         ] {
             if found > max {
-                return Err(Error::new(ErrorKind::TooLarge, format!("{what}: {found}, at most {max}")));
+                return Err(Error::new(
+                    ErrorKind::TooLarge,
+                    format!("{what}: got {found}, but at most {max} are allowed"),
+                ));
             }
         }
         Ok(counts.bytes)

@@ -87,7 +87,11 @@ impl SessionFrames {
         let attached = request.extensions().get::<Attached>();
         let frames =
             attached.and_then(|attached| attached.0.lock().unwrap_or_else(PoisonError::into_inner).take());
-        frames.ok_or_else(|| Status::internal("the session service is served without its request limits"))
+        frames.ok_or_else(|| {
+            Status::internal(
+                "cannot open the session: the server's request-limit layer is missing; this is a bug",
+            )
+        })
     }
 
     /// Returns the next frame, or `None` when the client has closed its side.

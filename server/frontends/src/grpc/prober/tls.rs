@@ -32,8 +32,8 @@ impl TlsDialer {
         alpn: &[u8],
     ) -> Result<TlsStream<TcpStream>, String> {
         let name = if settings.server_name.is_empty() { host } else { &settings.server_name };
-        let name =
-            ServerName::try_from(name.to_owned()).map_err(|error| format!("TLS server name: {error}"))?;
+        let name = ServerName::try_from(name.to_owned())
+            .map_err(|error| format!("invalid TLS server name: {error}"))?;
         let provider = Arc::new(ring::default_provider());
         let algorithms = provider.signature_verification_algorithms;
         let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -66,7 +66,11 @@ impl TlsDialer {
             store(CertificateDer::pem_slice_iter(ca_pem.as_bytes()).flatten().collect())
         };
         match roots.is_empty() {
-            true => Err("no valid CA certificate is available; register the check with one".into()),
+            true => {
+                Err("no valid CA certificate is available to verify the instance; add one to the health \
+                 check's TLS settings"
+                    .into())
+            }
             false => Ok(roots),
         }
     }
