@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use jepsen_tests::cluster::admin::http_get;
+use jepsen_tests::cluster::admin::{http_get, status};
 use jepsen_tests::cluster::network::namespaces;
 use jepsen_tests::cluster::{Cluster, NetworkConditions, Options, PortBlock};
 use jepsen_tests::run_local;
@@ -215,16 +215,11 @@ fn each_fault_is_reported_and_fires_its_alert_until_healed() -> Result<(), Failu
     })
 }
 
-async fn wait_until_checkpointed(http: &str) {
-    const METRIC: &str = "quorate_checkpoint_timestamp_seconds ";
-    let time = async || {
-        let shown = http_get(http, "/metrics").await.map(|(_, shown)| shown).unwrap_or_default();
-        shown.lines().find_map(|line| line.strip_prefix(METRIC)).map(str::to_owned)
-    };
-    let (began, first) = (Instant::now(), time().await);
-    // Until the first checkpoint, the metric holds the member's start time. Wait for the value to change.
-    while time().await == first {
-        assert!(began.elapsed() < TIMEOUT, "{http} did not write a checkpoint");
+/// Waits until the member with this client address has a durable checkpoint.
+async fn wait_until_checkpointed(client: &str) {
+    let began = Instant::now();
+    while !status(client).await.is_ok_and(|status| status.checkpoint_index > 0) {
+        assert!(began.elapsed() < TIMEOUT, "{client} did not write a checkpoint");
         sleep(Duration::from_millis(100)).await;
     }
 }
@@ -253,7 +248,7 @@ fn a_diverged_member_is_reported_and_fires_its_alert() -> Result<(), Failure> {
         let leader = cluster.leader().await?;
         let follower =
             cluster.ids().into_iter().find(|id| *id != leader).expect("the cluster has a follower");
-        wait_until_checkpointed(&cluster.member(follower).http).await;
+        wait_until_checkpointed(&cluster.member(follower).client).await;
         cluster.kill(follower)?;
         corrupt_checkpoint(&cluster.member(follower).data_dir).expect("the checkpoint is writable");
         cluster.launch(follower)?;
