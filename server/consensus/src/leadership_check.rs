@@ -114,8 +114,7 @@ impl LeadershipCheck {
         let supports = |voter: &u64| *voter == member || self.inner.peer_table.has_handshake(*voter);
         let supporting: BTreeSet<u64> = voters.iter().copied().filter(supports).collect();
         if is_injected(InjectedBug::TrustsOpenraftsReadIndex) {
-            let (read, _) = self.inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?;
-            return Some(read.index());
+            return Some(self.inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?.0.index());
         }
         if supporting == voters || is_injected(InjectedBug::OldMembersIgnored) {
             return self.majority_agrees(&claim, supporting).await.then_some(claim.index);

@@ -412,13 +412,13 @@ impl Inner {
         mut applied: Applied,
     ) -> Option<SessionId> {
         let changes = std::mem::take(&mut applied.changes);
-        if is_injected(InjectedBug::WatchesAfterReplies) {
-            let reader = self.respond(state, member, command, applied);
+        if !is_injected(InjectedBug::WatchesAfterReplies) {
             self.fire(state, &changes);
-            reader
-        } else {
-            self.fire(state, &changes);
-            self.respond(state, member, command, applied)
         }
+        let reader = self.respond(state, member, command, applied);
+        if is_injected(InjectedBug::WatchesAfterReplies) {
+            self.fire(state, &changes);
+        }
+        reader
     }
 }
