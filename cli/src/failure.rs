@@ -249,7 +249,7 @@ fn hint_of(kind: ErrorKind) -> Option<&'static str> {
     Some(match kind {
         NotEmpty => "use `delete -r` to delete the node and its children",
         NoAuth => "authenticate with --auth scheme:credential; `quorate acl get PATH` shows the node's ACL",
-        WatchGap => "omit --since or --version to start from the current state, and read it again",
+        WatchGap => "run the command again without --since or --version to start from the current state",
         OutcomeUnknown => "check whether the request took effect before you try again",
         Unavailable => "`quorate cluster status` shows which members run",
         ReconfigInProgress => {

@@ -48,7 +48,8 @@ impl Fence {
     pub fn new(client: &Client, output: &Output) -> Fence {
         let supervisor = Supervisor::start().inspect_err(|error| {
             output.warn(&format!(
-                "cannot start a supervisor: {error}; the command will keep running if quorate is killed"
+                "cannot start a supervisor process: {error}; the command will keep running if quorate is \
+                 killed"
             ));
         });
         let (mut deadlines, timeout) = (client.deadline(), client.session_timeout());

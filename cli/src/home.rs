@@ -15,6 +15,9 @@ pub fn expand_home(path: &Path) -> Outcome<PathBuf> {
     let home = std::env::var_os("HOME").map(PathBuf::from).filter(|home| home.is_absolute());
     match (path.strip_prefix("~"), home) {
         (Ok(rest), Some(home)) => Ok(home.join(rest)),
-        _ => Err(Failure::usage(format!("cannot expand {}: write the absolute path", path.display()))),
+        _ => Err(Failure::usage(format!(
+            "cannot expand the leading ~ or $ in {}; use an absolute path",
+            path.display()
+        ))),
     }
 }

@@ -44,13 +44,15 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
                 break;
             }
             '"' if is_structured => {
-                return Err(
-                    "the value is not valid JSON and would lose its double quotes: put it in single quotes"
-                        .into(),
-                );
+                return Err("the value is not valid JSON, so its double quotes would be stripped; to keep \
+                            them, put it in single quotes"
+                    .into());
             }
             '\'' if is_structured => {
-                return Err("the value would lose its single quotes: put it in double quotes".into());
+                return Err(
+                    "the single quotes in the value would be stripped; to keep them, put it in double quotes"
+                        .into(),
+                );
             }
             '\\' if peek(&characters).is_some_and(char::is_alphanumeric) => {
                 word.get_or_insert_default().push(c)

@@ -66,7 +66,7 @@ impl Loader {
         let is_closed = loader.imports().iter().any(|root| root == "/");
         if is_closed && loader.node(quorate_migrate::RECORD_PATH).await?.is_some() {
             let failure = Failure::conflict("a migration from ZooKeeper is in progress");
-            return Err(failure.with_hint("complete it, or run `quorate migrate abort`"));
+            return Err(failure.with_hint("complete the migration, or run `quorate migrate abort`"));
         }
         Ok(loader)
     }
@@ -98,14 +98,14 @@ impl Loader {
     pub fn check(&self, node: &NodeImage) -> Result<(), Error> {
         let limits = &self.cluster;
         for (field, found, limit) in [
-            ("bytes of path", node.path.len(), limits.path_bytes),
-            ("elements of path", node.path.matches('/').count(), limits.path_depth),
-            ("bytes of data", node.data.as_ref().map_or(0, |data| data.len()), limits.znode_bytes),
-            ("entries of acl", node.acl.len(), limits.acl_entries),
-            ("bytes of request", ENVELOPE_BYTES + node_bytes(node), limits.request_bytes),
+            ("path length in bytes", node.path.len(), limits.path_bytes),
+            ("number of path components", node.path.matches('/').count(), limits.path_depth),
+            ("data size in bytes", node.data.as_ref().map_or(0, |data| data.len()), limits.znode_bytes),
+            ("number of ACL entries", node.acl.len(), limits.acl_entries),
+            ("request size in bytes", ENVELOPE_BYTES + node_bytes(node), limits.request_bytes),
         ] {
             if found as u64 > limit {
-                let detail = format!("{}: {field}: {found}, at most {limit}", node.path);
+                let detail = format!("{}: the {field} is {found}, but the limit is {limit}", node.path);
                 return Err(Error::new(ErrorKind::TooLarge, detail));
             }
         }

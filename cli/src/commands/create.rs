@@ -167,7 +167,7 @@ async fn create_ephemeral(
     }
     tokio::select! {
         error = client.ended() => Err(Failure::from_client(&error, &created.path)
-            .with_hint(format!("the ephemeral node {} is deleted with its session", created.path))),
+            .with_hint(format!("the ephemeral node {} is deleted because its session ended", created.path))),
         signal = crate::child::stop_signal() => signal,
     }
 }

@@ -205,7 +205,10 @@ async fn list(context: &mut Context) -> Outcome {
         quota.path == "/" && ["nodes", "bytes"].contains(&&*quota.kind) && quota.most.is_some()
     };
     if response.quotas.iter().any(is_uncounted) && response.quotas.iter().any(is_limited) {
-        context.output.warn("limits on the nodes and bytes of / are not enforced before cluster version 3: run `quorate cluster upgrade`");
+        context.output.warn(
+            "node and byte quotas on the root path / are not enforced before cluster version 3: run \
+             `quorate cluster upgrade`",
+        );
     }
     let quotas = response.quotas.into_iter().filter(|quota| quota.most.is_some());
     let document = QuotasJson {

@@ -170,7 +170,7 @@ async fn show(context: &mut Context, service: ServiceName, version: u64, svg: Op
     };
     context.output.show(&document, |style| {
         if document.members.is_empty() {
-            return style.dim(&format!("{} has no instance on its ring", document.service));
+            return style.dim(&format!("{} has no instance on its hash ring", document.service));
         }
         let mut table = Table::new(&["ID", "ENDPOINT", "WEIGHT", "POINTS", "SHARE"]);
         for member in &document.members {
@@ -230,7 +230,9 @@ async fn locate(
         let response = context.api.ring(async |client| client.locate(request.clone()).await).await?;
         let response = response.into_inner();
         if response.owners.is_empty() {
-            return Err(Failure::not_found(format!("{service} has no instance that can own {key}")));
+            return Err(Failure::not_found(format!(
+                "{service} has no instance on its hash ring that can own the key {key}"
+            )));
         }
         let owner = |instance: v1::Instance| {
             let shown = super::service::instance(instance)?;
@@ -309,7 +311,7 @@ async fn simulate(context: &mut Context, arguments: SimulateArguments) -> Outcom
         ring.members().iter().map(|member| (member.id.clone(), member.clone())).collect();
     for id in &remove {
         if after.remove(id.as_str()).is_none() {
-            return Err(Failure::not_found(format!("{service} has no instance {id} on its ring")));
+            return Err(Failure::not_found(format!("{service} has no instance {id} on its hash ring")));
         }
     }
     after.extend(add.into_iter().map(|member| (member.id.clone(), member)));

@@ -185,8 +185,8 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
             add_lines(context, &holder.role, &[Line::Holder(identity)]).await?;
             if is_verbatim {
                 context.output.note(
-                    "The secret was stored as given, because it is a valid hash. If it is a password, revoke the role \
-                     and grant it again with --password.",
+                    "The secret was stored as given, because it looks like a password hash. If it is a \
+                     plaintext password, revoke the role and grant it again with --password.",
                 );
             }
         }
@@ -245,7 +245,7 @@ async fn warn_if_open(context: &mut Context, path: &str) {
     let is_restricted = lines.any(|line| matches!(line, Line::Allows { path, .. } if covers(&path)));
     if !is_restricted && !super::policy::denies_by_default(context).await {
         context.output.warn(&format!(
-            "that was the last rule for {path}: it is now open to every client that its ACL allows"
+            "removed the last rule for {path}: the path is now open to every client that its ACL allows"
         ));
     }
 }
@@ -258,7 +258,8 @@ pub(super) async fn warn_if_granted(context: &mut Context, identity: &Identity) 
     for role in known {
         if roles::lines(role.data.as_deref().unwrap_or_default()).flatten().any(|line| line == holder) {
             context.output.note(&format!(
-                "A new account named {name} would have the role {0}. To prevent that: quorate role revoke {0} {holder}",
+                "The role {0} is still granted to the name {name}, so a new account with that name would \
+                 get it. To prevent that: quorate role revoke {0} {holder}",
                 role.name
             ));
         }

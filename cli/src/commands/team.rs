@@ -67,7 +67,7 @@ struct CreateArguments {
 fn team_name(text: &str) -> Result<String, String> {
     check_label("name", text).map_err(|error| error.detail)?;
     match Role::ALL.map(Role::name).contains(&text) {
-        true => Err(format!("{text} is a built-in role")),
+        true => Err(format!("{text} is a built-in role and cannot be used as a team name")),
         false => Ok(text.into()),
     }
 }
@@ -121,7 +121,8 @@ pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
     }
     if !denies_by_default(context).await {
         context.output.warn(
-            "teams can still interfere through the nodes that they share; to prevent that: quorate policy set --default-access deny",
+            "teams can still interfere with each other, because paths without a role rule are open by \
+             default; to prevent that: quorate policy set --default-access deny",
         );
     }
     let document =

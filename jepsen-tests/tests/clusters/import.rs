@@ -188,7 +188,7 @@ fn a_tree_is_served_only_when_it_is_complete() -> Result<(), Failure> {
         let refused = quorate(&target, &import)?;
         let text = printed(&refused);
         assert!(
-            !refused.status.success() && text.contains("/a/large: bytes of data") && text.contains("/z: "),
+            !refused.status.success() && text.contains("/a/large: the data size") && text.contains("/z: "),
             "{text}"
         );
         assert_eq!(quorate(&target, &["get", "/a"])?.status.code(), Some(3), "nothing was written");

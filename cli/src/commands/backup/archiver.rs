@@ -317,7 +317,10 @@ impl<'a> Archiver<'a> {
         self.next = None;
         // A snapshot in progress may be from before the gap.
         (self.needs_snapshot, self.download) = (true, None);
-        let detail = format!("some points in time before the next snapshot cannot be restored: {gap_cause}");
+        let detail = format!(
+            "the backup has a gap until its next snapshot, and points in time within the gap cannot be \
+             restored: {gap_cause}"
+        );
         self.bar.suspend(|| {
             self.context.output.show(&EventJson::Gap { detail: detail.clone() }, |style| style.warn(&detail))
         })

@@ -77,7 +77,7 @@ impl Tail {
                 respond(member, context.timeout(), client.status(v1::StatusRequest {})).await?.applied_index;
             if applied < self.index {
                 return Err(other_history(&format!(
-                    "its log ends at entry {applied}, the backup at {}",
+                    "the cluster's log ends at entry {applied}, but the backup ends at entry {}",
                     self.index
                 )));
             }
@@ -94,7 +94,9 @@ impl Tail {
                     return Ok(());
                 }
                 Ok(_) => {
-                    return Err(other_history(&format!("its log entry {index} differs from the backup's")));
+                    return Err(other_history(&format!(
+                        "the cluster's log entry {index} differs from the backup's"
+                    )));
                 }
                 Err(failure) if failure.is(ErrorKind::WatchGap) => {}
                 Err(failure) => return Err(failure),
@@ -112,8 +114,8 @@ impl Tail {
             return Ok(());
         }
         Err(Failure::conflict(format!(
-            "{} may be the backup of another cluster: this cluster has no record of that backup, and the matching \
-             cluster id proves nothing, because Quorate 0.1.0 gave all clusters with the same name the same id",
+            "{} may be the backup of another cluster: this cluster has no record of it. The cluster ids \
+             match, but clusters created by Quorate 0.1.0 share an id if they have the same name",
             store.location()
         ))
         .with_hint("use a new location, or pass --adopt if you are sure that the backup is of this cluster"))
@@ -145,7 +147,8 @@ fn other_cluster(found: &str, expected: &str) -> Failure {
 
 fn other_history(evidence: &str) -> Failure {
     Failure::conflict(format!(
-        "backup stopped: the backup is of another cluster, or this one was rolled back: {evidence}"
+        "backup stopped: the existing backup is of another cluster, or this cluster was rolled back: \
+         {evidence}"
     ))
     .with_hint("check the endpoints, or back this cluster up to a new location")
 }

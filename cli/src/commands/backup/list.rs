@@ -50,7 +50,7 @@ pub async fn run(arguments: &ListArguments, context: &mut Context) -> Outcome {
         snapshots: snapshots.collect(),
     };
     if let Some(gap) = gap_after_last_range(&stored) {
-        context.output.warn(&format!("{gap}, so the later files cannot be restored"));
+        context.output.warn(&format!("{gap}, so the backup files after the gap cannot be restored"));
     }
     context.output.show(&document, |style| render(style, &document))
 }

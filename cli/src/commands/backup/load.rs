@@ -66,7 +66,8 @@ fn check_snapshot(store: &Store, object: &Object, snapshot: &snapshot_file::Snap
         false => Err(Damage::new(
             object,
             format!(
-                "does not match its name: it holds log entry {index}, transaction {zxid}, time {}",
+                "does not match its name: it contains a snapshot at log entry {index}, transaction \
+                 {zxid}, Unix time {} ms",
                 state.time().0
             ),
         )),
@@ -90,7 +91,7 @@ fn check_cluster(store: &Store, object: &Object, ids: &ClusterIds) -> Result<(),
     match ids.difference(&store.cluster()) {
         Some((found, expected)) => Err(Damage::new(
             object,
-            format!("belongs to cluster {found}, but archive.json is of cluster {expected}"),
+            format!("belongs to cluster {found}, but the backup's archive.json names cluster {expected}"),
         )),
         None => Ok(()),
     }

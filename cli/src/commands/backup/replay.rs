@@ -64,7 +64,10 @@ impl Replay {
                 return Ok(true);
             }
             let (header, decoded) = Batch::decode_all(commands).map_err(|error| {
-                Damage::new(object, format!("cannot be applied at entry {index}: {error}"))
+                Damage::new(
+                    object,
+                    format!("cannot be applied: log entry {index} cannot be decoded: {error}"),
+                )
             })?;
             if self.apply(&header, &decoded, until) {
                 return Ok(true);
@@ -77,13 +80,17 @@ impl Replay {
             && entries.meta.digest.as_ref().is_some_and(|digest| *digest != self.digest())
         {
             let cause = format!(
-                "is damaged: the state digest after entry {} does not match the cluster's",
+                "is damaged: the state digest after replaying log entry {} does not match the digest \
+                 that the cluster reported",
                 self.index
             );
             return Err(Damage::new(object, cause));
         }
         if self.index >= entries.meta.last && object.time_ms() > self.state.time().0 {
-            return Err(Damage::new(object, "does not match its name: its entries end at an earlier time"));
+            return Err(Damage::new(
+                object,
+                "does not match its name: its last log entry is older than the timestamp in the file name",
+            ));
         }
         Ok(until.is_reached(&self.state))
     }
@@ -101,7 +108,8 @@ impl Replay {
             true => Ok(()),
             false => Err(Damage::new(
                 object,
-                "is damaged: its entries differ from their copies in an earlier file",
+                "is damaged: its log entries differ from the entries with the same indexes in an earlier \
+                 backup file",
             )),
         }
     }
@@ -157,7 +165,8 @@ pub(super) async fn rebuild(
             return Err(attempt.failure(gap_after(&stored, replay.index)));
         }
         warnings.push(format!(
-            "the latest point is lost with that snapshot: changes after {} UTC are NOT restored",
+            "the latest state cannot be restored without the damaged snapshot: changes after {} UTC are \
+             NOT restored",
             exact_time(replay.state.time().0)
         ));
     }

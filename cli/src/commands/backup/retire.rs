@@ -27,5 +27,7 @@ pub async fn run(RetireArguments { name }: RetireArguments, context: &mut Contex
         false => failure,
     })?;
     let document = serde_json::json!({ "retired": name });
-    context.output.show(&document, |_| format!("retired the backup {name}; its files were not deleted"))
+    context.output.show(&document, |_| {
+        format!("retired the backup {name}: the cluster no longer tracks it; its files were not deleted")
+    })
 }

@@ -70,7 +70,8 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
     let end_ms = verified.ranges.last().map(|range| range.to_ms);
     if let Some(reported_ms) = reported_ms.filter(|reported_ms| Some(*reported_ms) > end_ms) {
         verified.last_gap.get_or_insert(format!(
-            "the newest files are missing or damaged: the backup had reached {} UTC",
+            "the newest files are missing or damaged: according to the cluster, the backup had reached \
+             {} UTC",
             exact_time(reported_ms)
         ));
     }
@@ -85,7 +86,7 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
             format!("restorable: {}", describe(&verified.ranges)),
         ];
         if *gaps > 0 {
-            lines.push(style.warn(&format!("{gaps} gaps between these ranges cannot be restored:")));
+            lines.push(style.warn(&format!("the backup has {gaps} gaps, in which no point can be restored:")));
             lines.extend(verified.gap_descriptions.iter().map(|gap| format!("  {gap}")));
         }
         lines.join("\n")

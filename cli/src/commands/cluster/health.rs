@@ -230,7 +230,8 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
     match status {
         Ok(status) if let Some((theirs, ours)) = differing_ids(status, reporter) => {
             let what = format!(
-                "the endpoints belong to different clusters: {endpoint} to {theirs}, member {} to {ours}",
+                "the endpoints belong to different clusters: {endpoint} is in cluster {theirs}, but \
+                 member {} is in cluster {ours}",
                 reporter.member_id
             );
             let remedy = "correct the endpoints; if these members should be one cluster, keep one and add the others with empty disks";

@@ -257,7 +257,8 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
     let (cluster_version, supported_version) = (document.rules_version, document.rules_version_known);
     let cluster_version = match supported_version > cluster_version {
         true => Cell::text(format!(
-            "{cluster_version}; all responding members support {supported_version}: run `quorate cluster upgrade`"
+            "{cluster_version}; all responding members support version {supported_version}: run `quorate \
+             cluster upgrade`"
         ))
         .painted(Style::warn),
         false => Cell::text(cluster_version.to_string()),
@@ -311,7 +312,11 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
     }
     facts.extend(document.backups.iter().map(|backup| {
         if backup.is_inherited {
-            let text = format!("{} in {} is of the cluster before the restore", backup.name, backup.place);
+            let text = format!(
+                "{} in {} was taken before this cluster was restored, and does not cover the restored \
+                 cluster",
+                backup.name, backup.place
+            );
             return ("backup", Cell::text(text).painted(Style::warn));
         }
         let coverage = format!(

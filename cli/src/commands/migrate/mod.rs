@@ -108,7 +108,7 @@ impl Report for Progress {
             Stage::Replaying => format!("replayed {count} transactions"),
             Stage::Comparing => format!("compared {count} nodes"),
             Stage::Writing => format!("wrote {count} nodes"),
-            Stage::Following => format!("following, {count} transactions behind"),
+            Stage::Following => format!("following ZooKeeper, {count} transactions behind"),
         });
     }
 
@@ -173,7 +173,7 @@ fn show_summary(progress: &Progress, summary: &Summary) -> Outcome {
     let Summary { nodes, sessions, zxid, digest } = summary;
     let digest = match digest {
         DigestCheck::Verified => "the tree matches ZooKeeper's digest",
-        DigestCheck::Absent => "the files contain no digest to verify",
+        DigestCheck::Absent => "the tree was not verified: ZooKeeper's data files contain no digest",
         DigestCheck::Mismatch => "the tree does NOT match ZooKeeper's digest",
     };
     progress.output.show(summary, |_| {
@@ -197,7 +197,7 @@ fn show_status(output: Output, record: Option<Record>) -> Outcome {
             Phase::Copying => "copying the tree",
             Phase::Following => "following",
             Phase::Searching => "looking for ZooKeeper's leader",
-            Phase::Stopped => "the ensemble has stopped; ready for the cutover",
+            Phase::Stopped => "the ZooKeeper ensemble has stopped; ready for the cutover",
             Phase::Aborting => "aborting",
         };
         let leader =

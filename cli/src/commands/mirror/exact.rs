@@ -29,9 +29,9 @@ pub(super) async fn connect(context: &Context) -> Outcome<Result<Loader, Unsuppo
 /// Why an exact copy is not possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unsupported {
-    #[error("an exact copy needs cluster version 3: run `quorate cluster upgrade`")]
+    #[error("an exact copy (with node metadata) needs cluster version 3: run `quorate cluster upgrade`")]
     ClusterVersion,
-    #[error("an exact copy needs the role admin")]
+    #[error("an exact copy (with node metadata) needs the role admin")]
     Role,
 }
 

@@ -58,7 +58,8 @@ pub(super) async fn run(
     let outcome = import.run(options, progress).await;
     if outcome.is_err() {
         progress.bar.finish_and_clear();
-        let heading = "clients cannot use these subtrees until the import is completed, or until `quorate import release`";
+        let heading =
+            "clients cannot use these subtrees until you complete the import or run `quorate import release`";
         report::list(&progress.output, heading, &Vec::from_iter(import.marks));
     }
     outcome
@@ -117,8 +118,10 @@ impl Import<'_> {
         let report = exact::comparison(self.planner(&trees), &plan, progress);
         progress.bar.finish_and_clear();
         if plan.extra > 0 {
-            output
-                .note(&format!("nodes that only the cluster has, and that --delete removes: {}", plan.extra));
+            output.note(&format!(
+                "{} nodes exist in the cluster but not in ZooKeeper; pass --delete to remove them",
+                plan.extra
+            ));
         }
         let hint = match plan.operations.is_empty() {
             true => "ephemeral nodes in the cluster and their parents are never replaced or deleted",
@@ -278,8 +281,8 @@ fn check_copyable(progress: &Progress<'_>, source: &Source, rejections: Vec<Erro
 /// Warns about what the import will not carry over.
 fn announce(output: &Output, source: &Source, plan: &Plan) {
     output.warn(
-        "ZooKeeper's client protocol does not show which nodes are containers or have a TTL, so those become \
-         persistent; `quorate migrate` keeps them",
+        "container and TTL nodes are imported as persistent nodes, because ZooKeeper's client protocol \
+         does not report node types; use `quorate migrate` to preserve the types",
     );
     report::list(
         output,
@@ -288,20 +291,24 @@ fn announce(output: &Output, source: &Source, plan: &Plan) {
     );
     report::list(
         output,
-        "this caller may not read these quotas, so they are not copied",
+        "these quotas are not copied, because ZooKeeper denied permission to read them",
         &source.hidden_quotas,
     );
     if source.is_keeper {
-        output.warn(&format!("{KEEPER_ROOT} announces extensions of ClickHouse Keeper and is not copied"));
+        output.warn(&format!(
+            "{KEEPER_ROOT} is not copied: it is a ClickHouse Keeper system node that advertises \
+             Keeper-only features"
+        ));
     }
     report::list(
         output,
-        "these nodes keep the higher versions, counters or zxids that they have in the cluster",
+        "these nodes have higher versions, sequence counters or zxids in the cluster than in ZooKeeper; \
+         the higher values are kept",
         &plan.raised,
     );
     report::list(
         output,
-        "ephemeral nodes in the cluster keep these nodes from being copied or deleted",
+        "these nodes cannot be copied or deleted, because they conflict with ephemeral nodes in the cluster",
         &plan.blocked,
     );
 }

@@ -159,7 +159,9 @@ impl Progress<'_> {
     fn start_following(&self) -> impl Future<Output = ()> + use<> {
         let (stop, stopped) = oneshot::channel();
         self.following.set(Some(stop));
-        self.bar.suspend(|| self.output.note("initial copy complete; following until Ctrl-C"));
+        self.bar.suspend(|| {
+            self.output.note("initial copy complete; following changes in ZooKeeper until Ctrl-C")
+        });
         async { stopped.await.unwrap_or_default() }
     }
 }
@@ -242,7 +244,8 @@ pub async fn write_subtree(
     let excluded = Scope::restored(&options.path).excluded;
     if !excluded.is_empty() {
         context.output.warn(&format!(
-            "{} are left as they are, so that revoked access stays revoked; to restore one, name it in --subtree",
+            "{} are left as they are, because restoring them could bring back revoked access; to restore \
+             one of them, pass its path to --subtree",
             excluded.join(" and ")
         ));
     }
@@ -265,9 +268,10 @@ async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Ou
     let status = match status {
         Ok(status) => status.into_inner(),
         Err(failure) if failure.is(ErrorKind::NoAuth) => {
-            context
-                .output
-                .warn("cannot check that the backup is of this cluster: that needs the role reader");
+            context.output.warn(
+                "cannot check that the backup belongs to this cluster: reading the cluster id needs the \
+                 role reader",
+            );
             return Ok(());
         }
         Err(failure) => return Err(failure),
@@ -324,7 +328,7 @@ async fn interruptible(output: Output, copy: impl AsyncFnOnce(&mut Progress<'_>)
     };
     bar.finish_and_clear();
     outcome.unwrap_or_else(|| {
-        output.note(&format!("aborted before the comparison: {}", copied.summary()));
+        output.note(&format!("aborted before the copy was compared with the source: {}", copied.summary()));
         output.note("the copy may be incomplete; run the command again to resume");
         Err(Failure::Silent(130))
     })

@@ -12,9 +12,10 @@ use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, compare, copy, follow, sys
 use crate::failure::Outcome;
 
 /// What ordinary writes cannot preserve.
-const LOST: &str = "only data and ACLs are copied. Versions, sequence counters, zxids and times start again, containers \
-                    and TTL nodes become persistent, and ephemeral nodes and quotas are left out. Programs that rely on \
-                    versions, sequential names or fencing tokens can lose data";
+const LOST: &str = "only data and ACLs are copied. Versions, sequence counters, zxids and timestamps are \
+                    reset, containers and TTL nodes become persistent, and ephemeral nodes and quotas \
+                    are left out. Programs that rely on versions, sequential names or fencing tokens can \
+                    lose data";
 
 /// Copies the tree, follows changes if requested, and compares the result. For a copy into a Quorate cluster,
 /// `reason` says why bulk writes could not be used. For an export to ZooKeeper, it is `None`.
@@ -37,7 +38,8 @@ pub(super) async fn run(
         let is_old = reason == Some(Unsupported::ClusterVersion);
         let rejections =
             preflight.rejections(&client, if is_old { ClusterVersion(2) } else { NEWEST_VERSION }).await?;
-        let hint = "nothing was written; an admin of a cluster at version 3 can copy nodes with any ACL";
+        let hint = "nothing was written; to copy nodes regardless of their ACLs, use the admin role and \
+                    cluster version 3 or later";
         bar.suspend(|| exact::reject(&output, &rejections, hint))?;
     }
     let is_numbered = |path: &&String| path.bytes().rev().take_while(u8::is_ascii_digit).count() >= 10;
@@ -48,7 +50,8 @@ pub(super) async fn run(
     bar.suspend(|| {
         report::list(
             &output,
-            "new sequential children of these nodes may collide with the copied ones",
+            "sequence counters are not copied, so new sequential children of these nodes may collide \
+             with the names of copied children",
             &queues,
         )
     });

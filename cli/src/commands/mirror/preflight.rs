@@ -105,9 +105,9 @@ impl Preflight {
         }
         require(live.filter(|live| live.data != node.data), Permissions::WRITE, "set the data")?;
         require(live.filter(|live| live.acl != node.acl), Permissions::ADMIN, "set the ACL")?;
-        require(Some(node), Permissions::READ, "read the copy")?;
+        require(Some(node), Permissions::READ, "read the node after it is copied")?;
         let has_digest = node.acl.iter().any(|entry| entry.scheme == "digest");
-        require(has_digest.then_some(node), Permissions::ADMIN, "read the copy's ACL")
+        require(has_digest.then_some(node), Permissions::ADMIN, "read the node's ACL after it is copied")
     }
 
     /// Tests the caller's permissions on the cluster without writing anything. The changes that do not depend
@@ -147,7 +147,7 @@ impl Preflight {
                     rejected.extend(denied.filter(|_| error.kind == ErrorKind::NoAuth).map(|change| {
                         Error::new(
                             ErrorKind::NoAuth,
-                            format!("{}: no role lets this caller write the node", change.path),
+                            format!("{}: none of this caller's roles permits writing the node", change.path),
                         )
                     }));
                 }

@@ -75,7 +75,10 @@ impl Report {
             if !self.with_metadata {
                 details.push_str("; compared data and ACLs only");
             } else if self.raised > 0 {
-                details.push_str(&format!("; {} with higher versions, counters or zxids", self.raised));
+                details.push_str(&format!(
+                    "; {} nodes have higher versions, counters or zxids than in the source",
+                    self.raised
+                ));
             }
             let (nodes, summary, ephemerals) = (self.nodes, self.copied.summary(), self.copied.ephemerals);
             format!(
@@ -84,10 +87,10 @@ impl Report {
             )
         })?;
         match self.differing.first() {
-            Some(first) => {
-                Err(Failure::conflict(format!("the trees still differ, for example at {first}"))
-                    .with_hint(hint))
-            }
+            Some(first) => Err(Failure::conflict(format!(
+                "the source and target trees still differ after the copy, for example at {first}"
+            ))
+            .with_hint(hint)),
             None => Ok(()),
         }
     }

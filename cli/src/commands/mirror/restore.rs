@@ -52,18 +52,19 @@ pub(super) async fn run(
         exact::reject(
             &output,
             &exact::rejections(&loader, &plan),
-            "raise the limit, or run this as an admin",
+            "raise the cluster's limit if a node exceeds it, or use the admin role if permission was denied",
         )?;
         if round == 0 {
             report::list(
                 &output,
-                "ephemeral nodes in the cluster keep these nodes from being restored",
+                "these nodes cannot be restored, because they conflict with ephemeral nodes in the cluster",
                 &plan.blocked,
             );
             if has_forgotten && plan.changes.iter().any(|change| change.action == Action::Create) {
                 output.warn(
-                    "the cluster no longer has all changes since the restore point: deleted nodes get the versions \
-                     and sequence counters of that point, even if those rose before the deletion",
+                    "the cluster no longer has all changes since the restore point, so deleted nodes are \
+                     recreated with their versions and sequence counters from the backup; these may be \
+                     lower than the values that clients last saw",
                 );
             }
         }
@@ -83,7 +84,8 @@ pub(super) async fn run(
     progress.bar.finish_and_clear();
     report.finish(
         &output,
-        "clients have changed the subtree since, or own ephemeral nodes in it, which are never replaced",
+        "either clients changed the subtree during the restore, or it contains ephemeral nodes, which a \
+         restore never replaces",
     )
 }
 
@@ -95,7 +97,7 @@ async fn warn_of_system_nodes(state: &State, top: &str, progress: &Progress<'_>)
     };
     system_nodes::warn(progress, top, children).await;
     if is_within(SYSTEM_ROOT, top) && state.scan(QUOTA_ROOT, None).nth(1).is_some() {
-        let warning = format!("quotas are left as they are; to restore them, pass --subtree {QUOTA_ROOT}");
+        let warning = format!("quotas are not restored; to restore them, pass --subtree {QUOTA_ROOT}");
         progress.bar.suspend(|| progress.output.warn(&warning));
     }
 }

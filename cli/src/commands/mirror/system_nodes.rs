@@ -23,6 +23,7 @@ pub(super) async fn warn(
     };
     paths.retain(|path| !path::is_reserved(path) && overlaps(path));
     paths.sort();
-    let heading = "these subtrees are in /zookeeper, so they are neither copied nor compared";
+    let heading =
+        "these subtrees are under the reserved path /zookeeper, so they are neither copied nor compared";
     progress.bar.suspend(|| report::list(&progress.output, heading, &paths));
 }

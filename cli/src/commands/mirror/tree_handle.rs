@@ -298,7 +298,7 @@ pub(super) const AUTH_HINT: &str =
     "authenticate with --zookeeper-auth digest:USER:PASSWORD; the superuser may read everything";
 
 /// Why a node with a masked ACL cannot be copied.
-pub(super) const MASKED: &str = "only a caller with ADMIN permission can read the digests of its ACL";
+pub(super) const MASKED: &str = "reading the password digests in the node's ACL requires ADMIN permission";
 
 /// Returns whether the ACL entry's password digest is masked. Servers replace the digest with `x` for callers
 /// without the ADMIN permission.

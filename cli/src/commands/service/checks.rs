@@ -171,7 +171,7 @@ pub async fn heartbeat(arguments: HeartbeatArguments, context: &mut Context) -> 
     let zxid = response.await?.into_inner().zxid;
     context.api.observe_zxid(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
-    context
-        .output
-        .show(&document, |_| format!("recorded a heartbeat of {} of {}", document.id, document.service))
+    context.output.show(&document, |_| {
+        format!("recorded a heartbeat for instance {} of {}", document.id, document.service)
+    })
 }

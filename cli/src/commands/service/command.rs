@@ -37,7 +37,7 @@ pub async fn run(
     // The supervisor terminates the command if this process is killed, so that it does not run unregistered.
     let supervisor = Supervisor::start().inspect_err(|error| {
         output.warn(&format!(
-            "cannot start a supervisor: {error}; the command will keep running if quorate is killed"
+            "cannot start a supervisor process: {error}; the command will keep running if quorate is killed"
         ));
     });
     let mut supervisor = supervisor.ok();

@@ -213,7 +213,11 @@ async fn list(context: &mut Context, namespace: Option<String>) -> Outcome {
         }
         let mut text = table.render(style);
         for service in document.services.iter().filter(|service| service.panicking) {
-            text += &style.bad(&format!("{}/{} is in panic mode\n", service.namespace, service.service));
+            text += &style.bad(&format!(
+                "{}/{} is in panic mode: too few instances are usable, so unhealthy ones receive traffic \
+                 too\n",
+                service.namespace, service.service
+            ));
         }
         text
     })
@@ -274,5 +278,7 @@ async fn deregister(context: &mut Context, service: ServiceName, id: String) -> 
     }
     context.api.observe_zxid(zxid);
     let document = ChangedJson { service: service.to_string(), id, zxid };
-    context.output.show(&document, |_| format!("{} of {} is deregistered", document.id, document.service))
+    context
+        .output
+        .show(&document, |_| format!("instance {} of {} is deregistered", document.id, document.service))
 }

@@ -167,7 +167,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
     let show = |context: &mut Context, zxid| {
         context.api.observe_zxid(zxid);
         let document = ChangedJson { service: service.to_string(), id: id.clone(), zxid };
-        context.output.show(&document, |_| format!("{id} of {service} is registered"))
+        context.output.show(&document, |_| format!("instance {id} of {service} is registered"))
     };
     if persistent {
         let zxid = child::unless_stopped(register_persistent(context, &instance, request)).await??;
@@ -265,7 +265,7 @@ async fn register(
             return Err(failure);
         }
         if is_taken && !std::mem::replace(&mut has_warned, true) {
-            context.output.note(&format!("{failure}; waiting for that registration to end"));
+            context.output.note(&format!("{failure}; waiting for the existing registration to end"));
         }
         sleep(REGISTER_RETRY_INTERVAL).await;
         client = client.ensure_session().await.map_err(failed)?;

@@ -93,7 +93,10 @@ pub async fn run(arguments: ScaleArguments, context: &mut Context) -> Outcome {
                 Cell::number(metric.instances),
             ]);
         }
-        let verdict = style.good(&format!("{} would run {} instances", document.service, document.instances));
+        let verdict = style.good(&format!(
+            "based on the current metrics, {} would run {} instances",
+            document.service, document.instances
+        ));
         format!("{}{verdict}", table.render(style))
     })
 }

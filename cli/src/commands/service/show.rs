@@ -193,7 +193,10 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
             .flat_map(|instance| &instance.checks)
             .any(CheckJson::is_removal_suspended)
         {
-            text += &style.warn("most instances fail their checks, so --remove-after is suspended\n");
+            text += &style.warn(
+                "most instances fail their health checks, so automatic removal (--remove-after) is \
+                 suspended\n",
+            );
         }
         text
     })

@@ -87,7 +87,8 @@ pub(super) async fn run(context: &mut Context) -> Outcome {
                 further.push('\n');
             }
             for (service, count) in &client.left_out {
-                let cause = "they have host names instead of IP addresses, or lack the policy's port";
+                let cause = "they have host names instead of IP addresses, or lack the named port that \
+                             the service's policy selects";
                 further += &style.warn(&format!(
                     "{node} does not receive {count} instances of {}: {cause}",
                     escape(service)

@@ -41,7 +41,7 @@ impl Location<'_> {
             },
             Some(_) => Err(invalid(&format!("the scheme {scheme}:// is not supported"))),
             None if is_s3 || after_colon.is_empty() || scheme.contains('@') => {
-                Err(invalid("it looks like a remote address"))
+                Err(invalid("it looks like a remote path (HOST:PATH) or a malformed URL"))
             }
             None => Ok(Location::Directory(text.into())),
         }

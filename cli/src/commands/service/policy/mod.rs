@@ -342,14 +342,15 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
             (
                 "retries",
                 format!(
-                    "{} ‰, at least {} per second, at most {} attempts",
+                    "up to {} ‰ of requests (always allowing {} per second), at most {} attempts per request",
                     document.retries_permille, document.retries_per_second_min, document.attempts_max
                 ),
             ),
             (
                 "ejection",
                 format!(
-                    "after {} failures for {} ms, at most {} ‰; back at full weight after {} ms",
+                    "after {} failures, eject an instance for {} ms; at most {} ‰ of instances at once; \
+                     back at full weight after {} ms",
                     document.ejected_after_failures,
                     document.ejection_ms,
                     document.ejected_permille_max,

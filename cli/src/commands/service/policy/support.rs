@@ -63,9 +63,9 @@ pub(super) fn not_applied(policy: &Policy, routes: &[Route]) -> NotApplied {
 
 /// Describes the result of [`not_applied`], with one line for each kind of client.
 pub(super) fn describe(not_applied: &NotApplied) -> impl Iterator<Item = String> {
-    not_applied
-        .iter()
-        .map(|(client, options)| format!("not applied by {client} clients: {}", options.join(", ")))
+    not_applied.iter().map(|(client, options)| {
+        format!("these policy options are not applied by {client} clients: {}", options.join(", "))
+    })
 }
 
 #[cfg(test)]
