@@ -7,11 +7,15 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::{Client, CreateMode, Error};
 
-/// The session timeout in this test.
-const TIMEOUT: Duration = Duration::from_secs(4);
+/// How long the members are paused while a close waits.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The timeout of a session that outlasts the pause and the election after it.
+const LONG_TIMEOUT: Duration = Duration::from_secs(40);
+/// The timeout of a session that expires while the members are paused.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(4);
 
-async fn holder(cluster: &Cluster) -> quorate::Result<Client> {
-    let client = Client::builder().endpoints(cluster.endpoints()).session_timeout(TIMEOUT).connect().await?;
+async fn holder(cluster: &Cluster, timeout: Duration) -> quorate::Result<Client> {
+    let client = Client::builder().endpoints(cluster.endpoints()).session_timeout(timeout).connect().await?;
     client.create("/held", "").mode(CreateMode::Ephemeral).await?;
     Ok(client)
 }
@@ -22,10 +26,10 @@ fn close_waits_for_paused_members_or_reports_an_unknown_outcome() -> Result<(), 
         let mut cluster = Cluster::start(Options::members(3)).await?;
         let witness = Client::builder().endpoints(cluster.endpoints()).connect().await?;
 
-        let client = holder(&cluster).await?;
+        let client = holder(&cluster, LONG_TIMEOUT).await?;
         cluster.ids().into_iter().try_for_each(|id| cluster.pause(id))?;
         let closing = client.close();
-        tokio::time::sleep(TIMEOUT / 2).await;
+        tokio::time::sleep(PAUSE).await;
         cluster.ids().into_iter().try_for_each(|id| cluster.resume(id))?;
         closing.await?;
         assert!(
@@ -33,7 +37,7 @@ fn close_waits_for_paused_members_or_reports_an_unknown_outcome() -> Result<(), 
             "the ephemeral node is deleted before close returns"
         );
 
-        let client = holder(&cluster).await?;
+        let client = holder(&cluster, SHORT_TIMEOUT).await?;
         cluster.ids().into_iter().try_for_each(|id| cluster.pause(id))?;
         let closed = client.close().await;
         assert!(matches!(closed, Err(Error::OutcomeUnknown)), "{closed:?}");

@@ -9,13 +9,15 @@ use quorate::{Client, CreateMode, EventKind};
 use tokio::time::timeout;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+/// A session timeout that outlasts the loss of the quorum and the restart of a member.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(40);
 
 #[test]
 fn an_observer_serves_clients_but_neither_leads_nor_votes() -> Result<(), RunError> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        let voters =
-            Client::builder().endpoints(cluster.endpoints()).connect().await.expect("the client connects");
+        let builder = || Client::builder().session_timeout(SESSION_TIMEOUT);
+        let voters = builder().endpoints(cluster.endpoints()).connect().await.expect("the client connects");
         let observer = cluster.add_slot(4, true)?;
         let (peer, address) = (observer.peer.clone(), observer.client.clone());
         cluster.launch(4)?;
@@ -23,7 +25,7 @@ fn an_observer_serves_clients_but_neither_leads_nor_votes() -> Result<(), RunErr
         assert!(cluster.quorate(&add).await?.status.success(), "the observer is added");
         cluster.wait_ready(4).await?;
 
-        let there = Client::builder()
+        let there = builder()
             .endpoints([address.clone()])
             .connect()
             .await
