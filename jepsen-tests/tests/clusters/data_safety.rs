@@ -11,6 +11,8 @@ use jepsen_tests::scenarios::Failure;
 use quorate::{Client, CreateMode};
 use tokio::time::{sleep, timeout};
 
+use crate::stale_member::eventually;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -60,7 +62,9 @@ async fn expect_startup_failure(cluster: &mut Cluster, id: u64, words: &[&str]) 
 fn a_member_on_an_older_disk_copy_cannot_vote() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
+        // The session must outlast an outage during which members start five times.
+        let builder = Client::builder().session_timeout(Duration::from_secs(40));
+        let client = builder.endpoints(cluster.endpoints()).connect().await?;
         client.create("/paid", "nothing").await?;
         wait_for_boot_count(&cluster, 3, 1).await?;
         cluster.terminate(3, TIMEOUT).await?;
@@ -114,12 +118,12 @@ fn members_of_the_old_cluster_do_not_serve_beside_a_restored_one() -> Result<(),
         let alone = Client::builder().endpoints([cluster.member(1).client.clone()]).connect().await?;
         alone.set("/a", "new").await?;
         alone.close().await?;
+        eventually("the member publishes its peer address", async || {
+            let status = admin::status(&cluster.member(1).client).await;
+            status.is_ok_and(|status| status.members[0].peer_address == cluster.member(1).peer)
+        })
+        .await;
         let status = admin::status(&cluster.member(1).client).await.map_err(Failure::Broken)?;
-        assert_eq!(
-            status.members[0].peer_address,
-            cluster.member(1).peer,
-            "the member publishes its peer address"
-        );
         for id in [2, 3] {
             cluster.launch(id)?;
             expect_startup_failure(&mut cluster, id, &["restored from a backup", &status.cluster_id]).await?;

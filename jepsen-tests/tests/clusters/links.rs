@@ -60,7 +60,7 @@ async fn register(cluster: &Cluster, id: &str) -> Result<(), Failure> {
 #[test]
 fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
     run_local(async {
-        let (east, west) =
+        let (east, mut west) =
             (Cluster::start(Options::members(1)).await?, Cluster::start(Options::members(1)).await?);
         let (own, there) = (east.member(1).client.clone(), west.member(1).client.clone());
         run_json(&east, &format!("link create west --endpoints {there} --as east")).await?;
@@ -122,7 +122,8 @@ fn a_misconfigured_link_reports_a_remedy() -> Result<(), Failure> {
         let third = Cluster::start(Options::members(1)).await?;
         run_json(&third, "service export orders --to east").await?;
         register(&third, "stranger").await?;
-        drop(west);
+        // Dropping the cluster would release its ports to other tests.
+        west.kill(1)?;
         let listener = tokio::net::TcpListener::bind(&there).await?;
         let relaying = relay(listener, third.member(1).client.clone(), Duration::ZERO);
         let link = wait(&east, "link show west", |link| link["state"] == "refused").await?;
@@ -243,7 +244,8 @@ fn imports_follow_a_cluster_that_was_restored_to_an_older_state() -> Result<(), 
             value.as_array().is_some_and(|revisions| revisions.len() == 3)
         });
         assert_eq!(history.await?[2]["data"], "3s");
-        assert_eq!(run_json(&east, "link show west").await?["problem"], Value::Null);
+        wait(&east, "link show west", |link| link["state"] == "connected" && link["problem"].is_null())
+            .await?;
 
         // After the link is removed, the mirrored configuration remains and becomes writable.
         run_json(&east, "link remove west").await?;

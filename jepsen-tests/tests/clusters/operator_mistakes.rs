@@ -13,6 +13,7 @@ use quorate_proto::v1::MemberRole;
 
 use crate::backup::output_text;
 use crate::backup_ownership::{expect, until_printed};
+use crate::stale_member::eventually;
 
 #[test]
 fn a_member_whose_configuration_contradicts_its_membership_is_unhealthy() -> Result<(), Failure> {
@@ -24,7 +25,10 @@ fn a_member_whose_configuration_contradicts_its_membership_is_unhealthy() -> Res
         std::fs::rename(&alone.member(1).data_dir, &cluster.member(1).data_dir)?;
         cluster.restart(1).await?;
         assert!(expect(&cluster, 1, "cluster check").await.contains("bootstrapped a cluster of one"));
-        assert!(cluster.member(1).log_tail(100).contains("contradicts the stored membership"));
+        eventually("the conflict is logged", async || {
+            cluster.member(1).log_tail(100).contains("contradicts the stored membership")
+        })
+        .await;
 
         // Adding the missing member resolves the conflict.
         cluster.launch(2)?;

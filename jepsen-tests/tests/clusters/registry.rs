@@ -117,13 +117,16 @@ fn a_new_leader_removes_a_draining_instance_when_its_window_ends() {
             .find(|key| follower.locate(key).is_some_and(|owner| owner.instance.id == "a"));
         let key = key.expect("instance a owns a key");
         assert!(follower.may_own("a", &key) && !follower.may_own("b", &key));
-        registry.set_mode("orders", "a", Mode::Draining { window_ms: 1500 }).await.expect("the mode is set");
+        // This window cannot end before the ownership is checked.
+        let long = Mode::Draining { window_ms: 600_000 };
+        registry.set_mode("orders", "a", long).await.expect("the mode is set");
         until(&mut follower, "instance a is draining", |follower| {
             follower.locate(&key).expect("the key has an owner").instance.id == "b"
         })
         .await;
         assert!(!follower.may_own("b", &key), "instance a must release the key first");
         let leader = cluster.leader().await.expect("the cluster has a leader");
+        registry.set_mode("orders", "a", Mode::Draining { window_ms: 1500 }).await.expect("the mode is set");
         cluster.kill(leader).expect("the leader can be killed");
         until(&mut follower, "instance a is removed", |follower| ids(follower) == ["b"]).await;
         assert!(follower.may_own("b", &key));
