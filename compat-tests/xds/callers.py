@@ -33,6 +33,16 @@ def quorate(endpoints, *arguments):
     return subprocess.run(command, check=True, capture_output=True, text=True, timeout=60).stdout
 
 
+def xds_clients(endpoints, nodes):
+    """Returns `quorate xds clients` once it lists all of `nodes`. It omits the clients of a member that responds late."""
+    began = time.monotonic()
+    while True:
+        listing = json.loads(quorate(endpoints, "xds", "clients", "-o", "json"))
+        if set(nodes) <= {client["node"] for client in listing["clients"]}:
+            return listing["clients"]
+        assert time.monotonic() - began < 30, f"expected {sorted(nodes)}, got {listing}"
+
+
 class Instances:
     """The backend servers of one service, and their registrations."""
 
@@ -106,6 +116,21 @@ class Caller:
         return time.monotonic() - began
 
 
+class EnvoyCaller(Caller):
+    """Calls a service through Envoy. Unlike a gRPC client, Envoy rejects a call to a service that it has not received yet."""
+
+    has_route = False
+
+    def responders(self, count, keys=None):
+        if not self.has_route:
+            began = time.monotonic()
+            while (call := self.send()).code() == grpc.StatusCode.UNIMPLEMENTED:
+                assert time.monotonic() - began < 30, "Envoy has no route to the service"
+            call.result()
+            self.has_route = True
+        return super().responders(count, keys)
+
+
 class NodeCaller(Caller):
     """Calls a service with Node's gRPC client, through the process that runs caller.js."""
 
@@ -160,7 +185,7 @@ def envoy(endpoints, name, *options, variant="DELTA_GRPC"):
 
 
 def through(port, service):
-    return Caller(grpc.insecure_channel(f"127.0.0.1:{port}", options=[("grpc.default_authority", service)]))
+    return EnvoyCaller(grpc.insecure_channel(f"127.0.0.1:{port}", options=[("grpc.default_authority", service)]))
 
 
 class Clients:

@@ -1,6 +1,5 @@
 """Tests service discovery over xDS with unmodified gRPC and Envoy clients. run.sh starts the cluster."""
 
-import json
 import os
 import random
 import subprocess
@@ -9,7 +8,7 @@ import time
 import urllib.request
 
 import grpc
-from callers import CALL_TIMEOUT, ENVOY, NODE, OTHER_METHOD, ZONE, Clients, Instances, Load, quorate
+from callers import CALL_TIMEOUT, ENVOY, NODE, OTHER_METHOD, ZONE, Clients, Instances, Load, quorate, xds_clients
 from linked import Linked
 from selection import selected_tests
 
@@ -212,8 +211,8 @@ def test_no_call_fails_during_random_changes(registry, callers_of):
 
 
 def test_no_client_sent_a_nack():
-    clients = json.loads(quorate(ENDPOINTS, "xds", "clients", "-o", "json"))["clients"]
     expected = {"grpcio", *(["node"] if NODE else []), *(["envoy-delta", "envoy-sotw"] if ENVOY else [])}
+    clients = xds_clients(ENDPOINTS, expected)
     assert {client["node"] for client in clients} == expected, clients
     for client in clients:
         assert not client["refusals"], client
