@@ -91,6 +91,7 @@ def check_rolling_replacement(port: int, instances: Instances, name: str) -> Non
     with futures.ThreadPoolExecutor(1) as pool:
         caller = pool.submit(call)
         try:
+            wait_for("the load has begun", True, lambda: bool(responses))
             instances.replace("a", "b", only_the_new_one)
         finally:
             done.set()
