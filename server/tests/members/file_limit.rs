@@ -5,7 +5,7 @@ use std::io::Read;
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::support::{Member, create};
+use crate::support::{Member, WAIT_TIMEOUT, create};
 
 const CREATE: i32 = 1;
 const FILES: usize = 200;
@@ -16,19 +16,26 @@ fn a_member_at_its_file_limit_rejects_clients_and_keeps_serving() {
     assert!(member.process_status("FDSize:") >= FILES, "the descriptor table must not grow under load");
     let (mut wire, _) = member.session();
     let mut idle: Vec<TcpStream> = Vec::new();
-    let mut rejected_count = 0;
+    // A read times out on an accepted connection, and returns EOF on a rejected one.
+    let is_rejected = |stream: &mut TcpStream| matches!(stream.read(&mut [0; 64]), Ok(0));
     for port in [member.zookeeper_port, member.client_port()] {
+        let connect = |timeout: Duration| {
+            let stream = TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts the connection");
+            stream.set_read_timeout(Some(timeout)).expect("a live socket");
+            stream
+        };
         for _ in 0..FILES {
-            let mut stream =
-                TcpStream::connect(("127.0.0.1", port)).expect("the kernel accepts the connection");
-            stream.set_read_timeout(Some(Duration::from_millis(5))).expect("a live socket");
-            // A read times out on an accepted connection, and returns EOF on a rejected one.
-            match stream.read(&mut [0; 64]) {
-                Ok(0) => rejected_count += 1,
-                _ => idle.push(stream),
+            let mut stream = connect(Duration::from_millis(5));
+            if !is_rejected(&mut stream) {
+                idle.push(stream);
             }
         }
+        // The member accepts connections in order, so after this one it has handled all earlier ones.
+        assert!(is_rejected(&mut connect(WAIT_TIMEOUT)), "port {port} accepts connections beyond the limit");
     }
+    // A read also times out if the member was slow to reject the connection.
+    idle.retain_mut(|stream| !is_rejected(stream));
+    let rejected_count = 2 * FILES - idle.len();
     assert!(
         rejected_count > FILES && idle.len() > FILES / 3,
         "{rejected_count} rejected, {} accepted",
