@@ -8,6 +8,7 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use super::create::create_parents;
+use super::ls::below;
 use crate::api::Call;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -168,30 +169,6 @@ pub(super) async fn read(context: &mut Context, path: &str) -> Outcome<Option<(B
     }
 }
 
-/// Lists a node's children with their data and `Stat`. A missing node has no children.
-async fn children(context: &mut Context, path: &str) -> Outcome<Vec<v1::Child>> {
-    let request = v1::ListRequest {
-        path: path.into(),
-        with_data: true,
-        with_stat: true,
-        consistency: context.api.consistency(),
-        credentials: context.api.credentials(),
-        ..Default::default()
-    };
-    let listed = context.api.znodes(Call::Read, path, async |client| {
-        let mut parts = client.list(request.clone()).await?.into_inner();
-        let mut found = Vec::new();
-        while let Some(part) = parts.message().await? {
-            found.extend(part.children);
-        }
-        Ok(found)
-    });
-    match listed.await {
-        Err(Failure::Message { kind: "no_node", .. }) => Ok(Vec::new()),
-        listed => listed,
-    }
-}
-
 async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u32>) -> Outcome {
     let path = path(name)?;
     for _ in 0..ATTEMPTS_MAX {
@@ -204,7 +181,7 @@ async fn put(context: &mut Context, name: &str, value: Bytes, expected: Option<u
                 "{name} is at revision {current_revision}, not {expected}"
             )));
         }
-        let stored = children(context, &path).await?;
+        let stored = below(context, &path, false).await?;
         let stored = stored.iter().map(|child| child.name.as_str());
         let (revision, operations) =
             configuration::put(name, value.clone(), current, stored).map_err(to_failure)?;
@@ -256,7 +233,7 @@ async fn get(context: &mut Context, name: &str, revision: Option<u32>, raw: bool
 }
 
 async fn list(context: &mut Context) -> Outcome {
-    let values: Vec<ValueJson> = children(context, ROOT)
+    let values: Vec<ValueJson> = below(context, ROOT, true)
         .await?
         .into_iter()
         .map(|child| {
@@ -265,7 +242,7 @@ async fn list(context: &mut Context) -> Outcome {
             ValueJson {
                 name: child.name,
                 revision: configuration::revision_of(stat.version),
-                zxid: stat.mzxid,
+                zxid: stat.mzxid.0,
                 data,
             }
         })
@@ -283,7 +260,7 @@ async fn list(context: &mut Context) -> Outcome {
 }
 
 async fn history(context: &mut Context, name: &str) -> Outcome {
-    let revisions_kept = children(context, &path(name)?).await?;
+    let revisions_kept = below(context, &path(name)?, true).await?;
     if revisions_kept.is_empty() {
         return Err(Failure::not_found(format!("no such configuration value: {name}")));
     }
@@ -294,8 +271,8 @@ async fn history(context: &mut Context, name: &str) -> Outcome {
         let (data, stat) = (child.data.unwrap_or_default(), child.stat.unwrap_or_default());
         revisions.push(RevisionJson {
             revision,
-            zxid: stat.czxid,
-            time_ms: stat.ctime_ms,
+            zxid: stat.czxid.0,
+            time_ms: stat.ctime.0,
             data: DataJson::new(Some(&data)),
             changes: changes(before.as_deref().unwrap_or_default(), &data),
         });

@@ -5,9 +5,10 @@ use clap::Args;
 use indicatif::ProgressBar;
 use quorate_core::command::MultiOperation;
 use quorate_core::error::ErrorKind;
+use quorate_core::path::join;
 use quorate_proto::v1;
 
-use super::ls::{below, join};
+use super::ls::below;
 use crate::api::Call;
 use crate::context::Context;
 use crate::failure::Outcome;

@@ -1,6 +1,7 @@
 //! `quorate ls`: lists a node's children, or all nodes below it.
 
 use clap::Args;
+use quorate_core::path::join;
 use quorate_core::znode::Stat;
 use quorate_proto::v1;
 use serde::Serialize;
@@ -135,11 +136,6 @@ pub async fn below(context: &mut Context, path: &str, with_data: bool) -> Outcom
     }
 }
 
-/// Joins a parent path and a child name.
-pub fn join(path: &str, name: &str) -> String {
-    format!("{}/{name}", path.trim_end_matches('/'))
-}
-
 /// Returns the node's name, coloured by its kind.
 pub fn painted(style: &Style, node: &ListedNode) -> String {
     colour(node)(style, &node.name)
@@ -203,13 +199,6 @@ fn table(style: &Style, nodes: &[ListedNode], with_stat: bool, with_data: bool) 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn names_are_joined_below_any_parent() {
-        assert_eq!(join("/", "a"), "/a");
-        assert_eq!(join("/a", "b"), "/a/b");
-        assert_eq!(join("a", "b"), "a/b");
-    }
 
     #[test]
     fn list_json_is_stable() {

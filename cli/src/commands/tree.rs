@@ -1,9 +1,10 @@
 //! `quorate tree`: prints a subtree as a diagram.
 
 use clap::Args;
+use quorate_core::path::join;
 use serde::Serialize;
 
-use super::ls::{ListedNode, below, children, join, painted};
+use super::ls::{ListedNode, below, children, painted};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::{excerpt, line};

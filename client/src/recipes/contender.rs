@@ -17,6 +17,7 @@ use quorate_core::change::EventKind;
 use quorate_core::command::{CONTENDER, queue_number};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
+use quorate_core::path::join;
 use quorate_core::reply::Child;
 use quorate_core::request::Consistency;
 use quorate_core::znode::{CreateMode, Stat};
@@ -52,7 +53,7 @@ pub(super) struct Contender {
 impl Contender {
     /// Joins the queue at `parent`. Creates `parent` and its ancestors if they are missing.
     pub(super) async fn join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
-        let prefix = child(parent, CONTENDER);
+        let prefix = join(parent, CONTENDER);
         loop {
             let create = client.create(&prefix, data.clone()).mode(CreateMode::EphemeralSequential);
             let create_request = PendingCreate { client: client.clone(), pending: Some(create.send()) };
@@ -207,7 +208,7 @@ impl Contender {
     }
 
     fn watched(&self, name: &str) -> Watched {
-        let path = child(&self.parent, name);
+        let path = join(&self.parent, name);
         self.client.exists(&path).consistency(Consistency::Session).and_watch().into_future()
     }
 
@@ -292,11 +293,6 @@ pub(super) async fn wait_for_event(change: OneShot) -> Result<Option<EventKind>>
         Err(error) if error.kind() == ErrorKind::WatchGap => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-/// Returns the path of the child `name` of `parent`.
-pub(super) fn child(parent: &str, name: &str) -> String {
-    if parent == "/" { format!("/{name}") } else { format!("{parent}/{name}") }
 }
 
 /// Returns a listed child's Stat, or `NoAuth` if the member omitted it because the caller may not read the

@@ -9,10 +9,11 @@
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
+use quorate_core::path::join;
 use quorate_core::request::Consistency;
 use quorate_core::znode::Stat;
 
-use super::contender::{Contender, child, wait_for_event};
+use super::contender::{Contender, wait_for_event};
 use crate::client::Client;
 use crate::error::Result;
 
@@ -38,7 +39,7 @@ impl DoubleBarrier {
     /// # Cancel safety
     /// If the future is dropped, this participant leaves the barrier.
     pub async fn enter(&self) -> Result<DoubleBarrierGuard> {
-        let (members, ready) = (child(&self.path, "members"), child(&self.path, "ready"));
+        let (members, ready) = (join(&self.path, "members"), join(&self.path, "ready"));
         let member = Contender::join(&self.client, &members, Bytes::new()).await?;
         loop {
             let (stat, created) =

@@ -3,9 +3,10 @@
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
+use quorate_core::path::join;
 use quorate_core::request::Consistency;
 
-use super::contender::{Contender, child, require_stat};
+use super::contender::{Contender, require_stat};
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::watch::Watch;
@@ -79,7 +80,7 @@ impl Group {
             Err(error) => return Err(error),
         };
         let member = |found: quorate_core::reply::Child| {
-            let path = child(&self.path, &found.name);
+            let path = join(&self.path, &found.name);
             let token = require_stat(&path, found.stat)?.czxid;
             Ok(Member { path, token, data: found.data })
         };

@@ -3,10 +3,11 @@
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
+use quorate_core::path::join;
 use quorate_core::request::Consistency;
 use quorate_core::znode::CreateMode;
 
-use super::contender::{child, wait_for_event};
+use super::contender::wait_for_event;
 use crate::client::Client;
 use crate::error::Result;
 
@@ -48,7 +49,7 @@ impl Queue {
     /// # Cancel safety
     /// If the future is dropped, the item may or may not have been added.
     pub async fn put(&self, data: impl Into<Bytes>) -> Result<Zxid> {
-        let (prefix, data) = (child(&self.path, PREFIX), data.into());
+        let (prefix, data) = (join(&self.path, PREFIX), data.into());
         loop {
             let create = self.client.create(&prefix, data.clone()).mode(CreateMode::PersistentSequential);
             match create.await {
@@ -115,7 +116,7 @@ impl Queue {
                 // Skip items that this client has no permission to read.
                 .filter_map(|item| {
                     Some(Item {
-                        path: child(&self.path, &item.name),
+                        path: join(&self.path, &item.name),
                         token: item.stat?.czxid,
                         data: item.data.unwrap_or_default(),
                     })

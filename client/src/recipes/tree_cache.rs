@@ -13,12 +13,12 @@ use bytes::Bytes;
 use quorate_core::change::{EventKind, Value};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, Zxid};
+use quorate_core::path::join;
 use quorate_core::request::Consistency;
 use quorate_core::znode::Stat;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::contender::child;
 use crate::client::Client;
 use crate::error::{Error, Result};
 use crate::watch::{NodeEvent, Watch, WatchEvent};
@@ -91,7 +91,7 @@ impl TreeCache {
 
     /// Returns the names of a node's children, in order.
     pub fn children(&self, path: &str) -> Vec<String> {
-        let prefix = child(path, "");
+        let prefix = join(path, "");
         let nodes = self.nodes.read().unwrap_or_else(PoisonError::into_inner);
         let below = nodes.range(prefix.clone()..).take_while(|(path, _)| path.starts_with(&prefix));
         below
@@ -204,7 +204,7 @@ impl Follower {
                     Err(error) => return Err(error),
                 };
                 for found in children {
-                    let path = child(parent, &found.name);
+                    let path = join(parent, &found.name);
                     // Skip nodes that this client has no permission to read, and their descendants.
                     let Some(stat) = found.stat else { continue };
                     if stat.num_children > 0 {

@@ -8,6 +8,7 @@ use quorate_core::acl::{self, Permissions};
 use quorate_core::change::{Change, ChangeKind, Value};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, Zxid};
+use quorate_core::path::{is_within, validate};
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -78,10 +79,9 @@ impl From<Change> for ChangeJson {
 
 /// Returns one page of the changes that the caller may read.
 pub async fn history(principal: Principal, query: HistoryQuery) -> JsonResult<HistoryJson> {
-    quorate_core::path::validate(&query.path)?;
-    let below = format!("{}/", query.path.trim_end_matches('/'));
+    validate(&query.path)?;
     let is_selected =
-        |path: &str| path == query.path || !query.exclude_descendants && path.starts_with(&below);
+        |path: &str| path == query.path || !query.exclude_descendants && is_within(path, &query.path);
     let mut position = query.before.as_deref().map_or(Ok(Position::after(Zxid(u64::MAX))), parse)?;
     let (began, mut found, mut batches) = (Instant::now(), Vec::new(), 0);
     let before = loop {

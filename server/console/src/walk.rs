@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use quorate_core::error::Error;
+use quorate_core::path::join;
 use quorate_core::reply::Child;
 
 use crate::request::{Principal, skip_inaccessible};
@@ -35,11 +36,6 @@ impl Level {
     }
 }
 
-/// Joins a parent's path and a child's name.
-pub fn child_path(path: &str, name: &str) -> String {
-    format!("{}/{name}", path.trim_end_matches('/'))
-}
-
 impl Walk {
     /// Starts a traversal of the descendants of `root`, resuming after the path `after` if given.
     pub fn new(root: &str, after: Option<&str>) -> Walk {
@@ -48,7 +44,7 @@ impl Walk {
         let relative = after.and_then(|after| after.strip_prefix(root)).unwrap_or_default();
         for name in relative.split('/').filter(|name| !name.is_empty()) {
             levels.push(Level::new(path.clone(), Some(name.to_owned())));
-            path = child_path(&path, name);
+            path = join(&path, name);
         }
         levels.push(Level::new(path, None));
         Walk { levels }
@@ -63,7 +59,7 @@ impl Walk {
         loop {
             let Some(level) = self.levels.last_mut() else { return Ok(None) };
             if let Some(child) = level.read.pop_front() {
-                let path = child_path(&level.path, &child.name);
+                let path = join(&level.path, &child.name);
                 if child.stat.is_some_and(|stat| stat.num_children > 0) {
                     self.levels.push(Level::new(path.clone(), None));
                 }

@@ -7,6 +7,7 @@ use quorate_core::acl::Identity;
 use quorate_core::command::queue_number;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
+use quorate_core::path::join;
 use quorate_core::reply::ReadResult;
 use quorate_core::request::ReadRequest;
 
@@ -110,8 +111,7 @@ impl Coordinator {
         let waiting = queue.len().saturating_sub(1);
         let mut shown = Vec::new();
         for (_, name) in queue.into_iter().take(SHOWN_MAX) {
-            let get =
-                ReadRequest::Get { path: format!("{}/{name}", path.trim_end_matches('/')), watch: None };
+            let get = ReadRequest::Get { path: join(path, &name), watch: None };
             let details = match self.read_local(identities, &get).await {
                 Ok(ReadResult::Data { data, stat }) => Some(ContenderDetails {
                     token: stat.czxid,

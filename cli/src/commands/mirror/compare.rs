@@ -4,9 +4,10 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_core::path::join;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::copy::{child, is_user_path};
+use super::copy::is_user_path;
 use super::tree_handle::{Node, TreeHandle};
 use crate::failure::{Failure, Outcome};
 
@@ -105,9 +106,8 @@ pub(super) async fn read_tree(
         let Some(read) = in_flight.next().await else { return Ok(()) };
         let (path, node) = read?;
         if let Some(node) = node.filter(|node| !node.is_ephemeral) {
-            waiting.extend(
-                node.children.iter().map(|name| child(&path, name)).filter(|path| is_user_path(path)),
-            );
+            waiting
+                .extend(node.children.iter().map(|name| join(&path, name)).filter(|path| is_user_path(path)));
             visit(path, node);
         }
     }

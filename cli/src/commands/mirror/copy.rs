@@ -7,6 +7,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use indicatif::ProgressBar;
 use quorate_core::change::EventKind;
+use quorate_core::path::join;
 use serde::Serialize;
 
 use super::tree_handle::TreeHandle;
@@ -44,10 +45,6 @@ impl CopyStats {
 /// Returns whether `path` is outside the `/zookeeper` system subtree.
 pub(super) fn is_user_path(path: &str) -> bool {
     path != SYSTEM_ROOT && !path.starts_with("/zookeeper/")
-}
-
-pub(super) fn child(path: &str, name: &str) -> String {
-    if path == "/" { format!("/{name}") } else { format!("{path}/{name}") }
 }
 
 /// Copies the missing ancestors of `path`, without their other children.
@@ -88,7 +85,7 @@ pub(super) async fn tree(
         copied.add(own);
         bar.inc(1);
         bar.set_message(format!("{} created, {} changed", copied.created, copied.changed));
-        waiting.extend(children.iter().map(|name| child(&path, name)).filter(|path| is_user_path(path)));
+        waiting.extend(children.iter().map(|name| join(&path, name)).filter(|path| is_user_path(path)));
     }
 }
 
@@ -178,7 +175,7 @@ async fn copy_node(
             if delete {
                 let kept: HashSet<&String> = source_node.children.iter().collect();
                 let others = target_node.children.iter().filter(|name| !kept.contains(name));
-                let others = others.map(|name| child(path, name)).filter(|path| is_user_path(path));
+                let others = others.map(|name| join(path, name)).filter(|path| is_user_path(path));
                 remove_all(target, others.collect(), copied).await?;
             }
             Ok(Some(source_node.children))
@@ -212,7 +209,7 @@ async fn remove_all(target: &TreeHandle, mut unread: Vec<String>, copied: &mut C
             (futures_util::stream::iter(reads).buffer_unordered(CONCURRENCY), Vec::new());
         while let Some((node, path)) = reads.next().await {
             if let Some(node) = node?.filter(|node| !node.is_ephemeral) {
-                unread.extend(node.children.iter().map(|name| child(&path, name)));
+                unread.extend(node.children.iter().map(|name| join(&path, name)));
                 level.push(path);
             }
         }
@@ -238,7 +235,6 @@ mod tests {
     fn the_system_subtree_is_excluded() {
         assert!(is_user_path("/") && is_user_path("/zookeeper-like") && is_user_path("/a/zookeeper"));
         assert!(!is_user_path("/zookeeper") && !is_user_path("/zookeeper/quota"));
-        assert_eq!((child("/", "a").as_str(), child("/a", "b").as_str()), ("/a", "/a/b"));
     }
 
     #[tokio::test]

@@ -1,6 +1,7 @@
 //! Tab completion for the shell: commands, subcommands, options, and node paths read from the cluster.
 
 use clap::CommandFactory;
+use quorate_core::path::join;
 
 use super::Line;
 use super::reader::Candidates;
@@ -23,7 +24,7 @@ async fn paths(context: &mut Context, parent: &str, name: &str) -> Vec<String> {
     // Offer no completions if the parent cannot be listed.
     let Ok((children, _)) = ls::children(context, path, false).await else { return Vec::new() };
     let fitting = children.iter().filter(|child| child.name.starts_with(name));
-    fitting.map(|child| ls::join(parent, &child.name)).collect()
+    fitting.map(|child| join(parent, &child.name)).collect()
 }
 
 fn words_of_commands(before: &str, word: &str) -> Vec<String> {
