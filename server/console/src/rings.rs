@@ -7,12 +7,13 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::http::{HeaderName, header};
-use quorate_core::error::{Error, ErrorKind};
+use quorate_core::error::Error;
 use quorate_core::registry::{Service, ServiceName};
 use quorate_core::request::Consistency;
 use quorate_core::ring::movement::movement;
 use quorate_core::ring::picture::svg;
 use quorate_core::ring::{Member, Placement, hash_key};
+use quorate_discovery::directory::build_rings;
 use quorate_runtime::threads::long_work;
 use serde::{Deserialize, Serialize};
 
@@ -80,8 +81,8 @@ pub async fn picture(
 /// Returns a key's owner and fallbacks.
 pub async fn owner(principal: Principal, query: OwnerQuery) -> JsonResult<OwnerJson> {
     let service = readable_service(&principal, &query.namespace, &query.service).await?;
-    let (ring, handing_over) =
-        long_work(|| (service.ring(), service.handing_over(hash_key(&query.key)))).await;
+    build_rings(&service).await;
+    let (ring, handing_over) = (service.ring(), service.handing_over(hash_key(&query.key)));
     let owners = ring.locate(query.key.as_bytes(), 1 + FALLBACKS);
     Ok(Json(OwnerJson {
         owners: owners.into_iter().map(|entry| entry.instance.id.clone()).collect(),
@@ -125,16 +126,12 @@ async fn readable_service(
     let name = ServiceName::new(namespace, service)?;
     let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
-    loop {
-        let service = discovery.service(&name);
-        let entries = service.entries();
-        if discovery.visible(&name, entries, &principal.identities).len() == entries.len() {
-            return Ok(service);
-        }
-        // If the version has changed, the missing instance may simply have been removed.
-        if discovery.service(&name).version() == service.version() {
-            let detail = format!("viewing the ring of {name} requires read permission on all its instances");
-            return Err(Error::new(ErrorKind::NoAuth, detail));
-        }
-    }
+    let service = discovery.service(&name);
+    discovery.check_visible(&name, service.entries().to_vec(), &principal.identities).map_err(|error| {
+        Error::new(
+            error.kind,
+            format!("viewing the ring of {name} requires read permission on all its instances"),
+        )
+    })?;
+    Ok(service)
 }

@@ -8,14 +8,13 @@ use axum::Json;
 use axum::body::Bytes;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::instance::{Health, Mode};
-use quorate_core::registry::locality::Locale;
 use quorate_core::registry::policy::{Balancing, Policy, Split};
 use quorate_core::registry::{Entry, PolicyEntry, ServiceName};
 use quorate_core::request::Consistency;
 use quorate_discovery::checks::CheckResult;
 use serde::{Deserialize, Serialize};
 
-use crate::request::{JsonResult, Principal, WriteJson};
+use crate::request::{JsonResult, Principal, WriteJson, bad_arguments};
 use crate::tree::owner;
 
 /// The maximum number of services in one response.
@@ -200,25 +199,16 @@ pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes
     Ok(Json(WriteJson { zxid: changed.0 }))
 }
 
-fn bad_arguments(detail: String) -> Error {
-    Error::new(ErrorKind::BadArguments, detail)
-}
-
 /// Returns one page of services, omitting those whose instances are all hidden from the caller.
 pub async fn services(principal: Principal, query: ServicesQuery) -> JsonResult<ServicesJson> {
     let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Session).await?;
     let mut found = Vec::new();
-    let mut services = discovery.readable_services(&principal.identities);
-    services.sort_by(|one, other| one.name().cmp(other.name()));
+    let services = discovery.readable_services(&principal.identities);
     let after = query.after.split_once('/').unwrap_or_default();
     let is_after = |name: &ServiceName| (name.namespace(), name.service()) > after;
     for service in services.iter().filter(|service| is_after(service.name())) {
-        let entries = service.entries();
-        let visible = discovery.visible(service.name(), entries, &principal.identities);
-        if visible.is_empty() && !entries.is_empty() {
-            continue;
-        }
+        let Some(visible) = discovery.listed(service, &principal.identities) else { continue };
         if found.len() == SERVICES_PAGE {
             return Ok(Json(ServicesJson { services: found, more: true }));
         }
@@ -244,12 +234,7 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     discovery.wait_directory(Consistency::Session).await?;
     let service = discovery.service(&name);
     let visible = discovery.visible(&name, service.entries(), &principal.identities);
-    let policy = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &principal.identities));
-    let effective = policy.map(|entry| entry.policy.clone()).unwrap_or_default();
-    let shares =
-        service.select(&effective, &Locale::default(), visible.clone(), |_| true).expected_shares(&effective);
-    let shares: BTreeMap<&str, f64> =
-        shares.into_iter().map(|(entry, share)| (&*entry.instance.id, share)).collect();
+    let shares = discovery.traffic(&service, &visible, String::new(), &principal.identities);
     let mut visible: Vec<&Arc<Entry>> =
         visible.into_iter().filter(|entry| Some(&entry.instance.id) > query.after.as_ref()).collect();
     visible.sort_by(|one, other| one.instance.id.cmp(&other.instance.id));
@@ -257,10 +242,10 @@ pub async fn service(principal: Principal, query: ServiceQuery) -> JsonResult<In
     visible.truncate(INSTANCES_PAGE);
     let checks = discovery.check_results(&name, &visible).await;
     let instances = visible.into_iter().zip(checks).map(|(entry, checks)| {
-        instance(entry, shares.get(&*entry.instance.id).copied().unwrap_or(0.0), checks)
+        instance(entry, shares.get(&entry.instance.id).copied().unwrap_or(0.0), checks)
     });
     Ok(Json(InstancesJson {
-        policy: policy.map(|entry| entry.as_ref().into()),
+        policy: discovery.visible_policy(&service, &principal.identities).map(Into::into),
         balancings: Balancing::ALL.map(Balancing::name).into(),
         is_panicking: service.is_panicking(),
         instances: instances.collect(),

@@ -13,7 +13,7 @@ use quorate_core::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
 use crate::BODY_BYTES_MAX;
-use crate::request::{ApiError, JsonResult, Principal, skip_inaccessible};
+use crate::request::{ApiError, JsonResult, Principal, bad_arguments, skip_inaccessible};
 use crate::walk::Walk;
 
 /// The maximum number of nodes in an exported or imported file. An import is one transaction, so this equals
@@ -141,10 +141,6 @@ pub async fn import(
         let Json(_) = principal.write(Operation::Multi(operations)).await?;
     }
     Ok(Json(import))
-}
-
-fn bad_arguments(detail: String) -> Error {
-    Error::new(ErrorKind::BadArguments, detail)
 }
 
 impl NodeJson {

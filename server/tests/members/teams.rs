@@ -218,6 +218,14 @@ async fn a_team_can_neither_change_nor_see_what_another_team_stores() {
             leaks.push(format!("{route}: {response}"));
         }
     }
+    // A different response for a service without instances would reveal which services have some.
+    for route in ["GET /api/ring", "GET /api/owner", "GET /api/moves"] {
+        let request = format!("{route}?{}", QUERY.replace("service=web", "service=unused"));
+        let response = read_all(cluster.console("pay", &request, "", ""));
+        if !response.starts_with("HTTP/1.1 403") {
+            leaks.push(format!("{request}: {response}"));
+        }
+    }
     for (method, route, rest, body, status) in CONSUL_ROUTES {
         let response = cluster.consul("pay", &format!("{method} /v1/{route}{rest}"), body);
         if !response.starts_with(&format!("HTTP/1.1 {status}")) || response.contains(SECRET) {

@@ -14,6 +14,7 @@
 mod aliases;
 #[cfg(test)]
 mod tests;
+mod views;
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -33,6 +34,7 @@ use quorate_core::znode::Stat;
 use tokio::sync::{Notify, broadcast, watch};
 
 pub use self::aliases::Found;
+pub use self::views::build_rings;
 
 use self::aliases::Aliases;
 use crate::Discovery;

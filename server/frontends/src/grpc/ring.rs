@@ -6,13 +6,13 @@ use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::Status::Draining;
-use quorate_core::registry::{Entry, Service, ServiceName};
+use quorate_core::registry::{Service, ServiceName};
 use quorate_core::request::Consistency;
 use quorate_core::ring::{Ring as ConsistentRing, hash_key};
+use quorate_discovery::directory::build_rings;
 use quorate_proto::convert::consistency_or_default;
 use quorate_proto::convert::ring::ring;
 use quorate_proto::v1;
-use quorate_runtime::threads::long_work;
 use tonic::{Request, Response, Status};
 
 use super::caller::{ServiceContext, to_status};
@@ -62,44 +62,8 @@ impl RingService {
     ) -> Result<Arc<Service>, Error> {
         let service = self.service(name, version, Consistency::Linearizable).await?;
         let now = self.context.discovery.service(name);
-        self.check_visible(name, now.entries(), identities)?;
+        self.context.discovery.check_visible(name, now.entries().to_vec(), identities)?;
         Ok(service)
-    }
-
-    /// Fails with `NoAuth` unless the caller may read all instances in `shown`. An instance that has since
-    /// been removed no longer has an ACL, so it is checked only against the caller's roles.
-    fn check_visible<'a>(
-        &self,
-        name: &ServiceName,
-        shown: impl IntoIterator<Item = &'a Arc<Entry>>,
-        identities: &[Identity],
-    ) -> Result<(), Error> {
-        let discovery = &self.context.discovery;
-        discovery.check_readable(name, identities)?;
-        let mut shown: Vec<&Arc<Entry>> = shown.into_iter().collect();
-        loop {
-            let now = discovery.service(name);
-            shown.retain(|entry| now.entry(&entry.instance.id).is_some());
-            if discovery.visible(name, shown.iter().copied(), identities).len() == shown.len() {
-                return Ok(());
-            }
-            // An instance is not visible. If the service's version has changed meanwhile, the instance may
-            // simply have been removed, so check again. Otherwise the caller lacks permission.
-            if discovery.service(name).version() == now.version() {
-                return Err(Error::new(ErrorKind::NoAuth, name.path()));
-            }
-        }
-    }
-}
-
-/// Builds a service's hash rings outside the worker threads, unless they exist. The largest take seconds.
-pub(crate) async fn build_rings(service: &Service) {
-    if !service.has_built_rings() && !service.entries().is_empty() {
-        long_work(|| {
-            service.ring();
-            service.handing_over(0);
-        })
-        .await;
     }
 }
 
@@ -160,16 +124,10 @@ impl v1::ring_server::Ring for RingService {
                     if last.as_ref().is_some_and(|last| last.is_ring_of(&service)) {
                         continue;
                     }
-                    let entries = service.entries();
-                    if discovery.visible(&name, entries, &identities).len() < entries.len() {
-                        // An instance is not visible: the caller lacks permission, or the instance was just
-                        // removed. A removal changes the service's version, so in that case wait for the next
-                        // update instead of failing.
-                        let current = discovery.service(&name);
-                        if current.version() != service.version() {
-                            continue;
-                        }
-                        return Some((Err(to_status(Error::new(ErrorKind::NoAuth, name.path()))), None));
+                    match discovery.confirm_visible(&service, service.entries(), &identities) {
+                        Ok(true) => {}
+                        Ok(false) => continue,
+                        Err(error) => return Some((Err(to_status(error)), None)),
                     }
                     let now = SentRing { ring: service.ring().ring.clone(), message: ring(&service) };
                     let is_same = last.as_ref().is_some_and(|last| {
@@ -212,8 +170,8 @@ impl v1::ring_server::Ring for RingService {
         let handing_over = service.handing_over(hash);
         // Check access only for the instances in the response, so that a lookup costs the same however many
         // instances the service has.
-        self.check_visible(&name, owners.iter().copied().chain(handing_over), &identities)
-            .map_err(to_status)?;
+        let shown = owners.iter().copied().chain(handing_over).cloned().collect();
+        self.context.discovery.check_visible(&name, shown, &identities).map_err(to_status)?;
         Ok(Response::new(v1::LocateResponse {
             version: service.version().0,
             owners: owners.into_iter().map(|entry| entry.as_ref().into()).collect(),

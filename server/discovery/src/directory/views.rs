@@ -1,0 +1,107 @@
+//! The views of a service that several frontends serve: its listing, policy, traffic shares and hash ring,
+//! each restricted to what the caller may read.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::registry::locality::Locale;
+use quorate_core::registry::{Entry, Policy, PolicyEntry, Service, ServiceName};
+use quorate_runtime::threads::long_work;
+
+use crate::Discovery;
+
+impl Discovery {
+    /// Returns the instances that the caller may read, or `None` if all of them are hidden. A list of
+    /// services omits such a service.
+    pub fn listed<'a>(&self, service: &'a Service, identities: &[Identity]) -> Option<Vec<&'a Arc<Entry>>> {
+        if !service.has_instances() {
+            return Some(Vec::new());
+        }
+        let visible = self.visible(service.name(), service.entries(), identities);
+        (!visible.is_empty()).then_some(visible)
+    }
+
+    /// Returns the service's stored policy, if it has one and the caller may read it.
+    pub fn visible_policy<'a>(
+        &self,
+        service: &'a Service,
+        identities: &[Identity],
+    ) -> Option<&'a PolicyEntry> {
+        let entry = service.policy_entry()?;
+        self.may_read_policy(service.name(), identities).then_some(entry.as_ref())
+    }
+
+    /// Returns the policy that applies to the caller: the stored one if it is visible, or else the default.
+    pub fn effective_policy(&self, service: &Service, identities: &[Identity]) -> Policy {
+        self.visible_policy(service, identities).map(|entry| entry.policy.clone()).unwrap_or_default()
+    }
+
+    /// Returns the ids of the `visible` instances that receive the traffic of a caller in `zone`, each with
+    /// its share.
+    pub fn traffic(
+        &self,
+        service: &Service,
+        visible: &[&Arc<Entry>],
+        zone: String,
+        identities: &[Identity],
+    ) -> BTreeMap<String, f64> {
+        let policy = self.effective_policy(service, identities);
+        let locale = Locale { zone, ..Locale::default() };
+        let shares =
+            service.select(&policy, &locale, visible.iter().copied(), |_| true).expected_shares(&policy);
+        shares.into_iter().map(|(entry, share)| (entry.instance.id.clone(), share)).collect()
+    }
+
+    /// Checks that the caller may read a service and all instances in `shown`. An instance that has since
+    /// been removed no longer has an ACL, so it is checked only against the caller's roles.
+    ///
+    /// # Errors
+    /// `NoAuth` if the caller lacks permission.
+    pub fn check_visible(
+        &self,
+        name: &ServiceName,
+        mut shown: Vec<Arc<Entry>>,
+        identities: &[Identity],
+    ) -> Result<(), Error> {
+        self.check_readable(name, identities)?;
+        loop {
+            let now = self.service(name);
+            shown.retain(|entry| now.entry(&entry.instance.id).is_some());
+            if self.confirm_visible(&now, &shown, identities)? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns `true` if the caller may read all instances in `shown`. Returns `false` if one is not visible
+    /// and `service` is outdated: the instance may simply have been removed, so check the next version.
+    ///
+    /// # Errors
+    /// `NoAuth` if the caller lacks permission.
+    pub fn confirm_visible(
+        &self,
+        service: &Service,
+        shown: &[Arc<Entry>],
+        identities: &[Identity],
+    ) -> Result<bool, Error> {
+        let name = service.name();
+        let is_complete = self.visible(name, shown, identities).len() == shown.len();
+        if !is_complete && self.service(name).version() == service.version() {
+            return Err(Error::new(ErrorKind::NoAuth, name.path()));
+        }
+        Ok(is_complete)
+    }
+}
+
+/// Builds a service's hash rings outside the worker threads, unless they exist. The largest take seconds.
+pub async fn build_rings(service: &Service) {
+    if !service.has_built_rings() && service.has_instances() {
+        long_work(|| {
+            service.ring();
+            service.handing_over(0);
+        })
+        .await;
+    }
+}
