@@ -43,7 +43,8 @@ pub struct ClusterJson {
     pub disk: [u64; 2],
     /// All members, in id order.
     pub members: Vec<MemberJson>,
-    /// The latest restorable point of each backup.
+    /// The latest restorable point of each backup. A record that was inherited through a restore describes
+    /// another cluster, and appears only among the findings.
     pub backups: Vec<BackupJson>,
     /// Links to other clusters.
     pub links: Vec<LinkJson>,
@@ -193,7 +194,7 @@ pub async fn cluster(principal: Principal, _: NoQuery) -> JsonResult<ClusterJson
         disk: [resources.disk_free_bytes, resources.disk_reserve_bytes],
         members: members(&health),
         id: status.cluster_id,
-        backups: status.backups.into_iter().map(backup).collect(),
+        backups: status.backups.into_iter().filter(|backup| !backup.is_inherited).map(backup).collect(),
         links: links(&components.backend),
         findings: evaluation.findings,
     }))

@@ -2,10 +2,12 @@
 //! ACLs and roles restrict an unauthenticated client.
 
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use quorate_ca::{CertificateAuthority, Owner, Pair};
+use quorate_core::registry::instance::WEIGHT_MAX;
 use quorate_proto::v1::locks_client::LocksClient;
 use quorate_proto::v1::registry_client::RegistryClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
@@ -20,7 +22,7 @@ use quorate_transport::security::{AdminAccess, TlsMode};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
@@ -403,6 +405,74 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
     assert_eq!(lock["queue"][0]["told"], "ann");
     assert_eq!(lock["queue"][0]["token"], lease.token);
     assert_eq!(lock["queue"][1]["told"], "bob");
+}
+
+/// A restore brings along the backup records of the original cluster.
+#[tokio::test]
+async fn an_inherited_backup_is_not_shown_as_restorable() {
+    let member = start(|_| {}).await;
+    for (path, data) in [
+        ("/quorate", ""),
+        ("/quorate/backups", ""),
+        ("/quorate/backups/inherited", r#"{"time_ms": 1, "zxid": 1, "place": "/a", "cluster_id": "other"}"#),
+        ("/quorate/backups/own", r#"{"time_ms": 1, "zxid": 1, "place": "/b"}"#),
+    ] {
+        member.create(path, data, None, CreateMode::Persistent).await;
+    }
+    let cluster = member.get("/api/cluster").await.json();
+    assert_eq!(cluster["backups"], json!([{"name": "own", "time_ms": 1, "place": "/b"}]));
+    assert!(cluster["findings"].to_string().contains("restored from"), "{cluster}");
+}
+
+#[tokio::test]
+async fn building_a_ring_does_not_block_other_requests() {
+    let member = start(|settings| settings.worker_threads = Some(1)).await;
+    let mut registry = RegistryClient::connect(member.address()).await.expect("the port is open");
+    for route in ["ring", "owner", "moves"] {
+        // Each instance adds 65,535 points, and a ring is built on first use. On a fast or busy machine, a
+        // small ring may be finished before the other requests.
+        for count in [2, 4, 8, 16] {
+            let service = format!("{route}-{count}");
+            for index in 0..count {
+                let instance = Instance {
+                    id: format!("i-{index}"),
+                    address: format!("10.0.0.{index}"),
+                    ports: [("main".to_owned(), 80)].into(),
+                    weight: Some(WEIGHT_MAX),
+                    ..Instance::default()
+                };
+                let request = RegisterRequest {
+                    service: service.clone(),
+                    instance: Some(instance),
+                    ..RegisterRequest::default()
+                };
+                registry.register(request).await.expect("registered");
+            }
+            let path =
+                format!("/api/{route}?namespace=default&service={service}&key=a&instance=i-0&weight=0");
+            if is_overtaken(&member, &path).await {
+                break;
+            }
+            assert!(count < 16, "other requests wait for {path}");
+        }
+    }
+}
+
+/// Requests `path`, and returns whether ten later requests, sent one after another, complete before it.
+async fn is_overtaken(member: &Member, path: &str) -> bool {
+    let mut slow = pin!(member.get(path));
+    let others = async {
+        for _ in 0..10 {
+            member.get("/api/me").await.json();
+        }
+    };
+    let (response, is_overtaken) = tokio::select! {
+        biased;
+        response = &mut slow => (response, false),
+        () = others => (slow.await, true),
+    };
+    assert_eq!(response.status, 200, "{path}: {}", response.body);
+    is_overtaken
 }
 
 /// Returns a TLS connector that trusts the CA `trusted_ca` and presents the client certificate `own`, if given.
