@@ -76,7 +76,9 @@ impl FromStr for Permissions {
             permissions = permissions.union(*permission);
         }
         match permissions == Permissions::default() {
-            true => Err("no permissions: use c, d, r, w, a".into()),
+            true => {
+                Err("no permissions given: use c (create), d (delete), r (read), w (write), a (admin)".into())
+            }
             false => Ok(permissions),
         }
     }
@@ -203,7 +205,11 @@ pub fn resolve<'a>(
     }
     for entry in list {
         if !is_valid(entry, cluster_version) {
-            let detail = format!("ACL entry {}:{}", excerpt(&entry.scheme), excerpt(&entry.id));
+            let detail = format!(
+                "ACL entry {}:{} has an unsupported scheme or an invalid id",
+                excerpt(&entry.scheme),
+                excerpt(&entry.id)
+            );
             return Err(Error::new(ErrorKind::InvalidAcl, detail));
         }
     }
@@ -225,12 +231,19 @@ pub fn resolve<'a>(
         let mut authenticated =
             identities.iter().filter(|identity| identity.is_authenticated(cluster_version)).peekable();
         if authenticated.peek().is_none() {
-            return Err(Error::new(ErrorKind::InvalidAcl, "\"auth\" from a caller without an identity"));
+            return Err(Error::new(
+                ErrorKind::InvalidAcl,
+                "the ACL uses the scheme \"auth\", but the client is not authenticated",
+            ));
         }
         for identity in authenticated {
             let Identity { scheme, id } = identity.clone();
             if id.len() > ID_BYTES_MAX {
-                let detail = format!("\"auth\": an identity of {} bytes, at most {ID_BYTES_MAX}", id.len());
+                let detail = format!(
+                    "\"auth\": an identity of {} bytes is too long for an ACL entry; the limit is \
+                     {ID_BYTES_MAX} bytes",
+                    id.len()
+                );
                 return Err(Error::new(ErrorKind::InvalidAcl, detail));
             }
             add(AclEntry { permissions: entry.permissions, scheme, id });

@@ -128,6 +128,12 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
+    /// Returns whether apply returns the current error texts instead of those of releases 0.1.0 and 0.2.0.
+    /// Since version 3.
+    pub fn rewords_errors(self) -> bool {
+        self.0 >= 3
+    }
+
     /// Returns the release that introduced this version, if this build knows it.
     pub fn release(self) -> Option<&'static str> {
         RELEASES.get(self.0.checked_sub(1)? as usize).copied()

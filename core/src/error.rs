@@ -5,6 +5,7 @@
 //!
 //! Replies to writes, including [`Error::detail`], are cached in the replicated state and covered by its
 //! digest. Rewording an error that apply can return therefore requires a new [cluster version](crate::cluster_version).
+//! `state/released_errors.rs` holds the texts that older cluster versions still use.
 
 use std::fmt;
 

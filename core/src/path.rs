@@ -43,10 +43,10 @@ pub fn validate(path: &str) -> Result<(), Error> {
         match byte {
             b'/' => {
                 if name_length == 0 {
-                    return Err(bad(path, "has an empty name"));
+                    return Err(bad(path, "has an empty name between two slashes"));
                 }
                 if dots_only && name_length <= 2 {
-                    return Err(bad(path, "is relative"));
+                    return Err(bad(path, "has a \".\" or \"..\" segment; relative paths are not allowed"));
                 }
                 (name_length, dots_only) = (0, true);
             }
@@ -70,8 +70,10 @@ fn validate_unicode(path: &str) -> Result<(), Error> {
     }
     for name in path[1..].split('/') {
         match name {
-            "" => return Err(bad(path, "has an empty name")),
-            "." | ".." => return Err(bad(path, "is relative")),
+            "" => return Err(bad(path, "has an empty name between two slashes")),
+            "." | ".." => {
+                return Err(bad(path, "has a \".\" or \"..\" segment; relative paths are not allowed"));
+            }
             _ => {}
         }
     }

@@ -41,8 +41,10 @@ impl FromStr for Limits {
         let mut limits = Limits::default();
         for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
             let bad = || {
-                let detail =
-                    format!("{pair:?}: write sessions=NUMBER, watches=NUMBER or writes=NUMBER, with commas");
+                let detail = format!(
+                    "{pair:?} is not a valid quota limit: expected sessions=NUMBER, watches=NUMBER \
+                     or writes=NUMBER, separated by commas"
+                );
                 Error::new(ErrorKind::BadArguments, detail)
             };
             let (name, amount) = pair.split_once('=').ok_or_else(bad)?;

@@ -228,6 +228,8 @@ fn a_transaction_cannot_recount_a_large_subtree_without_limit() {
     let reply = harness.write(Operation::Multi(again.iter().cycle().take(10_000).cloned().collect()));
     let error = reply.result.expect_err("recounting the subtree 5,000 times must be rejected");
     assert_eq!((error.kind, error.operation), (ErrorKind::TooLarge, Some(4)));
+    let released = "the transaction has filled zookeeper_stats of large subtrees: create this in another";
+    assert_eq!(error.detail, released);
     // The create that was rejected and rolled back succeeds when it is retried in a separate transaction.
     assert!(harness.write(single_operation(again[0].clone())).result.is_ok());
     assert_eq!(harness.data(stats), "count=60001,bytes=0");

@@ -28,6 +28,7 @@ mod quota;
 mod quota_access;
 mod read;
 mod records;
+mod released_errors;
 #[cfg(test)]
 mod request_tests;
 mod requests;
@@ -205,7 +206,12 @@ impl State {
             Ok(Executed { reply, changes, ended_session }) => {
                 Applied { zxid, outcome: CommandOutcome::Reply(reply), changes, ended_session }
             }
-            Err(outcome) => Applied { zxid, outcome, changes: Vec::new(), ended_session: None },
+            Err(mut outcome) => {
+                if let CommandOutcome::Stale(error) = &mut outcome {
+                    self.restore_released_text(error);
+                }
+                Applied { zxid, outcome, changes: Vec::new(), ended_session: None }
+            }
         }
     }
 
@@ -316,6 +322,17 @@ impl State {
 
     /// Executes the command's operation. The caller has already handled ordering and deduplication.
     fn execute(&mut self, header: &EntryHeader, command: &Command) -> Executed {
+        let mut executed = self.execute_operation(header, command);
+        // The error of a rejected command is part of the log entry, and every release caches it unchanged.
+        if let Err(error) = &mut executed.reply.result
+            && !matches!(command.operation, Operation::Rejected(_))
+        {
+            self.restore_released_text(error);
+        }
+        executed
+    }
+
+    fn execute_operation(&mut self, header: &EntryHeader, command: &Command) -> Executed {
         let session = match command.origin {
             Origin::Session { session, .. } => Some(session),
             Origin::Call { .. } | Origin::Internal => None,
@@ -360,7 +377,7 @@ impl State {
             counted: 0,
         };
         let result = if session.is_some() && !is_for_sessions {
-            Err(Error::new(ErrorKind::BadArguments, "not an operation of a session"))
+            Err(Error::new(ErrorKind::BadArguments, "this operation cannot be sent in a session"))
         } else {
             self.transact(&mut transaction, header, command)
         };
@@ -410,7 +427,10 @@ impl State {
             Operation::Attach { .. }
             | Operation::DigestMark
             | Operation::Upgrade { .. }
-            | Operation::Started { .. } => Err(Error::new(ErrorKind::Internal, "not a transaction")),
+            | Operation::Started { .. } => Err(Error::new(
+                ErrorKind::Internal,
+                "an operation that takes no zxid was applied as a transaction",
+            )),
         }
     }
 }

@@ -61,7 +61,10 @@ impl State {
             return Err(Error::new(ErrorKind::BadArguments, "ttl_ms must be between 1 and 2^40 - 1"));
         }
         if create.mode.is_ephemeral() && transaction.session.is_none() {
-            return Err(Error::new(ErrorKind::BadArguments, "mode: an ephemeral needs a session"));
+            return Err(Error::new(
+                ErrorKind::BadArguments,
+                "mode: an ephemeral node can be created only in a session",
+            ));
         }
         let (parent_path, _) = path::split_last(&create.path)?;
         let acl = acl::resolve(&create.acl, transaction.identities, self.cluster.cluster_version)?;
@@ -88,7 +91,8 @@ impl State {
             && let Some(session) = transaction.session.and_then(|id| self.sessions.get(&id))
             && session.ephemerals.len() >= EPHEMERALS_MAX
         {
-            let detail = format!("the session has {EPHEMERALS_MAX} ephemerals, the most it can");
+            let detail =
+                format!("the session has {EPHEMERALS_MAX} ephemeral nodes, which is the limit per session");
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
         let growth = create.data.as_ref().map_or(0, Bytes::len) as i64 + self.acl_quota_bytes(&acl);
@@ -133,8 +137,10 @@ impl State {
             }
             path_bytes += self.tree.path_length(slot);
             if path_bytes > DELETE_PATH_BYTES_MAX {
-                let detail =
-                    format!("nodes with more than {DELETE_PATH_BYTES_MAX} bytes of paths would be deleted");
+                let detail = format!(
+                    "nodes with more than {DELETE_PATH_BYTES_MAX} bytes of paths in total cannot \
+                     be deleted at once; delete the subtree in parts"
+                );
                 return Err(Error::new(ErrorKind::TooLarge, detail));
             }
             to_delete.push(slot);
@@ -250,8 +256,10 @@ impl State {
             (Guard::Lock { token, .. }, Some(slot)) => {
                 if self.cluster_version().guards_all_lock_recipes() {
                     if transaction.counted >= GUARDED_CHILDREN_MAX {
-                        let detail =
-                            format!("the transaction's locks have more than {GUARDED_CHILDREN_MAX} children");
+                        let detail = format!(
+                            "the locks that this transaction guards have more than \
+                             {GUARDED_CHILDREN_MAX} child nodes in total; use fewer lock guards"
+                        );
                         return Err(Error::new(ErrorKind::TooLarge, detail));
                     }
                     transaction.counted += u64::from(self.tree.children_count(slot));
@@ -477,11 +485,10 @@ mod tests {
         let nodes = DELETE_PATH_BYTES_MAX / 4_000;
         let creates = (0..nodes).map(|node| create(&format!("{top}/{node}"), CreateMode::Persistent));
         assert!(apply(Operation::Multi(creates.collect())).is_ok());
-        let mut delete_all = |path: &str| {
-            apply(Operation::DeleteRecursive { path: path.into(), version: -1, limit: 100_000 })
-                .map_err(|error| error.kind)
-        };
-        assert_eq!(delete_all(&top), Err(ErrorKind::TooLarge));
+        let mut delete_all =
+            |path: &str| apply(Operation::DeleteRecursive { path: path.into(), version: -1, limit: 100_000 });
+        let released = "nodes with more than 67108864 bytes of paths would be deleted";
+        assert_eq!(delete_all(&top), Err(Error::new(ErrorKind::TooLarge, released)));
         assert_eq!(delete_all(&format!("{top}/7")), Ok(WriteResult::DeletedRecursive { count: 1 }));
     }
 }

@@ -126,8 +126,8 @@ impl State {
     /// [`COUNTED_MAX`] nodes to initialise other stats nodes.
     pub(super) fn check_quota_fill(&self, transaction: &Transaction<'_>, path: &str) -> Result<(), Error> {
         if transaction.counted >= COUNTED_MAX && stats_subtree(path).is_some() {
-            let detail =
-                "the transaction has filled zookeeper_stats of large subtrees: create this in another";
+            let detail = "the transaction counts too many nodes for new quotas; create this zookeeper_stats \
+                          node in a separate transaction";
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
         Ok(())

@@ -40,7 +40,11 @@ impl State {
         owner: Option<Owner>,
     ) -> Result<(), Error> {
         if request.issued < self.requests.floor {
-            return Err(Error::new(ErrorKind::OutcomeUnknown, "the request id is older than the window"));
+            return Err(Error::new(
+                ErrorKind::OutcomeUnknown,
+                "the request id is older than the deduplication window, so an earlier attempt may \
+                 have been applied",
+            ));
         }
         if request.issued.0 > self.time.0.saturating_add(self.settings.request_window_ms.max(0)) {
             return Err(Error::new(ErrorKind::BadArguments, "the request id was issued in the future"));
@@ -65,7 +69,8 @@ impl State {
                 return Ok(());
             }
             Some(_) => {
-                "this client has used its share of the table of request ids; retry later, or write in a session"
+                "this client has too many recent writes with request ids and has used its share of \
+                 the deduplication table; retry later, or write in a session"
             }
         };
         Err(Error::new(ErrorKind::Overloaded, detail))

@@ -168,7 +168,10 @@ impl State {
             (CloseReason::ByOperator, _) => true,
         };
         if !is_allowed {
-            return Err(Error::new(ErrorKind::BadArguments, "reason does not fit who asks"));
+            return Err(Error::new(
+                ErrorKind::BadArguments,
+                "this caller may not close the session with the given close reason",
+            ));
         }
         let Some(session) = self.sessions.get_mut(&id) else {
             return Err(expired());
@@ -231,7 +234,7 @@ fn attachment(id: SessionId, session: &Session) -> Attachment {
 /// Returns the error for both a wrong password and an unknown session id, so that a caller cannot distinguish
 /// them.
 fn expired() -> Error {
-    Error::new(ErrorKind::SessionExpired, "the session does not exist or its password is another")
+    Error::new(ErrorKind::SessionExpired, "the session does not exist, or the session password is wrong")
 }
 
 /// Derives a session's password from the random bytes in the log entry's header. The session id is hashed in

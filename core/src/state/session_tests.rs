@@ -4,7 +4,7 @@
 use super::{Applied, CommandOutcome, EPHEMERALS_MAX, State};
 use crate::acl::AclEntry;
 use crate::command::{CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin};
-use crate::error::ErrorKind;
+use crate::error::{Error, ErrorKind};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::znode::CreateMode;
 
@@ -43,7 +43,8 @@ fn ephemerals_are_limited_per_session_and_deleted_in_one_transaction() {
     let CommandOutcome::Reply(reply) = applied.outcome else {
         panic!("a rejected write must still get a reply")
     };
-    assert_eq!(reply.result.map_err(|error| error.kind), Err(ErrorKind::TooLarge));
+    let released = Error::new(ErrorKind::TooLarge, "the session has 100000 ephemerals, the most it can");
+    assert_eq!(reply.result, Err(released));
     assert_eq!(state.counts().ephemerals, EPHEMERALS_MAX as u64);
 
     let zxid = state.zxid();
