@@ -26,7 +26,10 @@ pub enum Error {
     /// The connection failed before the response to a pipelined read (`.send()`) arrived, and later writes of
     /// this session have been applied since. A retry would see those writes, so the SDK does not retry. Read
     /// again to get the current state.
-    #[error("the connection failed during a read, and later writes of this session were applied: read again")]
+    #[error(
+        "the connection failed during a read, which cannot be retried in order because later \
+         writes of this session were applied: read again"
+    )]
     Overtaken,
     /// The client was closed.
     #[error("the client is closed")]

@@ -196,7 +196,10 @@ impl NodeImage {
         let invalid =
             |kind, problem: &str| Err(Error::new(kind, format!("{}: {problem}", path::excerpt(&self.path))));
         if self.path == "/zookeeper/config" {
-            return invalid(ErrorKind::BadArguments, "only the cluster writes this node");
+            return invalid(
+                ErrorKind::BadArguments,
+                "this node is maintained by the cluster and cannot be written by clients",
+            );
         }
         if path::is_reserved(&self.path) && self.kind != NodeKind::Persistent {
             return invalid(ErrorKind::BadArguments, "a reserved node must be persistent");

@@ -53,7 +53,7 @@ pub async fn cut_over<C: Cluster>(
 ) -> Result<Summary, C::Error> {
     let mut record = status(cluster).await?.ok_or_else(no_migration)?;
     let ensemble = record.ensemble.clone().ok_or_else(|| {
-        Error::conflict("the cluster is not following an ensemble")
+        Error::conflict("the cluster is not following a ZooKeeper ensemble")
             .with_hint("run `quorate migrate follow` first")
     })?;
     check_stopped(&ensemble, options)?;
@@ -106,7 +106,7 @@ fn check_stopped(ensemble: &Ensemble, options: CutoverOptions) -> Result<(), Err
         Some(id) if !options.is_stop_confirmed => Err(Error::conflict(format!(
             "cannot reach the host of ZooKeeper server {id} to check that it has stopped"
         ))
-        .with_hint("if it has, pass --confirm-stopped")),
+        .with_hint("if that server has stopped, pass --confirm-stopped")),
         _ => Ok(()),
     }
 }
@@ -121,7 +121,10 @@ fn retired_servers<'a>(
     for files in servers {
         let directory = files.data_dir();
         if directory.join("myid").exists() {
-            let message = format!("{}: this ZooKeeper server can start again", directory.display());
+            let message = format!(
+                "{}: this ZooKeeper server can start again, because its myid file still exists",
+                directory.display()
+            );
             let hint = format!("on every server, rename myid to {RETIRED_ID_FILE}");
             return Err(Error::conflict(message).with_hint(hint));
         }
@@ -130,7 +133,10 @@ fn retired_servers<'a>(
             return Err(Error::in_file(directory, format!("server {id} is not a voter of the ensemble")));
         }
         if by_id.insert(id, files).is_some() {
-            return Err(Error::in_file(directory, format!("the files of server {id} are given twice")));
+            return Err(Error::in_file(
+                directory,
+                format!("the data directory of server {id} was given twice"),
+            ));
         }
     }
     Ok(by_id)
@@ -155,24 +161,32 @@ fn last_leader<'a>(
 ) -> Result<&'a ServerFiles, Error> {
     let alternative = format!("pass --data-dir for {} of the servers", ensemble.blocking_count());
     if !options.is_stop_confirmed {
-        return Err(Error::conflict("these files do not prove that no server has later transactions")
-            .with_hint(format!(
-                "if the followers stopped before the leader and no server can start again, pass \
-                 --confirm-stopped; otherwise {alternative}"
-            )));
+        return Err(Error::conflict(
+            "the given data directories do not prove that they hold the last transaction: another \
+             ZooKeeper server may have later ones",
+        )
+        .with_hint(format!(
+            "if the followers stopped before the leader and no server can start again, pass \
+             --confirm-stopped; otherwise {alternative}"
+        )));
     }
     let Some(leader) = record.leader.filter(|_| record.phase == Phase::Stopped) else {
-        let error = Error::conflict("`quorate migrate follow` has not seen which server led last");
+        let error = Error::conflict(
+            "the last ZooKeeper leader is unknown: `quorate migrate follow` has not seen which \
+             server led last",
+        );
         return Err(error.with_hint(alternative));
     };
     let Some(files) = servers.get(&leader) else {
-        let error =
-            Error::conflict(format!("server {leader} was the last leader, and its files are not given"));
-        return Err(error.with_hint(format!("pass its dataDir, or {alternative}")));
+        let error = Error::conflict(format!(
+            "server {leader} was the last leader, but its data directory was not given"
+        ));
+        return Err(error.with_hint(format!("pass that server's dataDir, or {alternative}")));
     };
     if files.accepted_epoch()? != record.epoch {
         let error = Error::conflict(format!(
-            "server {leader} did not stop in epoch {}, in which it led",
+            "server {leader} may not be the last leader: its files show that it did not stop in \
+             epoch {}, when it was the leader",
             record.epoch
         ));
         return Err(error.with_hint(alternative));
@@ -184,7 +198,10 @@ fn last_leader<'a>(
 /// servers is outdated.
 fn check_complete(files: &ServerFiles, replica: &Replica, record: &Record) -> Result<(), Error> {
     if replica.reconfigured > record.seen {
-        let error = Error::conflict("the ensemble's servers changed after the observer last saw it");
+        let error = Error::conflict(
+            "the list of ZooKeeper servers changed after `quorate migrate follow` lost contact \
+             with the ensemble",
+        );
         return Err(error.with_hint("run `quorate migrate abort`, then import the last leader's files"));
     }
     let (last, seen, epoch) = (replica.zxid, record.seen, files.current_epoch()?);

@@ -98,7 +98,7 @@ impl Ensemble {
 
 /// Connects to the first of the resolved addresses that accepts.
 pub fn connect(address: impl ToSocketAddrs) -> io::Result<TcpStream> {
-    let mut failure = io::Error::other("the name has no address");
+    let mut failure = io::Error::other("the host name resolved to no addresses");
     for resolved in address.to_socket_addrs()? {
         match TcpStream::connect_timeout(&resolved, CONNECT_TIMEOUT) {
             Ok(stream) => return Ok(stream),

@@ -107,7 +107,7 @@ impl<C: Cluster> Follower<'_, C> {
             Event::Synchronized { mut replica, ensemble, epoch, leader } => {
                 let record = &mut self.target.record;
                 if record.ensemble.is_some() && record.phase != Phase::Copying {
-                    self.report.note("comparing the leader's state with the copy");
+                    self.report.note("comparing the ZooKeeper leader's data with the copy in the cluster");
                 }
                 (record.phase, record.complete, record.seen) = (Phase::Copying, None, replica.zxid);
                 (record.ensemble, record.epoch, record.leader) = (Some(ensemble), epoch, leader);
@@ -133,7 +133,7 @@ impl<C: Cluster> Follower<'_, C> {
                 self.replica = None;
                 self.target.record.phase = Phase::Searching;
                 self.target.save().await?;
-                self.report.note(&format!("lost the leader: {reason}"));
+                self.report.note(&format!("lost the connection to the ZooKeeper leader: {reason}"));
             }
             Event::Stopped { last_leader } => {
                 (self.target.record.phase, self.target.record.leader) = (Phase::Stopped, last_leader);

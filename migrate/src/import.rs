@@ -45,7 +45,7 @@ pub async fn import_files<C: Cluster>(
     report: &dyn Report,
 ) -> Result<Summary, C::Error> {
     if check_available(cluster).await?.is_some_and(|record| record.ensemble.is_some()) {
-        let error = Error::conflict("the cluster is following a running ensemble");
+        let error = Error::conflict("the cluster is following a running ZooKeeper ensemble");
         return Err(error
             .with_hint("run `quorate migrate cutover`, or `quorate migrate abort` first")
             .into());

@@ -103,7 +103,7 @@ impl<R: Read> Input<R> {
             -1 => Ok(None),
             length => match usize::try_from(length) {
                 Ok(length) if length <= BUFFER_BYTES_MAX => Ok(Some(length)),
-                _ => Err(self.corrupt("a length is negative or above 128 MiB")),
+                _ => Err(self.corrupt("a length field is negative or above 128 MiB")),
             },
         }
     }

@@ -56,7 +56,7 @@ pub async fn read_record<C: Cluster>(cluster: &mut C) -> Result<Option<(Record, 
     }
     let Some(node) = cluster.node(RECORD_PATH).await? else { return Ok(None) };
     let record = serde_json::from_slice(&node.data.unwrap_or_default()).map_err(|error| {
-        Error::conflict(format!("{RECORD_PATH} is not the record of a migration: {error}"))
+        Error::conflict(format!("the node {RECORD_PATH} does not contain a valid migration record: {error}"))
     })?;
     Ok(Some((record, node.version)))
 }
@@ -129,8 +129,8 @@ impl<'a, C: Cluster> Target<'a, C> {
             record.originals.extend(cluster.node(entry.path).await?);
         }
         // A random first version keeps a command of an aborted migration from matching a later one.
-        let random =
-            getrandom::u32().map_err(|error| Error::invalid(format!("no random numbers: {error}")))?;
+        let random = getrandom::u32()
+            .map_err(|error| Error::invalid(format!("cannot generate a random number: {error}")))?;
         let mut target = Target { cluster, report, record, version: (random >> 2).cast_signed() };
         target.cluster.set_guard(BulkOperation::Check { path: RECORD_PATH.into(), version: None });
         target.cluster.push(BulkOperation::BeginImport { path: "/".into() }).await?;
@@ -155,7 +155,7 @@ impl<'a, C: Cluster> Target<'a, C> {
             }
         }
         Err(Error::conflict("another `quorate migrate` command is importing into this cluster")
-            .with_hint("stop it first")
+            .with_hint("stop the other command first")
             .into())
     }
 
@@ -295,7 +295,9 @@ impl<'a, C: Cluster> Target<'a, C> {
         if self.record.complete.take().is_some() {
             Box::pin(self.write_record()).await?;
         }
-        let error = Error::conflict(format!("the write of {path} conflicts with the cluster's tree"));
+        let error = Error::conflict(format!(
+            "cannot write {path}: it conflicts with the nodes that are in the cluster"
+        ));
         Err(error.with_hint("another client may be writing to the cluster; run the command again").into())
     }
 

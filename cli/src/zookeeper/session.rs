@@ -155,8 +155,10 @@ impl Session {
         login: (&str, &str),
     ) -> Result<(), Error> {
         let challenge = self.exchange_token(connection, "").await?;
-        let random =
-            || getrandom::u64().map_err(|error| Error::Connection(format!("no random numbers: {error}")));
+        let random = || {
+            getrandom::u64()
+                .map_err(|error| Error::Connection(format!("cannot generate a random number: {error}")))
+        };
         let cnonce = format!("{:016x}{:016x}", random()?, random()?);
         // A server without SASL sends no challenge.
         let response =

@@ -177,7 +177,7 @@ impl Task {
                 ConnectionEnd::Ended(error) => break error,
                 ConnectionEnd::Lost(reason) => reason,
             };
-            tracing::info!(session = %self.session, %reason, "member connection lost");
+            tracing::info!(session = %self.session, %reason, "lost the connection to the member");
             if self.is_abandoned() {
                 // All handles were dropped, so do not reconnect just to close the session. The cluster will
                 // expire it.

@@ -167,7 +167,7 @@ pub fn check_current(state: &State, identities: &[Identity], now: Timestamp) -> 
                 continue;
             }
             (true, _) => "the token was revoked or has expired",
-            (false, None) => "the user was removed or has a new password",
+            (false, None) => "the user was removed, or the user's password was changed",
         };
         return Err(Error::new(ErrorKind::AuthFailed, problem));
     }

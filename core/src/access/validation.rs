@@ -91,12 +91,13 @@ pub fn check_rule_path(path: &str) -> Result<(), Error> {
             .collect()
     };
     for name in samples(layout::ROOT, 2) {
-        check_label("name", &name)
-            .map_err(|_| cannot_match("namespaces and services are DNS labels (a-z, 0-9, hyphens inside)"))?;
+        check_label("name", &name).map_err(|_| {
+            cannot_match("namespace and service names must be DNS labels (a-z, 0-9, hyphens inside)")
+        })?;
     }
     for name in samples(configuration::ROOT, 1) {
         configuration::path(&name).map_err(|_| {
-            cannot_match("configuration names are DNS labels (a-z, 0-9, hyphens inside) joined by dots")
+            cannot_match("configuration names must be DNS labels (a-z, 0-9, hyphens inside) joined by dots")
         })?;
     }
     Ok(())
@@ -112,7 +113,7 @@ fn check_node(state: &State, path: &str, data: &[u8]) -> Result<(), Error> {
             Err(bad("a user's node must contain an Argon2id hash: use `quorate user`".into()))
         }
         (accounts::TOKENS, _) if Token::decode(data).is_none() => {
-            Err(bad("invalid token record: use `quorate token`".into()))
+            Err(bad("the node's data is not a valid token record: manage tokens with `quorate token`".into()))
         }
         (roles::ROOT, role) => {
             let known: BTreeSet<String> = state.access().lines_of(role).iter().map(Line::to_string).collect();

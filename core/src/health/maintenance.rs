@@ -241,7 +241,7 @@ fn backups(view: &ClusterView, findings: &mut Vec<Finding>) {
         let is_stalled = view.now.0.saturating_sub(time.0) >= BACKUP_MS;
         let (problem, remedy) = match (is_inherited, is_stalled) {
             (true, _) => (
-                "is of the cluster that this one was restored from".to_owned(),
+                "belongs to the cluster that this one was restored from".to_owned(),
                 "run `quorate backup run` with a new location",
             ),
             (false, true) => (

@@ -138,7 +138,10 @@ impl HeaderMatch {
             return Err(bad(NAME, "must consist of a-z, 0-9, hyphens, underscores and dots"));
         }
         if self.name == "host" || self.name.starts_with("grpc-") || self.name.ends_with("-bin") {
-            return Err(bad(NAME, "must not be host, grpc-* or *-bin, which gRPC clients cannot match"));
+            return Err(bad(
+                NAME,
+                "must not be host, grpc-* or *-bin: gRPC clients cannot route on these headers",
+            ));
         }
         let Some(value) = &self.value else { return Ok(()) };
         check_text(VALUE, value, TEXT_BYTES_MAX)?;

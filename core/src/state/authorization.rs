@@ -166,9 +166,13 @@ impl State {
                     rule.role, rule.permissions, rule.path
                 )
             }
-            _ if !self.access.policy().denies_by_default => "no rule, and the default is allow".into(),
-            _ if is_permitted => "no rule, and exempt from the default deny".into(),
-            _ => "no rule, and the default is deny".into(),
+            _ if !self.access.policy().denies_by_default => {
+                "no rule matches the path, and the default is allow".into()
+            }
+            _ if is_permitted => {
+                "no rule matches the path, and this access is exempt from the default deny".into()
+            }
+            _ => "no rule matches the path, and the default is deny".into(),
         };
         let is_on_parent = matches!(requested, Permissions::CREATE | Permissions::DELETE);
         let checked = if is_on_parent { path::parent(path) } else { path };

@@ -106,7 +106,8 @@ impl State {
             }
         }
         if imports > IMPORTS_MAX {
-            let detail = format!("subtrees being imported: {imports}, at most {IMPORTS_MAX}");
+            let detail =
+                format!("cannot import {imports} subtrees at the same time: the limit is {IMPORTS_MAX}");
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }
         Ok(floor)

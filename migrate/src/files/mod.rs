@@ -60,7 +60,9 @@ impl ServerFiles {
         let (snapshots, logs) = (list(&snapshot_dir, "snapshot.")?, list(&log_dir, "log.")?);
         if snapshots.is_empty() && logs.is_empty() {
             let error = Error::in_file(data_dir, "contains no ZooKeeper snapshot or transaction log");
-            return Err(error.with_hint("pass the dataDir of zoo.cfg, which contains version-2"));
+            return Err(
+                error.with_hint("pass the dataDir of zoo.cfg, which contains the directory version-2")
+            );
         }
         let data_dir =
             data_dir.parent().filter(|_| data_dir.ends_with("version-2")).unwrap_or(data_dir).into();
@@ -118,8 +120,10 @@ impl ServerFiles {
         let replica = read_snapshot(newest, report)?;
         if replica.consistent_from > replica.zxid {
             let (first, last) = (replica.zxid, replica.consistent_from);
-            let problem =
-                format!("was written during the transactions {first:#x} to {last:#x}, and needs their log");
+            let problem = format!(
+                "this snapshot was written while transactions {first:#x} to {last:#x} were \
+                 applied, so it needs their log to be consistent"
+            );
             return Err(Error::in_file(&newest.path, problem));
         }
         Ok(replica)
@@ -170,7 +174,8 @@ impl ServerFiles {
                 }
                 LogEntry::UnpaddedEnd if index + 1 == self.logs.len() => {
                     report.warn(&format!(
-                        "{path}: ends at zxid {last:#x} without padding; is the copy complete?"
+                        "{path}: the log ends at zxid {last:#x} without ZooKeeper's usual zero \
+                         padding; check that the file was copied completely"
                     ));
                 }
                 _ => {}

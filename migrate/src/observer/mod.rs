@@ -176,7 +176,7 @@ impl ObserverThread {
         }
         // Elections go unnoticed until the queue has drained.
         self.leader = None;
-        Ok("the cluster does not keep up with the ensemble's writes".into())
+        Ok("the Quorate cluster cannot keep up with ZooKeeper's writes".into())
     }
 
     /// Adds the voters that the operator did not list, because any of them may lead next.

@@ -101,7 +101,7 @@ impl<R: Read, W: Write> Connection<R, W> {
             SNAP => {
                 let (tree, node_zxid) = read_tree(&mut self.input, progress)?;
                 if self.input.string()? != "BenWasHere" {
-                    return Err(unexpected("the snapshot has no signature"));
+                    return Err(unexpected("the snapshot is not followed by ZooKeeper's end marker"));
                 }
                 Replica::new(tree, first.zxid, node_zxid, None)
             }

@@ -143,7 +143,7 @@ pub fn write_request(number: WriteNumber, operation: Operation) -> Result<v1::Re
         | Operation::Bulk(_) => {
             return Err(WireError::Malformed {
                 field: "operation",
-                problem: "is internal and cannot be sent on a session",
+                problem: "is an internal operation, which cannot be sent in a session",
             });
         }
     };
