@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_consensus::bootstrap::{self, Bootstrapped};
 use quorate_consensus::peer_table::{LocalMember, PeerTable};
 use quorate_consensus::startup::{self, Disk};
-use quorate_consensus::{Replica, Wiring, cluster_id};
+use quorate_consensus::{MemberVersion, Replica, Wiring, cluster_id};
 use quorate_coordination::Coordinator;
 use quorate_coordination::deadlines::Deadlines;
 use quorate_frontends::Backend;
@@ -127,14 +127,19 @@ impl Member {
             environment.random_u64() >> 1,
         );
         let backend = Backend::new(coordinator);
-        tasks.extend(spawn_tasks(&backend, &local, threads));
+        tasks.extend(spawn_tasks(&backend, &local, threads, bootstrapped.peer_versions));
         Ok(Member { backend, replica, local, tasks })
     }
 }
 
 /// Spawns the background tasks that also run in the simulator, because they do I/O only through the
 /// [`Platform`]. The tasks that keep sessions alive run on the state thread, where busy clients cannot delay them.
-fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>, threads: &Threads) -> [TaskGuard; 11] {
+fn spawn_tasks(
+    backend: &Backend,
+    local: &Arc<LocalState>,
+    threads: &Threads,
+    peer_versions: Vec<MemberVersion>,
+) -> [TaskGuard; 11] {
     let Backend { coordinator, discovery, admin, .. } = backend;
     let Threads { state, workers, .. } = threads;
     [
@@ -145,7 +150,7 @@ fn spawn_tasks(backend: &Backend, local: &Arc<LocalState>, threads: &Threads) ->
         state.spawn("expiry", coordinator.clone().run_expiry()),
         workers.spawn("digests", admin.clone().run_digest_comparisons()),
         workers.spawn("directory", discovery.clone().run_directory()),
-        workers.spawn("first upgrade", admin.clone().run_first_upgrade()),
+        workers.spawn("first upgrade", admin.clone().run_first_upgrade(peer_versions)),
         workers.spawn("reports", discovery.clone().run_reports()),
         workers.spawn("published membership", admin.clone().run_membership_publisher()),
         workers.spawn("reply wakes", local.clone().run_reply_wakes()),

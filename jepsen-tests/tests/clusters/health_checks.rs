@@ -157,11 +157,6 @@ fn a_failure_that_only_the_leader_sees_does_not_count() -> Result<(), Failure> {
 fn heartbeats_write_only_changes_and_survive_a_leader_change() -> Result<(), Failure> {
     run_local(async {
         let mut cluster = Cluster::start(Options::members(3)).await?;
-        // TTL checks need cluster version 3. A new cluster stops at version 2 if a member responds late.
-        until("the cluster has the latest version", async || {
-            cluster.quorate(&["cluster", "upgrade"]).await.is_ok_and(|output| output.status.success())
-        })
-        .await;
         let client = connect(&cluster).await;
         let registry = client.registry();
         let mut instance = Instance::new("a", "127.0.0.1", 80);

@@ -27,12 +27,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const PORTS: [(std::ops::Range<u16>, u16); 3] = [(7400..7520, 0), (2181..2189, 120), (8500..8501, 86)];
 
 /// A script that starts the cluster, waits until it is ready and runs the page. $1 is the cluster's first
-/// port. The upgrade is for a cluster that stopped at an older version, because a member responded late.
+/// port.
 const TERMINAL: &str = r#"
 (read -r _ <&3; kill -KILL 0) &
 exec 3<&-
 quorated dev --port "$1" --zookeeper-port "$(($1 + 120))" --consul-port "$(($1 + 86))" --data-dir ../data >../cluster.log 2>&1 &
-until { quorate --timeout 5s cluster digest && quorate --timeout 5s cluster upgrade; } >/dev/null 2>&1; do
+until quorate --timeout 5s cluster digest >/dev/null 2>&1; do
   sleep 0.1
   kill -0 $! 2>/dev/null || { cat ../cluster.log; exit 1; }
 done

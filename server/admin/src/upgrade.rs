@@ -14,9 +14,9 @@ use tokio::time::sleep;
 
 use crate::ClusterAdmin;
 
-/// The cluster version that a member is assumed to support if it does not respond during a new cluster's
-/// first upgrade. Only release 0.1.0 lacks this version, and that release cannot join a cluster that has a
-/// unique id.
+/// The cluster version that a new cluster's leader assumes for a member that has not responded since the
+/// leader's process started. Only release 0.1.0 lacks this version, and that release cannot join a cluster
+/// that has a unique id.
 const OWN_ID_SINCE: ClusterVersion = ClusterVersion(2);
 /// The retry interval of a new cluster's first upgrade.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -62,18 +62,22 @@ impl ClusterAdmin {
     }
 
     /// Upgrades a new cluster to the newest version that all its members support. Acts only while this member
-    /// is the leader.
-    pub async fn run_first_upgrade(self) {
-        self.coordinator.while_leader(|leader| self.fenced(leader).upgrade_new_cluster()).await;
+    /// is the leader. `at_bootstrap` has the versions that the other members reported during bootstrap.
+    pub async fn run_first_upgrade(self, at_bootstrap: Vec<MemberVersion>) {
+        self.coordinator.while_leader(|leader| self.fenced(leader).upgrade_new_cluster(&at_bootstrap)).await;
     }
 
     /// Retries a new cluster's first upgrade until it succeeds. It does not wait for unreachable members,
     /// because the upgrade is urgent: boot counters, which detect a rolled-back data directory, are recorded
-    /// only after it.
-    async fn upgrade_new_cluster(self) {
+    /// only after it. An unreachable member counts with the version that it reported during bootstrap.
+    async fn upgrade_new_cluster(self, at_bootstrap: &[MemberVersion]) {
+        let supported = |member: &MemberVersion| {
+            let earlier = || at_bootstrap.iter().find(|earlier| earlier.member == member.member)?.newest;
+            member.newest.or_else(earlier).unwrap_or(OWN_ID_SINCE)
+        };
         while self.coordinator.awaits_first_upgrade() {
             let members = self.coordinator.replica().member_versions().await;
-            let common = members.iter().map(|member| member.newest.unwrap_or(OWN_ID_SINCE)).min();
+            let common = members.iter().map(supported).min();
             if let Some(common) = common.filter(|common| *common > ClusterVersion::FIRST)
                 && let Err(error) = self.set_cluster_version(common).await
             {

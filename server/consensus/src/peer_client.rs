@@ -24,7 +24,7 @@ pub struct MemberVersion {
 }
 
 impl MemberVersion {
-    fn new(member: MemberId, response: Option<HandshakeResponse>) -> MemberVersion {
+    pub(crate) fn new(member: MemberId, response: Option<HandshakeResponse>) -> MemberVersion {
         let (release, newest) = match response {
             Some(HandshakeResponse::Greeting(greeting)) => {
                 (greeting.release, Some(ClusterVersion(greeting.rules_newest)))

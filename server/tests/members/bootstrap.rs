@@ -1,22 +1,30 @@
-//! Tests that a member that lost its disk is rejected on every start, and that its directory can be reused
-//! with a new id.
+//! Tests a member's first start: the rejection of a member that lost its disk, the reuse of its directory with
+//! a new id, and the version of a new cluster.
 
 use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, try_join_all};
+use futures_util::{FutureExt, StreamExt};
 use quorate_consensus::bootstrap::{BootstrapError, Bootstrapped, Hello, bootstrap_or_join};
 use quorate_consensus::cluster_id;
 use quorate_consensus::messages::{Envelope, MALFORMED, PeerRequest, PeerResponse, decode, encode};
+use quorate_consensus::startup::Disk;
+use quorate_core::cluster_version::NEWEST_VERSION;
 use quorate_runtime::environment::Environment;
+use quorate_runtime::metrics::Metrics;
+use quorate_runtime::threads::Threads;
 use quorate_server::config::{Config, Settings};
+use quorate_server::member::{self, Member, Platform};
 use quorate_storage::files::Files;
 use quorate_testing::MemoryFiles;
 use quorate_transport::peer::PeerSwitch;
-use quorate_transport::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind};
+use quorate_transport::peer::{Inbound, Outbound, PeerError, PeerHandler, PeerTransport, StreamKind};
+
+use crate::support::WAIT_TIMEOUT;
 
 const NAME: &str = "bootstrap";
 
@@ -40,6 +48,38 @@ impl PeerTransport for FakePeers {
 
     fn stream(&self, _: &str, _: StreamKind, _: Outbound) -> BoxFuture<'static, Result<Inbound, PeerError>> {
         async { Err(PeerError::Unreachable("connection refused".into())) }.boxed()
+    }
+}
+
+/// A transport that calls the handlers of members 1 to 3 directly.
+#[derive(Debug, Default)]
+struct LocalPeers([PeerSwitch; 3]);
+
+impl LocalPeers {
+    fn handler(&self, address: &str) -> Result<Arc<dyn PeerHandler>, PeerError> {
+        self.0[address[..1].parse::<usize>().expect("the host is the member id") - 1].current()
+    }
+}
+
+impl PeerTransport for LocalPeers {
+    fn call(
+        &self,
+        address: &str,
+        request: Bytes,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
+        let handler = self.handler(address);
+        async move { handler?.call(request).await }.boxed()
+    }
+
+    fn stream(
+        &self,
+        address: &str,
+        kind: StreamKind,
+        input: Outbound,
+    ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
+        let handler = self.handler(address);
+        async move { Ok(handler?.stream(kind, Box::pin(input.map(Ok)))) }.boxed()
     }
 }
 
@@ -72,7 +112,7 @@ async fn start(
     peers: FakePeers,
 ) -> Result<Bootstrapped, BootstrapError> {
     let environment = Environment::system();
-    let peers = std::sync::Arc::new(peers);
+    let peers = Arc::new(peers);
     let starting = bootstrap_or_join(&config.replica, &environment, peers, switch, files);
     tokio::time::timeout(Duration::from_secs(30), starting).await.expect("bootstrap finishes in time")
 }
@@ -120,4 +160,40 @@ async fn a_rejected_directory_can_join_with_a_new_id() {
         bootstrapped.incarnation_ids
     );
     assert_eq!(bootstrapped.cluster, cluster_id::by_name(NAME), "a cluster of release 0.1.0 keeps its id");
+}
+
+#[tokio::test]
+async fn a_new_cluster_reaches_the_latest_version_while_an_initial_member_is_down() {
+    let (directory, peers) = (tempfile::tempdir().expect("a directory"), Arc::new(LocalPeers::default()));
+    let [first, second, third] = [1, 2, 3].map(|id| {
+        let mut config = config(id, false);
+        config.replica.data_dir = directory.path().join(id.to_string());
+        std::fs::create_dir(&config.replica.data_dir).expect("created");
+        let platform = Platform {
+            environment: Environment::system(),
+            threads: Threads::default(),
+            transport: peers.clone(),
+            switch: peers.0[id as usize - 1].clone(),
+            disk: Disk::real(),
+            observer: None,
+        };
+        (config, platform)
+    });
+    let bootstrapping =
+        [&first, &second, &third].map(|(config, platform)| member::bootstrap(config, platform));
+    let bootstrapped = try_join_all(bootstrapping).await.expect("the cluster bootstraps");
+    peers.0[2].clear();
+    let starting = [&first, &second].into_iter().zip(bootstrapped);
+    let starting = starting.map(|((config, platform), bootstrapped)| {
+        Member::start(config, platform, bootstrapped, Metrics::new())
+    });
+    let members = try_join_all(starting).await.expect("two members start");
+    let (coordinator, mut applied) = (&members[0].backend.coordinator, members[0].local.progress());
+    while coordinator.awaits_first_upgrade() {
+        tokio::time::timeout(WAIT_TIMEOUT, applied.changed())
+            .await
+            .expect("the cluster is upgraded")
+            .expect("the member runs");
+    }
+    assert_eq!(coordinator.with_state(|state| state.cluster_version()), NEWEST_VERSION);
 }

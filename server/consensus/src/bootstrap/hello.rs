@@ -12,6 +12,7 @@ use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use prost::Message;
 use quorate_core::cluster::Boot;
+use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_storage::bootstrap_file::IncarnationId;
 use quorate_storage::types::MemberAddress;
@@ -21,10 +22,10 @@ use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
 use super::BootstrapError;
-use crate::cluster_id;
 use crate::config::ReplicaConfig;
 use crate::handshake::{self, Greeting, HandshakeResponse};
 use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
+use crate::{MemberVersion, cluster_id};
 
 /// The pause between rounds of `Hello` requests.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
@@ -340,6 +341,15 @@ impl Bootstrap {
             directory: self.directory.clone(),
             next: used.max(self.member) + 1,
         }
+    }
+
+    /// Returns the versions from the latest handshake response of each peer.
+    pub fn peer_versions(&self) -> Vec<MemberVersion> {
+        let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        handshakes
+            .into_iter()
+            .map(|(peer, response)| MemberVersion::new(MemberId(peer), Some(response)))
+            .collect()
     }
 
     pub fn known_incarnation_ids(&self) -> BTreeMap<u64, IncarnationId> {

@@ -43,8 +43,8 @@ use quorate_transport::peer::{PeerSwitch, PeerTransport};
 pub use error::BootstrapError;
 pub use hello::Hello;
 
-use crate::cluster_id;
 use crate::config::ReplicaConfig;
+use crate::{MemberVersion, cluster_id};
 use hello::Bootstrap;
 
 /// The result of a successful bootstrap or join: what the member needs to start Raft.
@@ -62,6 +62,8 @@ pub struct Bootstrapped {
     /// The latest boot that the cluster recorded for this member id before the member got its current disk.
     /// Set only for a member that has just joined.
     pub earlier_boot: Option<Boot>,
+    /// The versions that peers reported during the bootstrap or join. Empty after a restart.
+    pub peer_versions: Vec<MemberVersion>,
 }
 
 /// Reads the bootstrap file. If the disk is empty, queries the peers until this member may take part.
@@ -92,6 +94,7 @@ pub async fn bootstrap_or_join(
                     is_new: false,
                     is_verified: false,
                     earlier_boot: None,
+                    peer_versions: Vec::new(),
                 });
             }
             record
@@ -110,7 +113,15 @@ pub async fn bootstrap_or_join(
         Ok((cluster, incarnation_ids)) => {
             let earlier_boot = bootstrap.earlier_boot.get().copied();
             let is_verified = earlier_boot.is_some() || stored_incarnation_id != Some(record.incarnation_id);
-            Ok(Bootstrapped { cluster, incarnation_ids, is_new: true, is_verified, earlier_boot })
+            let peer_versions = bootstrap.peer_versions();
+            Ok(Bootstrapped {
+                cluster,
+                incarnation_ids,
+                is_new: true,
+                is_verified,
+                earlier_boot,
+                peer_versions,
+            })
         }
         Err(rejection @ BootstrapError::DiskLost { .. }) => {
             // Stop responding to peers: they must never mistake this member for a new initial member.
