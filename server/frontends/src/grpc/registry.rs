@@ -1,6 +1,5 @@
 //! The `Registry` service: services and their instances.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -8,8 +7,7 @@ use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
-use quorate_core::registry::locality::Locale;
-use quorate_core::registry::{Entry, Filter, Instance, Policy, Service, ServiceName};
+use quorate_core::registry::{Filter, Instance, Service, ServiceName};
 use quorate_core::request::Consistency;
 use quorate_discovery::Discovery;
 use quorate_discovery::checks::CheckResult;
@@ -157,11 +155,8 @@ impl v1::registry_server::Registry for RegistryService {
             let namespace = service.name().namespace();
             message.namespace.is_empty() || message.namespace == namespace
         });
-        let is_shown = |service: &&Arc<Service>| {
-            let entries = service.entries();
-            entries.is_empty() || !discovery.visible(service.name(), entries, &identities).is_empty()
-        };
-        let services = selected.filter(is_shown).map(|service| v1::ServiceSummary::from(service.as_ref()));
+        let shown = selected.filter(|service| discovery.listed(service, &identities).is_some());
+        let services = shown.map(|service| v1::ServiceSummary::from(service.as_ref()));
         Ok(Response::new(v1::ListServicesResponse { services: services.collect(), zxid: zxid.0 }))
     }
 
@@ -177,7 +172,7 @@ impl v1::registry_server::Registry for RegistryService {
         let service = discovery.service(&name);
         let filter: Filter = message.filter.unwrap_or_default().into();
         let mut visible = discovery.visible(&name, service.entries(), &identities);
-        let traffic = traffic(discovery, &service, &visible, message.caller_zone, &identities);
+        let traffic = discovery.traffic(&service, &visible, message.caller_zone, &identities);
         visible.retain(|entry| filter.matches(&entry.instance));
         let mut instances: Vec<v1::Instance> = visible.iter().map(|entry| entry.as_ref().into()).collect();
         if message.with_check_results {
@@ -295,8 +290,7 @@ impl v1::registry_server::Registry for RegistryService {
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
         discovery.wait_directory(consistency).await.map_err(to_status)?;
         let service = discovery.service(&name);
-        let entry = service.policy_entry().filter(|_| discovery.may_read_policy(&name, &identities));
-        match entry {
+        match discovery.visible_policy(&service, &identities) {
             Some(entry) => Ok(Response::new(v1::GetPolicyResponse {
                 policy: policy(discovery, &service, &identities),
                 version: entry.version,
@@ -342,25 +336,9 @@ pub(super) fn policy(
     service: &Service,
     identities: &[Identity],
 ) -> Option<v1::Policy> {
-    let entry = service.policy_entry()?;
+    let entry = discovery.visible_policy(service, identities)?;
     let routes = (!service.routes().is_empty()).then(|| service.routes().into());
-    let may_read = discovery.may_read_policy(service.name(), identities);
-    may_read.then(|| v1::Policy { routes, ..entry.policy.clone().into() })
-}
-
-/// Returns the instances that receive the traffic of a caller in `zone`, each with its share.
-fn traffic(
-    discovery: &Discovery,
-    service: &Service,
-    visible: &[&Arc<Entry>],
-    zone: String,
-    identities: &[Identity],
-) -> Vec<(String, f64)> {
-    let may_read_policy = discovery.may_read_policy(service.name(), identities);
-    let policy = if may_read_policy { service.policy() } else { Policy::default() };
-    let locale = Locale { zone, ..Locale::default() };
-    let shares = service.select(&policy, &locale, visible.iter().copied(), |_| true).expected_shares(&policy);
-    shares.into_iter().map(|(entry, share)| (entry.instance.id.clone(), share)).collect()
+    Some(v1::Policy { routes, ..entry.policy.clone().into() })
 }
 
 fn check_result(CheckResult { check, last }: CheckResult) -> v1::CheckResult {

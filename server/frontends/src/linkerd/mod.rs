@@ -78,10 +78,7 @@ impl LinkerdService {
 
     fn policy(&self, name: &ServiceName, identities: &[Identity]) -> Policy {
         let discovery = &self.context.discovery;
-        match discovery.may_read_policy(name, identities) {
-            true => discovery.service(name).policy(),
-            false => Policy::default(),
-        }
+        discovery.effective_policy(&discovery.service(name), identities)
     }
 
     /// Returns the service and weight of the instance at `address`, if the caller may read that instance.
