@@ -309,7 +309,7 @@ fn lost(token: Zxid) -> Error {
     let error = quorate_core::error::Error::new(
         ErrorKind::GuardFailed,
         format!(
-            "the contender node with fencing token {token} was deleted, so its lock, leadership or position is lost"
+            "the lock, leadership or queue position with fencing token {token} is lost: its node was deleted"
         ),
     );
     Error::Refused { error, zxid: token }

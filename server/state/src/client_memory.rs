@@ -113,7 +113,7 @@ impl Charge {
             return Ok(());
         };
         let detail = format!(
-            "the calls in progress of {owner} would exceed {limit} bytes on this member; \
+            "in-flight requests from {owner} would exceed {limit} bytes of memory on this member; \
              retry with backoff or raise client_memory_mb"
         );
         Err(Error::new(ErrorKind::Overloaded, detail))

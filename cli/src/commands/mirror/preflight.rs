@@ -98,7 +98,7 @@ impl Preflight {
             return require(above, Permissions::DELETE, "delete the node");
         };
         if let Err(error) = acl::resolve(&node.acl, &[], cluster_version) {
-            return Err(Error::new(error.kind, format!("{path}: unsupported {}", error.detail)));
+            return Err(Error::new(error.kind, format!("{path}: {}", error.detail)));
         }
         if live.is_none() {
             require(above, Permissions::CREATE, "create the node")?;

@@ -344,7 +344,7 @@ impl LocalState {
         let (mut state, mut inner) = (self.state_mut(), self.lock());
         inner.disconnect_all(&Error::new(
             ErrorKind::Unavailable,
-            "this member installed a snapshot; reconnect and resume",
+            "this member installed a snapshot and closed its client connections; reconnect and resume",
         ));
         let replaced = std::mem::replace(&mut *state, installed);
         inner.owners.release_ended(&state);
