@@ -34,16 +34,19 @@ impl RingService {
         RingService { context }
     }
 
-    /// Returns the service at `version`, or its current state if `version` is 0.
+    /// Returns the service at `version`, or its current state if `version` is 0. Builds its hash rings, but
+    /// only if roles allow the caller to read the service, because a large ring takes seconds.
     async fn service(
         &self,
         name: &ServiceName,
         version: u64,
         consistency: Consistency,
+        identities: &[Identity],
     ) -> Result<Arc<Service>, Error> {
         let discovery = &self.context.discovery;
         let fresh = if version == 0 { consistency } else { Consistency::AtLeast(Zxid(version)) };
         discovery.wait_directory(fresh).await?;
+        discovery.check_readable(name, identities)?;
         let service = match version {
             0 => discovery.service(name),
             version => discovery.service_at(name, Zxid(version))?,
@@ -60,7 +63,7 @@ impl RingService {
         version: u64,
         identities: &[Identity],
     ) -> Result<Arc<Service>, Error> {
-        let service = self.service(name, version, Consistency::Linearizable).await?;
+        let service = self.service(name, version, Consistency::Linearizable, identities).await?;
         let now = self.context.discovery.service(name);
         self.context.discovery.check_visible(name, now.entries().to_vec(), identities)?;
         Ok(service)
@@ -163,7 +166,8 @@ impl v1::ring_server::Ring for RingService {
             return Err(to_status(Error::new(ErrorKind::TooLarge, detail)));
         }
         let consistency = consistency_or_default(message.consistency).map_err(to_status)?;
-        let service = self.service(&name, message.version, consistency).await.map_err(to_status)?;
+        let service =
+            self.service(&name, message.version, consistency, &identities).await.map_err(to_status)?;
         let hash = hash_key(&message.key);
         let ring = service.ring();
         let owners = ring.locate(&message.key, message.replicas.max(1) as usize);
