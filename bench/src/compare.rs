@@ -1,8 +1,10 @@
-//! `quorate-bench compare`: runs the same workloads on all targets, interleaved within each round.
+//! `quorate-bench compare`: runs the same workloads on Quorate, ZooKeeper and etcd. The workloads are
+//! repeated for several rounds, and the servers take turns within each round.
 //!
-//! Steady-state workloads share clusters that stay up for all rounds. Before the first round, each cluster is
-//! warmed up with every workload. Disruptive ("hard") workloads get a dedicated cluster, with no other cluster
-//! running. A failed run is reported and the comparison continues.
+//! Steady-state workloads, such as reads and writes, use one cluster per server for all rounds. That cluster
+//! is first warmed up with every workload. Disruptive workloads, such as killing the leader, get a new
+//! cluster for each of their rounds (`--hard-rounds`), with no other cluster running. If a workload fails,
+//! the failure is reported and the comparison continues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,7 +23,7 @@ use crate::workloads::{self, Params, Stats, TargetCluster, Workload};
 /// Options of `quorate-bench compare`.
 #[derive(Args, Clone, Debug)]
 pub struct Comparison {
-    /// Number of rounds of the steady-state workloads.
+    /// Number of times to run each steady-state workload, such as set or get, on each server.
     #[arg(long, default_value_t = 5)]
     pub rounds: usize,
     /// Number of rounds of the workloads that kill members or populate a large tree.
@@ -228,7 +230,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Records a warm-up. A failure is reported as round 0 of `workload`.
+    /// Adds the result of a warm-up to the report. A failed warm-up is listed among the failed runs with the
+    /// round number 0, since measured rounds start at 1.
     fn record_warm_up(&mut self, target: Protocol, workload: Workload, outcome: Outcome<Option<Warmed>>) {
         match outcome {
             Ok(warmed) => self.report.warm_ups.extend(warmed),

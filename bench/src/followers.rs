@@ -102,7 +102,8 @@ pub struct SubscriberCosts {
 }
 
 impl Followers {
-    /// Configures `streams` clients that all subscribe to one service on the cluster's first member.
+    /// Configures a benchmark in which `streams` clients connect to the cluster's first member and subscribe
+    /// to a single service with `instances` instances.
     pub fn of_one_service(cluster: &Cluster, api: Api, streams: usize, instances: usize) -> Followers {
         let (endpoint, pid) = (cluster.endpoint(0).to_owned(), cluster.pids()[0]);
         Followers { endpoint, api, streams, services: 1, instances, changes: CHANGES, pid }

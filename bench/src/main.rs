@@ -73,9 +73,10 @@ enum Command {
     },
     /// Run workloads on a running cluster.
     Run(Load),
-    /// Measure a bystander's longest wait, and count elections, during bursts of client work at the leader.
+    /// Measure how much bursts of heavy client work at the leader delay another client's writes, and count
+    /// the elections that they cause.
     Isolation(Isolation),
-    /// Measure the CPU time of each thread of a member under TLS reads.
+    /// Measure the CPU time of each thread of a member while it serves reads over TLS.
     Threads(Threads),
     /// Measure how costs change when the number of sessions, watches or other resources grows from N to 10 ×
     /// N.

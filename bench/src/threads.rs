@@ -13,14 +13,14 @@ use crate::workloads::{Params, TargetCluster, Workload, get};
 
 /// The name of a member's worker threads.
 const WORKER: &str = "quorate-worker";
-/// The core count of the hypothetical machine for which the report estimates the speed-up over one core. The
-/// estimate assumes the default number of worker threads, which is one less than the core count.
+/// The number of cores to which the report extrapolates when it estimates the speed-up over a single core.
+/// The estimate assumes the default number of worker threads, which is the number of cores minus one.
 const CORES: f64 = 8.0;
 
 /// Options of `quorate-bench threads`.
 #[derive(Args)]
 pub struct Threads {
-    /// The members' `worker_threads`.
+    /// Number of worker threads in each member (the `worker_threads` setting).
     #[arg(long, default_value_t = 4)]
     workers: usize,
     /// Number of TLS connections, all to the leader.

@@ -1,7 +1,9 @@
-//! `quorate-bench train`: a mixed load for instrumented members, for profile-guided optimisation.
+//! `quorate-bench train`: runs a mixed load on an instrumented build of the server, to collect the profiles
+//! for profile-guided optimisation.
 //!
-//! The compiler optimises code that never ran for size instead of speed, so every hot path must be exercised
-//! here. Members write their profile only on a clean exit, so they are never killed.
+//! The load must exercise every hot path, because the compiler optimises for size, not speed, wherever the
+//! profile shows no activity. Members are never killed, because they write their profile only on a clean
+//! exit.
 
 use std::time::Duration;
 
@@ -14,16 +16,18 @@ use crate::followers::{Api, Followers};
 use crate::targets::Protocol;
 use crate::workloads::{Params, TargetCluster, Workload, run_steady, tree};
 
-/// The protocols to train with, each with the duration of one workload run.
+/// The client protocols to exercise while profiling, each with the time for which every workload runs over
+/// it.
 const PROTOCOLS: [(Protocol, Duration); 3] = [
     (Protocol::Quorate, Duration::from_secs(3)),
     (Protocol::QuorateTls, Duration::from_millis(500)),
     (Protocol::QuorateZookeeper, Duration::from_secs(1)),
 ];
-/// Number of nodes that members write to a checkpoint and load again on restart.
+/// Number of nodes to create before a member is restarted, so that the profile covers writing and loading a
+/// checkpoint.
 const NODES: u64 = 100_000;
 /// The size of the service discovery load: the number of clients that subscribe to one service, and the
-/// number of instances of that service.
+/// number of instances of that service. The registry API is exercised with twice as many instances as xDS.
 const FOLLOWING: (usize, usize) = (100, 200);
 
 /// Runs the training load over each protocol.

@@ -12,9 +12,11 @@ use crate::workloads::{Params, TargetCluster, Workload, run_steady};
 
 /// Number of consecutive samples that are averaged, to smooth out checkpoints and garbage collections.
 const WINDOW: usize = 3;
-/// Throughput is steady if the averages of two consecutive windows differ by at most this fraction.
+/// Throughput counts as steady if the average of the last `WINDOW` samples differs from the average of the
+/// `WINDOW` samples before them by less than this fraction.
 const TOLERANCE: f64 = 0.05;
-/// Number of throughput samples into which the minimum warm-up time is divided.
+/// Number of throughput samples to take during the minimum warm-up time. This sets the duration of each
+/// sample.
 const SAMPLES: u32 = 20;
 /// A cluster's initial warm-up stops after this multiple of the minimum warm-up time, even if throughput is
 /// not yet steady.
@@ -58,8 +60,8 @@ impl WarmUp {
         repeat(cluster, Workload::Set, &params, self.minimum(), self.minimum() * LIMIT_FACTOR).await
     }
 
-    /// Warms up `workload` on a cluster that has had its initial warm-up. Runs until throughput is steady,
-    /// but no longer than the configured minimum warm-up time.
+    /// Runs `workload` until its throughput is steady, on a cluster that has already had its general warm-up.
+    /// Here the `--warm-up` time is an upper limit rather than a minimum.
     pub async fn workload(
         self,
         cluster: &Cluster,

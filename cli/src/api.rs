@@ -39,8 +39,8 @@ use crate::failure::{Failure, Outcome};
 use crate::output::human::now_ms;
 use crate::values::AuthArgument;
 
-/// Maximum size of a gRPC message, in bytes. Members send no larger response, because they stream lists in
-/// parts and limit the size of node data.
+/// Maximum size of a gRPC message, in bytes. No response exceeds it, because members split long lists into
+/// several messages and limit the size of a node's data.
 const MESSAGE_BYTES_MAX: usize = 128 << 20;
 
 /// A sessionless gRPC client that fails over between the configured endpoints.
@@ -162,7 +162,8 @@ impl Api {
         connection.map(drop).map_err(|error| self.unreachable(error))
     }
 
-    /// Returns a member that has just confirmed a quorum, and its last zxid.
+    /// Finds an up-to-date member: one that completes a `sync`, which requires a quorum. Returns the
+    /// connection to that member and its last zxid.
     pub async fn current_member(&mut self) -> Outcome<(Connection, Zxid)> {
         self.call_member(Call::Read, "", async |member| member.sync().await.map(|zxid| (member, zxid))).await
     }
@@ -283,9 +284,11 @@ impl Api {
         self.headers(|_| true)
     }
 
-    /// Returns an interceptor that sends only the `user` and `token` credentials as headers. It is used even
-    /// for requests that have a credentials field, because members accept user passwords only in a header. A
-    /// token in a header also works on a member that has not yet applied the token's creation.
+    /// Returns an interceptor that sends the `user` and `token` credentials, and no others, as headers.
+    ///
+    /// These headers are sent even if the request has a credentials field, for two reasons. Members accept
+    /// user passwords only in a header. Also, a new token sent in a header works even on a member that has
+    /// not yet applied the log entry that created it.
     fn accounts(&self) -> Authorization {
         self.headers(|scheme| matches!(scheme, "user" | "token"))
     }
@@ -436,8 +439,9 @@ impl Api {
     }
 }
 
-/// Converts the error of a response stream into a failure. A broken connection is reported as "unavailable"
-/// rather than "outcome unknown", because these streams only read and so have no outcome to be in doubt.
+/// Converts the gRPC error of a response stream into a `Failure`. A broken connection is reported as
+/// "unavailable", because these streams only read. The usual "outcome unknown" would suggest that a write may
+/// have been applied.
 pub fn stream_failure(status: &Status, subject: &str) -> Failure {
     let mut error = classify(status);
     if error.kind == quorate::ErrorKind::OutcomeUnknown {

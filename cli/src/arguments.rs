@@ -110,7 +110,8 @@ pub struct GlobalArguments {
     )]
     pub consistency: ConsistencyArgument,
 
-    /// The variables that direct a child command to the cluster that these options select.
+    /// Environment variables to set for commands that the CLI spawns, for example in `quorate lock`, so that
+    /// they use the same cluster as this process.
     #[arg(skip)]
     pub child_environment: Vec<(&'static str, String)>,
 }

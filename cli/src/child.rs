@@ -1,8 +1,9 @@
 //! Runs a child command while a lock or leadership is held, and terminates the command if the lock or
 //! leadership is lost.
 //!
-//! [`Job`] forwards signals to the command's process group and hands it the terminal. [`Fence`] decides when
-//! to terminate the command so that it exits before the session can expire.
+//! [`Job`] forwards signals to the command's process group and puts that group in the terminal's foreground.
+//! If heartbeats go unacknowledged, [`Fence`] decides when to terminate the command, so that it exits before
+//! the session that holds the lock can expire.
 
 use std::future::Future;
 use std::process::ExitStatus;
@@ -22,12 +23,13 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often to poll whether the command's process group is empty.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Runs `command` with the extra variables in `environment` and waits for it to exit. The command is
-/// terminated early if `lost` resolves (with the reason) or if the deadline of `fence` is reached.
+/// Runs `command` with the extra variables in `environment` and waits for it to exit. Terminates the command
+/// early if `lost` resolves to a message saying why the lock was lost, or if `fence` signals that the session
+/// is about to expire.
 ///
 /// # Errors
-/// Returns the command's own exit code without a message, exit code 5 if `lost` resolved first, or 126 or 127
-/// (as shells do) if the command cannot be started.
+/// The error carries the exit code for this process. That is the command's own code if the command fails, 5
+/// if it was terminated early, and 126 or 127 (as in shells) if it cannot be started.
 pub async fn run(
     output: &Output,
     command: &[String],
@@ -94,7 +96,8 @@ pub async fn run(
 /// Starts `command` in a process group of its own, with the extra variables in `environment`.
 ///
 /// # Errors
-/// Exit code 126 or 127 (as shells do) if the command cannot be started.
+/// Fails with exit code 127 if the program is not found, and with 126 if it cannot be started for another
+/// reason. Shells use the same codes.
 pub fn spawn(output: &Output, command: &[String], environment: &[(&str, String)]) -> Outcome<Child> {
     let (program, arguments) =
         command.split_first().ok_or_else(|| Failure::usage("no command to run; specify one after --"))?;
@@ -163,7 +166,7 @@ pub fn outcome(status: ExitStatus) -> Outcome {
 /// Waits for `work`, or cancels it when this process receives a termination signal.
 ///
 /// # Errors
-/// Returns exit code 130 without a message, as shells do after Ctrl-C.
+/// If a signal arrives first, fails without a message and with exit code 130, which shells use after Ctrl-C.
 pub async fn unless_stopped<T>(work: impl Future<Output = T>) -> Outcome<T> {
     tokio::select! {
         done = work => Ok(done),
@@ -280,8 +283,8 @@ mod tests {
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
     }
 
-    /// This test needs a terminal, so it starts a copy of the test binary in a pseudo-terminal, and that copy
-    /// performs the checks.
+    /// Checks that a child command can read from the terminal, and is terminated when the lock is lost. The
+    /// test needs a terminal, so it runs the checks in a copy of the test binary inside a pseudo-terminal.
     #[cfg(target_os = "linux")]
     #[tokio::test]
     async fn foreground_child_reads_the_terminal_and_is_terminated() {

@@ -97,8 +97,9 @@ pub fn apply_config_file(global: &mut GlobalArguments, given: &ArgMatches) -> Ou
     Ok(())
 }
 
-/// Returns replacements for the variables that `--cluster` has overridden. Without them, a command that runs
-/// under a lock in the named cluster would write to the cluster in `QUORATE_ENDPOINTS`.
+/// Returns the environment variables that make a child command use the cluster named by `--cluster`. Without
+/// them, the command of `quorate --cluster prod lock` would inherit `QUORATE_ENDPOINTS` and could write to a
+/// different cluster from the one that holds the lock.
 fn child_environment(global: &GlobalArguments, given: &ArgMatches) -> Vec<(&'static str, String)> {
     let is_exported = |name: &str| given.value_source(name) == Some(ValueSource::EnvVariable);
     let Some(name) = &global.cluster else { return Vec::new() };

@@ -7,7 +7,7 @@ use super::{MEMBERS, Plan, Profile, peer_version};
 use crate::failure::Outcome;
 use crate::targets::etcd_status;
 
-/// etcd's default timing.
+/// The range of etcd's default election timeout, as shown in reports.
 pub(super) const ELECTION_TIMEOUTS: &str = "1,000 to 2,000 ms";
 
 pub(super) fn plan(peers: &Path, dir: &Path, ports: &PortBlock, profile: Profile) -> Vec<Plan> {

@@ -56,7 +56,7 @@ struct Member {
     child: Option<Child>,
 }
 
-/// How a cluster differs from the default one.
+/// Options for starting a benchmark cluster.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setup {
     /// The added network and disk latency.
@@ -75,9 +75,11 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Locates `quorated` through `$QUORATED`, or else next to this executable. The profile-guided build in
-    /// `tuned/` is never the default, because no package ships it; the one in `release/` is used instead.
-    /// ZooKeeper and etcd are expected in `peers/` of the Cargo target directory.
+    /// Locates the server executables.
+    ///
+    /// `quorated` is taken from `$QUORATED`, or else from the directory of this executable. If that directory
+    /// is under `target/tuned/`, which holds profile-guided builds that no package ships,
+    /// `target/release/quorated` is used instead. ZooKeeper and etcd are expected in `target/peers/`.
     pub fn find() -> Outcome<Programs> {
         let executable = std::env::current_exe()?;
         let target = executable.ancestors().nth(2).unwrap_or(&executable);

@@ -15,9 +15,10 @@ const FIRST: u16 = 12_000;
 const LAST: u16 = 30_000;
 /// Ports per member: the client port and up to four others.
 const PORTS: u16 = 5;
-/// The index of the port on which a member accepts replication traffic.
+/// The index, among a member's five ports, of the port that accepts replication traffic.
 pub(super) const PEER: u16 = 1;
-/// The index of the port of the relay that delays traffic to the [`PEER`] port.
+/// The index, among a member's five ports, of the port for a TCP relay that adds network latency. The relay
+/// forwards to the member's [`PEER`] port.
 pub(super) const RELAY: u16 = 4;
 const BLOCK: u16 = PORTS * MEMBERS as u16;
 

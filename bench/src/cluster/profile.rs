@@ -14,7 +14,7 @@ use crate::failure::Outcome;
 const ROUND_TRIP: Duration = Duration::from_millis(1);
 const FSYNC_DELAY: Duration = Duration::from_millis(1);
 
-/// The latency that is added to the machine's own. Client connections are never delayed.
+/// The artificial network and disk latency to add to a cluster. Client connections are never delayed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Profile {
     /// Add no latency.
@@ -40,7 +40,8 @@ impl Profile {
         ports.address(member, if self == Profile::Loopback { PEER } else { RELAY })
     }
 
-    /// Makes the members' command lines delay fsync, and starts a relay in front of each peer port.
+    /// Adds this profile's latency to a cluster, if it has any. Wraps each member's command in a launcher
+    /// that delays fsync, and starts a TCP relay that delays the traffic to each member's peer port.
     pub(super) fn apply(self, plans: &mut [Plan], dir: &Path, ports: &PortBlock) -> Outcome<Vec<Relay>> {
         if self == Profile::Loopback {
             return Ok(Vec::new());

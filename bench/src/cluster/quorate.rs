@@ -10,12 +10,12 @@ use super::ports::{PEER, PortBlock};
 use super::{MEMBERS, Plan, Setup, tls::client};
 use crate::failure::Outcome;
 
-/// Extra settings for ZooKeeper clients, as shown in reports. The connection limit is raised because the
-/// fan-out workload opens more than 60 connections from one address.
+/// The settings that enable Quorate's ZooKeeper frontend, as shown in reports. They raise the connection
+/// limit because the fan-out workload opens more than 60 connections from one address.
 pub(super) const ZOOKEEPER_SETTINGS: &str = "zookeeper_listen, zookeeper_connections = 100000; ";
 
-/// Quorate's default election timeout (`election_min_ms` to `election_max_ms`), as shown in reports. It
-/// starts only after the leader lease has expired.
+/// Quorate's default election timeout (`election_min_ms` to `election_max_ms`), as shown in reports. A
+/// follower first waits for the leader's lease to expire, and only then starts this timeout.
 pub(super) const ELECTION_TIMEOUTS: &str = "150 to 250 ms, after a lease of 250 ms";
 
 pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup) -> Vec<Plan> {
@@ -71,7 +71,7 @@ pub(super) async fn status(endpoint: &str) -> Outcome<StatusResponse> {
 }
 
 /// Returns two strings for reports: the version and path of `quorated`, and a summary of its settings. The
-/// summary begins with `set`, which lists any non-default settings.
+/// argument `set` lists any non-default settings, and is prepended to the summary.
 pub(super) fn description(quorated: &Path, set: &str) -> (String, String) {
     let result = Command::new(quorated).arg("--version").output();
     let version = match result {

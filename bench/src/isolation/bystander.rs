@@ -1,6 +1,7 @@
-//! A client that sets one small node every 10 ms, and records its longest wait.
+//! The bystander: a client that measures how much other clients' load delays it. It writes one small node
+//! every 10 ms and records the highest write latency.
 //!
-//! It has its own thread and runtime, so that its waits do not include the load generator's work.
+//! It has its own thread and runtime, so that the load generator's work does not inflate that latency.
 
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -16,17 +17,19 @@ use crate::workloads::ensure;
 
 const PATH: &str = "/bystander";
 pub(super) const INTERVAL: Duration = Duration::from_millis(10);
-/// A set that has not succeeded after this long fails the measurement.
+/// Maximum time for one write to succeed, including retries. Exceeding it fails the measurement.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A running bystander. Dropping it stops the thread after its current set.
+/// A handle to a thread that writes a small node every 10 ms and records the highest write latency. Dropping
+/// the handle stops the thread after its current write.
 pub(super) struct Bystander {
     stop: oneshot::Sender<()>,
     thread: JoinHandle<Outcome<Duration>>,
 }
 
 impl Bystander {
-    /// Starts writing through `endpoint`, and returns once the session is open.
+    /// Spawns the thread that periodically writes a small node through `endpoint`. Returns once its session
+    /// is open.
     pub(super) async fn start(protocol: Protocol, endpoint: String) -> Outcome<Bystander> {
         let (stop, stopped) = oneshot::channel();
         let (ready, is_ready) = oneshot::channel();
@@ -43,7 +46,7 @@ impl Bystander {
         }
     }
 
-    /// Waits for the current set and returns the longest wait.
+    /// Stops writing once the write in flight completes, and returns the highest write latency observed.
     pub(super) async fn finish(self) -> Outcome<Duration> {
         let Bystander { stop, thread } = self;
         drop(stop);

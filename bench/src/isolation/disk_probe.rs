@@ -1,7 +1,8 @@
-//! Syncs a small file every 10 ms, and records the longest sync.
+//! Detects disk stalls: syncs a small file every 10 ms, and records the duration of the slowest sync.
 //!
-//! Every write waits for a sync, so a stalled disk delays the bystander whatever the server does. The probe
-//! shows whether a long wait was such a stall. It does not show whether the server or the machine caused it.
+//! Every write to the cluster waits for a sync, so a stalled disk delays clients however well the server
+//! isolates them. This probe shows whether a slow write was due to such a stall. It does not show whether the
+//! server or something else on the machine caused the stall.
 
 use std::io;
 use std::os::unix::fs::FileExt;
@@ -36,7 +37,7 @@ impl DiskProbe {
         Ok(DiskProbe { stop, thread })
     }
 
-    /// Waits for the current sync and returns the longest one.
+    /// Stops the probe once its current sync completes, and returns the duration of the slowest sync.
     pub(super) async fn finish(self) -> Outcome<Duration> {
         let DiskProbe { stop, thread } = self;
         drop(stop);

@@ -1,7 +1,8 @@
-//! The loads of `quorate-bench isolation`. All of them stay within the servers' default limits.
+//! The bursts of heavy client work ("loads") that `quorate-bench isolation` sends to the leader. All of them
+//! stay within the servers' default limits.
 //!
-//! [`Scenario::populate`] creates the data once. [`Scenario::prepare`] then opens the connections for one
-//! round, and returns the burst that is measured.
+//! [`Scenario::populate`] creates a load's data once. Before each measurement, [`Scenario::prepare`] does the
+//! remaining setup and returns a future that runs the burst.
 
 use std::time::Duration;
 
@@ -30,20 +31,22 @@ const GZIP_VALUE_BYTES: usize = 10_000;
 /// Number of instances of each service that is subscribed to over xDS.
 const INSTANCES: usize = 20;
 
-/// A burst of client work at the leader.
+/// A kind of heavy client work that the benchmark sends to the leader in one burst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(super) enum Load {
     /// 300 clients list the same 20,000 children at once.
     List,
     /// 500 clients read the same 900 kB value at once.
     Read,
-    /// One transaction creates 5,000 nodes below 500 recursive watchers.
+    /// One transaction creates 5,000 nodes in a subtree that 500 clients watch recursively.
     Watch,
-    /// One client lists children with 25 MB of data, compressed with gzip. Quorate only.
+    /// One client lists a node's children together with their values, 25 MB in total, using gzip compression.
+    /// Quorate only.
     Gzip,
     /// A session that owns 90,000 ephemeral nodes (60,000 on ZooKeeper) is closed.
     Ephemerals,
-    /// Verify the digest of 500,000 nodes and download a snapshot. Quorate only.
+    /// One client has the members verify their checksums of a tree of 500,000 nodes, and then downloads a
+    /// snapshot. Quorate only.
     Digest,
     /// 2,000 clients connect with mutual TLS at once. Quorate only.
     Tls,
@@ -67,10 +70,10 @@ impl Load {
 /// A future that performs the measured part of a load. The work starts when the future is first polled.
 pub(super) type Burst<'a> = LocalBoxFuture<'a, Outcome<()>>;
 
-/// The sessions of one round. They are closed after the measurement.
+/// The client sessions that are opened for one measurement and closed after it.
 pub(super) type Sessions = Vec<Box<dyn Connection>>;
 
-/// A load at a given size.
+/// One kind of heavy client work to benchmark, together with its number of clients and its data size.
 pub(super) struct Scenario {
     load: Load,
     protocol: Protocol,
@@ -149,7 +152,8 @@ impl Scenario {
         sessions.buffer_unordered(PREPARE_CONCURRENCY).try_collect().await
     }
 
-    /// Prepares one round at `endpoint`, and returns its burst. The burst fails on an incomplete result.
+    /// Does the setup for one measurement against the member at `endpoint`, and returns a future that
+    /// performs the work to be measured. That future fails if a client receives an incomplete result.
     pub(super) async fn prepare<'a>(
         &'a self,
         endpoint: &'a str,

@@ -1,8 +1,8 @@
-//! `quorate-bench isolation`: measures how a burst of client work at the leader affects another client.
+//! `quorate-bench isolation`: measures how a burst of heavy client work at the leader delays another client.
 //!
-//! Each load gets a new, warmed-up cluster. While one of the [`loads`] runs, a [`bystander`] writes through a
-//! follower. The report has the bystander's longest wait, the longest sync of a [`disk_probe`], and the number
-//! of elections.
+//! Each kind of burst (see [`loads`]) runs on a new, warmed-up cluster. Meanwhile an unrelated client, the
+//! [`bystander`], sends small writes through a follower. The report shows that client's highest write
+//! latency, the slowest disk sync (see [`disk_probe`]), and the number of elections.
 
 mod bystander;
 mod disk_probe;
@@ -30,9 +30,10 @@ use loads::{Load, Scenario};
 /// The session timeout to request. It is the longest that Quorate and ZooKeeper grant by default, so that
 /// sessions survive a server stall.
 const SESSION_TIMEOUT: Duration = Duration::from_secs(40);
-/// A burst that takes longer than this fails.
+/// Maximum time for one burst of client work to complete. Exceeding it is reported as a failure.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(180);
-/// Time for which the bystander continues after a burst, to include delayed effects such as an election.
+/// How long write latency is still measured after a burst of client work has ended, so that delayed effects
+/// such as an election are included.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// Options of `quorate-bench isolation`.
@@ -44,10 +45,10 @@ pub struct Isolation {
     /// The servers to compare.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "quorate,zookeeper")]
     targets: Vec<Server>,
-    /// Factor for the number of clients and the size of each load.
+    /// Multiply the number of clients and the amount of data in every load by this factor.
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// Number of measured rounds. Unless --warm-up is 0, one more round runs first.
+    /// Number of times to measure each load. Unless --warm-up is 0, each load first runs once unmeasured.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// The latency to add to the network and the disk.
@@ -60,14 +61,14 @@ pub struct Isolation {
     json: Option<PathBuf>,
 }
 
-/// A server that the loads support.
+/// A server that the isolation benchmark can run against.
 #[derive(Clone, Copy, ValueEnum)]
 enum Server {
     Quorate,
     Zookeeper,
 }
 
-/// The measurements of one load on one target.
+/// One row of the report: the repeated measurements of one kind of load on one server.
 #[derive(Serialize)]
 struct Row {
     load: String,
@@ -79,15 +80,15 @@ struct Row {
 
 #[derive(Serialize)]
 struct Round {
-    /// The bystander's longest wait.
+    /// The highest write latency seen by the client that sends small writes alongside the load.
     longest_wait_ms: f64,
-    /// The longest sync of the disk probe.
+    /// The duration of the slowest sync of a small test file during the load, which reveals disk stalls.
     longest_sync_ms: f64,
     /// The increase of the Raft term, or of ZooKeeper's epoch.
     elections: u64,
-    /// The duration of the burst.
+    /// The time that the burst of client work took to complete.
     load_ms: f64,
-    /// The burst's error. The bystander's figures are valid even then.
+    /// The error with which the burst of client work failed, if any. The latencies are valid even then.
     error: Option<String>,
 }
 

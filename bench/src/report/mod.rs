@@ -66,7 +66,7 @@ pub struct Report {
     pub machine: String,
     /// The load average before the comparison. An idle machine shows less than 0.2.
     pub load_average_before: Option<f64>,
-    /// The added latency and the warm-up time.
+    /// A one-line description of the artificial network and disk latency and of the warm-up time.
     pub conditions: String,
     /// Every warm-up, in order.
     pub warm_ups: Vec<Warmed>,
@@ -100,7 +100,8 @@ impl Report {
         labels
     }
 
-    /// Returns the median of a statistic over all rounds.
+    /// Returns the median, over all rounds, of the statistic that `pick` selects from the results of the
+    /// workload named `label` on `target`.
     pub fn median(&self, label: &str, target: Protocol, pick: Selector) -> Option<f64> {
         median(self.by_round(label, target, pick).into_values().collect())
     }

@@ -36,8 +36,8 @@ impl Usage {
         Usage { kib: resident_kib(cluster), micros_per_second: used as f64 / time.as_secs_f64() }
     }
 
-    /// Measures the cluster's usage again, and returns the increase over the baseline `self`, divided by the
-    /// `count` clients.
+    /// Returns the memory and CPU time that each of `count` clients adds. Measures the cluster's current
+    /// usage, subtracts the baseline `self`, and divides by `count`.
     async fn added_by_each(&self, count: usize, cluster: &Cluster) -> Vec<Cost> {
         let (now, count) = (Usage::over(MEASUREMENT_PERIOD, cluster).await, count as f64);
         let micros = now.micros_per_second - self.micros_per_second;

@@ -1,4 +1,5 @@
-//! Growth: the cost of setting a random node in a small tree and in a large one.
+//! Growth workload: measures how tree size affects writes, by updating random nodes first in a small tree and
+//! then in a large one.
 
 use std::sync::Arc;
 

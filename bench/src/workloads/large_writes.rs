@@ -1,4 +1,4 @@
-//! Measures the latency of small sets, one at a time, while other sessions keep many large sets in flight.
+//! Measures the latency of small, sequential writes while other sessions keep many large writes in flight.
 
 use std::sync::Arc;
 

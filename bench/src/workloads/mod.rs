@@ -214,8 +214,8 @@ pub async fn run_steady(
     }
 }
 
-/// Runs a disruptive workload. All disruptive workloads of a round share one cluster, so `Restart` reuses the
-/// tree that `Growth` has created.
+/// Runs a workload that needs a dedicated cluster, such as one that kills members. The caller passes the same
+/// cluster to each of these workloads in turn, so `Restart` reuses the large tree that `Growth` has created.
 pub async fn run_disruptive(
     workload: Workload,
     cluster: &mut Cluster,

@@ -1,4 +1,4 @@
-//! Unary: creates nodes with single gRPC calls, compared with etcd's put of a new key.
+//! Unary workload: creates nodes with unary gRPC calls, without a session. On etcd, it puts new keys instead.
 
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! A client of the `Bulk` service, which reads and writes nodes together with their metadata.
 //!
-//! [`Loader`] collects operations into requests that fit the member's limits. Subtree restores and all imports
-//! use it.
+//! [`Loader`] batches operations into requests that fit the member's limits. It is used to restore a subtree
+//! from a backup and to import data from ZooKeeper.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -19,13 +19,15 @@ use crate::failure::{Failure, Outcome};
 
 /// The maximum number of operations in one request. Other writes wait while a request is applied.
 const BATCH_OPERATIONS_MAX: usize = 1_000;
-/// The size in bytes at which a request is sent. A single node may be larger.
+/// The maximum size in bytes of the operations that are batched into one request. A single node that exceeds
+/// it is still sent.
 const BATCH_BYTES: usize = 512 << 10;
 /// An upper bound in bytes on the encoded size of an operation, without its path, data and ACL.
 const OPERATION_BYTES: usize = 128;
 /// The number of bytes reserved in each request for the caller's identities and the request id.
 const ENVELOPE_BYTES: usize = 2 << 10;
-/// The shortest timeout of a request. It lets a long copy outlast a leader election.
+/// The minimum timeout of a bulk request. It is long enough that a leader election does not abort a restore
+/// or import.
 const TIMEOUT_MIN: Duration = Duration::from_secs(30);
 
 /// Reads nodes with their metadata, and writes them in batches, in the order in which they were pushed.
@@ -41,7 +43,7 @@ pub struct Loader {
     guard: Option<BulkOperation>,
 }
 
-/// The position of a reader in a subtree of the cluster. See [`Loader::next_node`].
+/// A cursor for reading the nodes of a subtree from the cluster. See [`Loader::next_node`].
 #[derive(Debug)]
 pub struct Scan {
     request: v1::BulkReadRequest,
@@ -89,7 +91,8 @@ impl Loader {
         })
     }
 
-    /// Returns the subtrees that were marked as being imported when the loader connected.
+    /// Returns the root paths of the subtrees that were closed to clients by an unfinished import at the time
+    /// the loader connected.
     pub fn imports(&self) -> &[String] {
         &self.cluster.imports
     }
@@ -124,7 +127,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Discards the queued operations, and starts each later request with `guard`.
+    /// Discards the queued operations, and sets `guard` as a precondition that is sent as the first operation
+    /// of every later request.
     pub fn set_guard(&mut self, guard: BulkOperation) {
         (self.guard, self.batch, self.batch_bytes) = (Some(guard), Vec::new(), 0);
     }
@@ -179,7 +183,8 @@ impl Loader {
         self.batch.len()
     }
 
-    /// Returns the paths of the operations that the cluster has skipped since the previous call.
+    /// Returns the paths of the operations that the cluster has skipped since the previous call. The cluster
+    /// skips an operation that conflicts with the tree, such as writing a node whose parent is missing.
     pub fn take_skipped(&mut self) -> Vec<String> {
         std::mem::take(&mut self.skipped)
     }

@@ -1,9 +1,10 @@
 //! `quorate backup run`: takes periodic snapshots and archives the Raft log between them.
 //!
-//! The archiver streams the log from one member. If that member stops or loses its quorum, the archiver fails
-//! over to another, and entries received twice are stored twice. Members retain their log for only a few
-//! minutes, so a longer interruption leaves a gap and the backup continues with a new snapshot. Every
-//! connection is checked for [continuity](super::continuity) first.
+//! The archiver streams the log from one member, and fails over to another if that member stops or loses its
+//! quorum. Entries that it receives again after a failover are not deduplicated. Members retain their log for
+//! only a few minutes, so a longer interruption leaves a gap and the backup continues with a new snapshot. On
+//! each connection, the archiver first checks that the member's log continues the history in the backup (see
+//! [continuity](super::continuity)).
 
 use std::time::Duration;
 
@@ -35,8 +36,8 @@ use crate::values::parse_duration;
 /// The buffer size, in bytes, at which log entries are flushed to the store. The buffer can exceed this size
 /// by at most one message of the log stream.
 const PENDING_MAX: usize = 16 << 20;
-/// The flush interval while the cluster commits no transactions. It is long so that an idle cluster causes
-/// few backup files and few progress reports.
+/// How often buffered log entries are written to the backup while the cluster commits no transactions. The
+/// interval is long so that an idle cluster causes few backup files and few progress reports.
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(300);
 /// How often the backup's progress is reported to the cluster.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -133,8 +134,8 @@ struct Archiver<'a> {
     context: &'a mut Context,
     bar: ProgressBar,
     tail: Tail,
-    /// The cluster's applied log index when the command started, or the index of a later snapshot. With
-    /// `--once`, the command exits after archiving this index.
+    /// The log index that must be archived before the command exits with `--once`. It starts as the cluster's
+    /// applied index, and advances to the index of each snapshot that this process takes.
     target_index: u64,
     /// The next log index to request. If `None`, streaming starts at the next entry that the cluster applies.
     next: Option<u64>,
@@ -145,7 +146,7 @@ struct Archiver<'a> {
     /// Whether the backup has no snapshot yet, or has a gap in its log. In both cases, newly archived entries
     /// cannot be restored until a new snapshot is taken.
     needs_snapshot: bool,
-    /// Whether this process has already pruned the files that are older than the `--keep` period requires.
+    /// Whether this process has deleted expired backup files (see `--keep`) at least once.
     has_pruned: bool,
     download: Option<SnapshotDownload<'a>>,
     outage: Outage,
@@ -154,11 +155,11 @@ struct Archiver<'a> {
 /// Why [`Archiver::follow`] returned.
 #[derive(Debug)]
 enum FollowEnd {
-    /// A signal arrived, or `--once` has archived its target index.
+    /// The command should exit: a signal arrived, or `--once` was given and the current state is backed up.
     Done,
     /// The member's log no longer contains the next entry to archive, so a new snapshot is required.
     Gap,
-    /// The member has failed or lost its quorum.
+    /// The member that was streaming its log has failed or lost its quorum.
     Interrupted(Failure),
 }
 
@@ -426,7 +427,8 @@ impl<'a> Archiver<'a> {
         Ok(())
     }
 
-    /// Returns the latest point that this process has made restorable.
+    /// Returns the latest point in time that can be restored from what this process has archived. Returns
+    /// `None` if it has archived nothing yet, or if the backup still needs a snapshot.
     fn restorable(&self) -> Option<Coverage> {
         self.coverage.filter(|_| !self.needs_snapshot)
     }
@@ -439,8 +441,8 @@ impl<'a> Archiver<'a> {
         is_old || self.snapshot.log_bytes > LOG_MIN.max(self.snapshot.bytes * LOG_PER_SNAPSHOT)
     }
 
-    /// Starts taking a snapshot, concurrently with the log stream. If the stream paused instead, the member
-    /// could purge the entries that follow the snapshot before they are archived.
+    /// Returns a future that downloads a snapshot into the backup. The log must keep streaming during the
+    /// download, or else the member could purge the entries after the snapshot before they are archived.
     fn begin_snapshot(&self) -> Outcome<SnapshotDownload<'a>> {
         let (store, mut context) = (self.store, self.context.duplicate()?);
         Ok(Box::pin(async move { snapshots::take(store, &mut context).await }))
@@ -462,7 +464,8 @@ impl<'a> Archiver<'a> {
         self.prune().await
     }
 
-    /// Deletes the files that `--keep` does not need.
+    /// Deletes the backup files that are not needed to restore any point within the `--keep` period. Does
+    /// nothing without `--keep`.
     async fn prune(&mut self) -> Outcome {
         let Some(keep) = self.arguments.keep else { return Ok(()) };
         let (files, bytes) = snapshots::prune(self.store, keep).await?;
