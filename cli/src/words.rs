@@ -4,14 +4,15 @@ use std::str::Chars;
 
 use serde::de::IgnoredAny;
 
-/// Splits a line at whitespace.
+/// Splits a line into words at whitespace.
 ///
 /// Single quotes preserve all characters, and double quotes all except the escapes `\"` and `\\`. Outside
 /// quotes, `\` escapes the next character, and `#` at the start of a word begins a comment.
 ///
-/// Unlike a shell, this does not silently drop parts of common values. A JSON object or array is one word, with
-/// its quotes, and a `\` before a letter or digit is kept. A comment such as `#ff0000` in the place of a value is
-/// an error.
+/// Some rules differ from those of a Unix shell, so that node values are not silently altered:
+/// - A JSON object or array is one word, and keeps its quotes.
+/// - A `\` before a letter or digit is kept.
+/// - An unquoted word such as `#ff0000` is an error, not a comment, where the command expects a value.
 pub fn split(line: &str) -> Result<Vec<String>, String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

@@ -40,7 +40,8 @@ pub struct Node {
     pub data: Option<Bytes>,
     /// The node's metadata.
     pub stat: Stat,
-    /// The last zxid that the member had applied. A watch that starts after this zxid misses no change.
+    /// The last zxid that the responding member had applied when it served the read. A watch that starts
+    /// after this zxid reports every change since the read.
     pub zxid: Zxid,
 }
 
@@ -53,7 +54,7 @@ pub struct Children {
     pub stat: Stat,
     /// Whether the node has more children than were returned, because the call's limit was reached.
     pub more: bool,
-    /// The last zxid that the member had applied.
+    /// The last zxid that the responding member had applied when it served the read.
     pub zxid: Zxid,
 }
 
@@ -78,8 +79,9 @@ macro_rules! write_call {
     };
 }
 
-/// Implements `send` and `IntoFuture` for a read call. A read queued with `send` never sees writes that were
-/// queued after it. A read that is awaited directly may see later writes from other tasks if it is retried.
+/// Implements `send` and `IntoFuture` for the builder of a read request. A read queued with `send` never sees
+/// writes that were queued after it. A read that is awaited directly lacks this guarantee: if it is retried
+/// after a reconnect, it may see writes that other tasks have queued in the meantime.
 macro_rules! read_call {
     ($call:ident -> $output:ty) => {
         impl $call<'_> {

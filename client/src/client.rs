@@ -141,7 +141,8 @@ impl Client {
     /// Watches a node until the returned stream is dropped. The watch survives reconnects.
     ///
     /// # Errors
-    /// `WatchGap` if the change log no longer covers `since`, `BadArguments` for an invalid path.
+    /// Fails with `BadArguments` if the path is invalid. Fails with `WatchGap` if the watch is set to start
+    /// in the past (`WatchCall::since`) and the member no longer has all events since then.
     pub fn watch(&self, path: &str) -> WatchCall<'_> {
         WatchCall::new(self, path, WatchKind::Persistent)
     }
@@ -172,7 +173,8 @@ impl Client {
     /// Authenticates an additional identity for all later requests, including those after a reconnect.
     ///
     /// # Errors
-    /// `AuthFailed`. The member then closes the connection, and the session resumes without this credential.
+    /// Fails with `AuthFailed` if the member rejects the credential. The member then closes the connection,
+    /// and the client resumes the session without this credential.
     pub fn auth(&self, scheme: &str, credential: impl Into<Bytes>) -> Pending<()> {
         let receiver = self.handle.submit(JobKind::Auth(scheme.into(), credential.into()));
         Pending::new(receiver, |response| response.map(drop))
@@ -337,8 +339,8 @@ impl Client {
         Pending::new(receiver, move |response| finish(response, &chroot))
     }
 
-    /// Deletes the node at `path` if its czxid is `created`. Does nothing if the node was deleted or
-    /// recreated.
+    /// Deletes the node at `path`, but only if it was created at the zxid `created`. Succeeds without effect
+    /// if that node no longer exists, even if a new node has the same path.
     pub(crate) async fn delete_own(&self, path: &str, created: Zxid) -> Result<()> {
         match self.deletion(path, created).await {
             Ok(_) => Ok(()),

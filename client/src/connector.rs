@@ -1,4 +1,5 @@
-//! Opens a session's gRPC stream on the member that [`Failover`] chooses, and performs the handshake.
+//! Connects a session to a cluster member: opens a gRPC stream to the member that [`Failover`] chooses, and
+//! performs the session handshake.
 
 use std::time::Duration;
 
@@ -48,13 +49,15 @@ impl Connector {
         Connector { failover, compression, failures: 0 }
     }
 
-    /// Returns the endpoints and their TLS settings.
+    /// Returns a copy of the connector's `Failover`, which holds the cluster's endpoints and their TLS
+    /// settings.
     pub(crate) fn failover(&self) -> Failover {
         self.failover.clone()
     }
 
-    /// Makes one attempt to open or resume the session: connects to a member and sends it the `hello` frame.
-    /// `time_left` limits the whole attempt, and `handshake_max` limits the wait for the member's response.
+    /// Makes one attempt to open or resume the session: connects to a member and sends it `hello`, the
+    /// handshake request. `time_left` limits the whole attempt, and `handshake_max` limits the wait for the
+    /// member's response.
     pub(crate) async fn attempt(
         &mut self,
         hello: ClientFrame,
@@ -121,8 +124,9 @@ async fn handshake(
     }
 }
 
-/// Converts the status that ended a session stream into an error. Transport errors become `Unavailable`
-/// rather than `OutcomeUnknown`, because resuming the session reveals the outcome of its requests.
+/// Converts the gRPC status that ended a session's stream into an error. A transport error becomes
+/// `Unavailable` rather than `OutcomeUnknown`, because the client learns whether its writes were applied when
+/// it resumes the session.
 pub(crate) fn stream_error(status: &tonic::Status) -> Rejection {
     if let Some(why) = tls::explain(status) {
         return Rejection::new(ErrorKind::Unavailable, why);

@@ -190,13 +190,14 @@ impl ClientBuilder {
         Ok(Client::new(handle, chroot, consistency))
     }
 
-    /// Opens a plain gRPC channel to the first member that responds, for the sessionless services in
-    /// [`crate::proto`]: `ZnodesClient::new(builder.channel().await?)`. The channel stays connected to that
-    /// member, and keeps the certificate that it started with. Use [`ClientBuilder::failover`] to fail over to
-    /// others and to pick up renewed certificates.
+    /// Opens a plain gRPC channel to one member, preferring a member that can reach a quorum. Use it for the
+    /// sessionless services in [`crate::proto`]: `ZnodesClient::new(builder.channel().await?)`.
+    ///
+    /// The channel never switches to another endpoint, and never reloads its TLS certificates. Use
+    /// [`ClientBuilder::failover`] if you need either.
     ///
     /// # Errors
-    /// [`Error::Connect`] if no member responds in time.
+    /// Returns [`Error::Connect`] if no member responds in time.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.

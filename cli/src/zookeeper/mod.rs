@@ -1,4 +1,5 @@
-//! A minimal ZooKeeper client, limited to what `import` and `export` need.
+//! A minimal ZooKeeper client. It supports only what the CLI's `import` and `export` commands need to copy
+//! nodes from and to a ZooKeeper ensemble.
 //!
 //! - [`Client`] is a session with an ensemble and offers the node operations.
 //! - [`address`] parses connect strings, [`connection`] handles one socket, and [`session`] keeps the session
@@ -72,8 +73,9 @@ impl Client {
         Ok(Client { requests, ended, last_zxid, root, task })
     }
 
-    /// Takes the task that closes the session after the client is dropped. If the process exits before the task
-    /// ends, the session stays open until it expires.
+    /// Returns the handle of the session's background task, or `None` if it was already taken. The task
+    /// closes the session once the client is dropped. Await it before the process exits, or the session may
+    /// stay open until it expires.
     pub fn take_task(&mut self) -> Option<JoinHandle<()>> {
         self.task.take()
     }

@@ -29,7 +29,7 @@ pub struct SecurityArguments {
     /// Authenticate to ZooKeeper with this client certificate (PEM file).
     #[arg(long, value_name = "FILE", requires = "zookeeper_tls_ca")]
     zookeeper_tls_cert: Option<PathBuf>,
-    /// Private key of that certificate (PEM file). Defaults to the certificate file.
+    /// Private key of the client certificate (PEM file). Defaults to the certificate file.
     #[arg(long, value_name = "FILE", requires = "zookeeper_tls_cert")]
     zookeeper_tls_key: Option<PathBuf>,
     /// Server name to expect in ZooKeeper's certificates, if it differs from the server's host.
@@ -54,7 +54,7 @@ pub struct Tls {
 }
 
 impl SecurityArguments {
-    /// Reads the TLS files.
+    /// Builds the credentials and TLS settings from the flags, reading the PEM files that they name.
     pub fn load(&self) -> Outcome<Security> {
         let credentials = self.zookeeper_auth.clone();
         if credentials.iter().any(|auth| auth.scheme == "sasl" && !auth.credential.contains(':')) {

@@ -45,8 +45,8 @@ impl ReplayBody {
         (!self.buffer().is_unreplayable).then(|| ReplayBody { shared: self.shared.clone(), frames_read: 0 })
     }
 
-    /// Returns whether the body is still completely unread. In that case no instance has received the
-    /// request, so a retry is safe.
+    /// Returns whether nothing has been read from the body yet. If so, the request has not reached a server,
+    /// and it is safe to retry.
     pub(super) fn is_unread(&self) -> bool {
         let buffer = self.buffer();
         buffer.frames.is_empty() && !buffer.is_unreplayable

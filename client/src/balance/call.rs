@@ -1,4 +1,5 @@
-//! Sends one request to an instance, and retries it where that is safe and the budget allows.
+//! Sends one request to an instance of a service. Retries a failed request if that is safe and the service's
+//! retry budget is not exhausted.
 
 use std::fmt;
 use std::future::Future;
@@ -64,7 +65,8 @@ impl Budgets {
         Ok(())
     }
 
-    /// Counts a request as waiting for an instance. Fails if the circuit breaker's pending limit is reached.
+    /// Counts a request as waiting for an available instance, until the returned guard is dropped. Fails if
+    /// as many requests as the circuit breaker allows are already waiting.
     fn wait(&self, breaker: Option<CircuitBreaker>) -> Result<Waiting<'_>, Status> {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
         let waiting = Waiting(self);

@@ -1,4 +1,4 @@
-//! Client-side load balancing: a gRPC channel to a service that discovers its instances through the registry.
+//! Client-side load balancing: a gRPC channel that discovers a service's instances through the registry.
 //!
 //! ```no_run
 //! # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -11,18 +11,19 @@
 //! # }
 //! ```
 //!
-//! [`Balanced`] is a `tower::Service`, like tonic's `Channel`. The service's policy determines how an
-//! instance is picked. The channel watches the policy, so a change needs no restart.
+//! [`Balanced`] is a `tower::Service`, like tonic's `Channel`. The service's policy, which is stored in the
+//! registry, determines how an instance is picked. The channel watches the policy, so a change needs no
+//! restart.
 //!
-//! - targets: the channel keeps one connection per instance, and reopens it when it fails. After several
-//!   consecutive failures an instance is ejected, for longer each time, and then regains its weight gradually
-//!   (slow start);
-//! - [`selection`]: the instances that are currently eligible, by zone, cluster, priority and version;
-//! - [`picker`]: picks one of them; implement [`Picker`] for a custom algorithm;
-//! - registry: if the client's session expires, the channel keeps using the known instances, opens a new
-//!   session ([`Client::ensure_session`]) and watches the service again;
-//! - retries: a request that was never sent is retried on another instance, within the policy's retry budget.
-//!   With [`Builder::assume_idempotent`], a request that was sent but got no response is retried too.
+//! - The channel keeps one connection per instance, and reopens it when it fails.
+//! - An instance is ejected after several consecutive failures, for longer each time. Afterwards it regains
+//!   its weight gradually (slow start).
+//! - [`selection`] determines which instances are eligible, by zone, cluster, priority and version.
+//! - [`picker`] picks an eligible instance for each request. Implement [`Picker`] for a custom algorithm.
+//! - If the client's session expires, the channel keeps using the known instances, opens a new session
+//!   ([`Client::ensure_session`]) and watches the service again.
+//! - A request that was never sent is retried on another instance, within the policy's retry budget. With
+//!   [`Builder::assume_idempotent`], a request that was sent but got no response is retried too.
 
 mod body;
 mod call;
@@ -62,10 +63,12 @@ const REWATCH_BACKOFF_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Key(pub bytes::Bytes);
 
-/// Opens a load-balanced channel to a service. The service's policy determines how an instance is picked.
+/// Opens a load-balanced channel to a service. The service's policy in the registry determines how an
+/// instance is picked for each request.
 ///
 /// # Errors
-/// `BadArguments` for an invalid name; `NoAuth`; the session has ended.
+/// Fails with `BadArguments` if the service name is invalid, and with `NoAuth` if the client may not read the
+/// service. Also fails if the session has ended.
 ///
 /// # Cancel safety
 /// This method is cancel safe: dropping the future releases everything that it acquired.
@@ -194,9 +197,10 @@ pub struct Balanced {
 #[derive(Debug)]
 struct Shared {
     current: Arc<ArcSwap<Selection>>,
-    /// Notifies waiting requests whenever the background task publishes a new selection.
+    /// Wakes the requests that are waiting for an instance whenever the set of eligible instances is
+    /// recomputed.
     ready: watch::Receiver<()>,
-    /// Wakes the background task to recompute the selection.
+    /// Wakes the background task that recomputes the set of eligible instances.
     changed: Arc<Notify>,
     /// Notified when a request completes.
     freed: Arc<Notify>,
@@ -262,7 +266,7 @@ impl Subscription {
 /// A pending attempt to watch the service again.
 type Rewatch = Pin<Box<dyn Future<Output = Option<(Subscription, ServiceFollower)>> + Send>>;
 
-/// The background task that keeps the selection up to date.
+/// The background task that watches a service and keeps the channel's set of eligible instances up to date.
 struct SelectionTask {
     subscription: Subscription,
     follower: ServiceFollower,

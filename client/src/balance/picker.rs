@@ -12,7 +12,7 @@ use quorate_core::ring::bounded::Slack;
 
 use super::selection::{Candidate, Pool};
 
-/// Picks one of the candidates.
+/// A load-balancing algorithm: picks the service instance that receives a request.
 ///
 /// `pick` is called for every request, from many tasks, so it must be fast and must not block.
 pub trait Picker: Send + Sync + Debug {
@@ -93,7 +93,8 @@ pub struct RoundRobin {
 }
 
 impl Default for RoundRobin {
-    /// Starts at a random offset, so that clients do not all start with the same instance.
+    /// Creates a picker that starts at a random instance, so that clients do not all send their first request
+    /// to the same one.
     fn default() -> RoundRobin {
         RoundRobin { counter: AtomicU64::new(fastrand::u64(..1 << 32)) }
     }

@@ -1,7 +1,8 @@
-//! The instances that are currently eligible for requests: healthy, connected, in the nearest failover tier,
-//! and running a version that the policy routes traffic to.
+//! A selection: the instances of a service that are currently eligible for requests. An instance is eligible
+//! if it is healthy and connected, ranks best by cluster, zone and priority, and runs a version that the
+//! service's policy sends traffic to.
 //!
-//! A selection is immutable. The channel builds a new one after each change.
+//! A selection is immutable. The load-balanced channel builds a new one after each change.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -62,12 +63,13 @@ pub struct Selection {
     /// instance is available.
     pools: Vec<(u32, Pool)>,
     picker: Arc<dyn Picker>,
-    /// The routing rules of the service's policy, each with the instances that may serve the requests that
-    /// match it. Rules without an available instance are omitted.
+    /// The service's routing rules, which match requests by path and headers. Each rule is paired with the
+    /// instances that serve its requests. A rule is omitted if none of its instances is available.
     routes: Vec<(Route, Selection)>,
 }
 
-/// The candidates of one version, with the lookup tables that pickers need.
+/// A group of instances from which a load-balancing algorithm picks one, with the lookup tables that it
+/// needs. If traffic is split between versions of the service, each version has its own pool.
 pub struct Pool {
     /// The candidates, sorted by instance id.
     pub candidates: Vec<Candidate>,
@@ -76,8 +78,9 @@ pub struct Pool {
     ring: Option<KeyedPlacement>,
 }
 
-/// A consistent hash ring or Maglev table over *all* serving instances, including those that are not
-/// candidates. `candidates` maps each of these instances to its candidate index, if it has one.
+/// A consistent hash ring or Maglev table that maps request keys to instances. It may contain instances that
+/// this client cannot currently pick. `candidates` holds, for each instance, its index in the pool of
+/// eligible instances, or `None` if it is not in the pool.
 struct KeyedPlacement {
     placement: Arc<dyn Placement>,
     candidates: Vec<Option<usize>>,
@@ -118,8 +121,8 @@ impl Selection {
         among(selected.pools, routes)
     }
 
-    /// Returns the selection to use for a request. If the request's path and headers match a route of the
-    /// service's policy, this is the selection of the first such route. Otherwise it is `self`.
+    /// Returns the instances that may serve a request with this path and these headers. These are the
+    /// instances of the service's first routing rule that matches the request, or `self` if no rule matches.
     pub fn for_request(&self, path: &str, headers: &http::HeaderMap) -> &Selection {
         let header = |name: &str| {
             let values: Vec<&[u8]> = headers.get_all(name).iter().map(http::HeaderValue::as_bytes).collect();
@@ -134,7 +137,7 @@ impl Selection {
         &self.policy
     }
 
-    /// Returns all candidates for the requests that match no route.
+    /// Returns the instances that may serve a request that matches none of the service's routing rules.
     pub fn candidates(&self) -> impl Iterator<Item = &Candidate> {
         self.pools.iter().flat_map(|(_, pool)| &pool.candidates)
     }

@@ -1,11 +1,13 @@
-//! The client-side state of an instance: its connection, its requests in flight, and its recent failures.
+//! The client-side state of a service instance: its connection, its requests in flight, and its recent
+//! failures.
+//!
+//! A connection counts as broken after several consecutive request timeouts. A background task then
+//! reconnects with exponential backoff.
 //!
 //! Invariants:
-//! - an instance without a connection is not picked, even if the registry lists it as healthy; a task
-//!   reconnects with exponential backoff. A connection counts as broken after several consecutive request
-//!   timeouts;
-//! - the service's policy limits the fraction of instances that may be ejected at the same time. An instance
-//!   without a connection does not count as ejected.
+//! - An instance without a connection receives no requests, even if the registry lists it as healthy.
+//! - The service's policy limits the fraction of instances that outlier detection may eject at the same time.
+//!   An instance that has only lost its connection does not count toward this limit.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -33,8 +35,9 @@ const KEEPALIVE: Duration = Duration::from_secs(10);
 const PING: Duration = Duration::from_secs(310);
 /// How often an instance's weight is recomputed during slow start.
 const SLOW_START_TICK: Duration = Duration::from_millis(250);
-/// The maximum ejection time, as a multiple of the policy's base ejection time. An instance is ejected for
-/// longer each time. Its ejection count is reset once it has stayed in service for this maximum time.
+/// The maximum time for which outlier detection ejects an instance, as a multiple of the base ejection time.
+/// The multiplier grows by one with each ejection. It is reset once the instance has gone this maximum time
+/// without being ejected.
 const EJECTION_FACTOR_MAX: u32 = 10;
 /// The shortest request timeout that counts as evidence of a broken connection. Shorter timeouts are ignored.
 const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -45,7 +48,8 @@ const DECAY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 pub(super) struct Target {
     changed: Arc<Notify>,
-    /// Notified when a request completes, to wake requests that wait at the circuit breaker.
+    /// Notified when a request completes. This wakes a request that is waiting because the instances have
+    /// reached the circuit breaker's limit of requests in flight.
     freed: Arc<Notify>,
     /// The connection and its sequence number. The number keeps a late failure of an old connection from
     /// closing the current one.
@@ -67,7 +71,8 @@ pub(super) struct Target {
 struct Times {
     ejections: u32,
     ejected_until: Option<Instant>,
-    /// When the ejection count is reset, unless the instance is ejected again before then.
+    /// When the instance's past ejections stop counting, so that its next ejection lasts only the base
+    /// ejection time. Each ejection postpones this time.
     ejections_reset_at: Option<Instant>,
     slow_start_since: Option<Instant>,
     /// The peak EWMA of the latency, in seconds, as of `measured`.
@@ -263,14 +268,15 @@ struct TargetEntry {
 }
 
 impl Targets {
-    /// Creates an empty set. `changed` is notified when the selection must be recomputed, and `freed` when a
-    /// request completes.
+    /// Creates an empty set of instances. `changed` is notified when an instance connects, disconnects or is
+    /// ejected. `freed` is notified when a request completes.
     pub(super) fn new(changed: Arc<Notify>, freed: Arc<Notify>) -> Targets {
         let slow_start = Duration::ZERO;
         Targets { changed, freed, by_id: BTreeMap::new(), ejection_budget: Arc::default(), slow_start }
     }
 
-    /// Connects to new instances, drops removed ones, and returns the selection of eligible instances.
+    /// Connects to the new instances of `service`, disconnects from the removed ones, and returns the
+    /// instances that are now eligible for requests.
     pub(super) fn select(
         &mut self,
         service: Arc<Service>,
@@ -301,8 +307,9 @@ impl Targets {
         Selection::new(&service, policy, known, locale, picker)
     }
 
-    /// Returns when the selection must next be recomputed: at the end of an ejection or the next slow-start
-    /// tick.
+    /// Returns when the eligible instances and their weights must next be recomputed: when an ejection ends,
+    /// or when the weight of an instance in slow start is due to increase. Returns `None` if no instance is
+    /// ejected or in slow start.
     pub(super) fn next_change(&self) -> Option<Instant> {
         let tick = Instant::now() + SLOW_START_TICK;
         let of_target = |held: &TargetEntry| {

@@ -1,4 +1,5 @@
-//! Tests of selections and pickers, with instances that need no connection.
+//! Tests which service instances are eligible for requests, and how the load-balancing algorithms pick among
+//! them. The instances are stubs without real connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use super::selection::{Locale, Selection};
 use super::target::Target;
 use crate::registry::{Instance, Service};
 
-/// A service with a stub target for each instance.
+/// A test service whose instances count as connected without having real connections.
 struct Fixture {
     service: Arc<Service>,
     targets: BTreeMap<String, Arc<Target>>,

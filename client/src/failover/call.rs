@@ -10,12 +10,12 @@ use tonic::Status;
 use super::{Connection, Failover, Unreachable, backoff};
 use crate::tls::explain;
 
-/// The default of [`Timeouts::attempt`]. It is capped at half of [`Timeouts::total`].
+/// The default of [`Timeouts::attempt`], unless half of [`Timeouts::total`] is shorter.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The upper limit of a call's total timeout. It keeps the deadline calculation from overflowing.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// The number of bytes by which a failed attempt must exceed the most data received by any earlier attempt to
-/// count as progress. Progress extends the call's deadline.
+/// How many more bytes a failed attempt must have received than the best earlier attempt for the call to
+/// count as making progress. The call's deadline is then extended.
 const PROGRESS_MIN: u64 = 16 << 10;
 
 /// The retry policy of a request.
@@ -42,7 +42,8 @@ pub struct Timeouts {
 }
 
 impl Timeouts {
-    /// Returns timeouts suited to requests that a healthy member responds to immediately.
+    /// Creates timeouts with the given `total`. The timeout of one attempt is 4 s or half of `total`,
+    /// whichever is shorter, which suits requests that a healthy member responds to immediately.
     pub fn new(total: Duration) -> Timeouts {
         Timeouts { total, attempt: ATTEMPT_TIMEOUT.min(total / 2) }
     }
@@ -89,7 +90,8 @@ struct Attempts {
     failures: u32,
     /// The members that returned `Unimplemented`, because they run an older release.
     unimplemented: Vec<usize>,
-    /// Whether an earlier attempt may have been applied, regardless of what a later attempt reports.
+    /// Whether an earlier attempt may have applied the write. Once set, this stays set even if a later
+    /// attempt is rejected.
     may_be_done: bool,
     last_error: Option<Rejection>,
     received_max: u64,

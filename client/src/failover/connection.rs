@@ -21,8 +21,8 @@ use super::{STAGGER, Unreachable};
 use crate::error::{Error, Result};
 use crate::tls::{self, Tls};
 
-/// The minimum number of bytes that must arrive between two checks of the idle timer for a request to count
-/// as making progress. Smaller amounts are assumed to be HTTP/2 pings.
+/// The minimum number of bytes that a connection must receive within one check interval (`TICK`) for a
+/// pending request to count as making progress. Smaller amounts are assumed to be HTTP/2 pings.
 const PROGRESS_MIN: u64 = 256;
 /// The timeout of HTTP/2 pings. It is effectively disabled, because [`Socket`] detects a dead member much
 /// earlier.
@@ -150,11 +150,11 @@ impl Connection {
         self.channel
     }
 
-    /// Confirms that the member has applied everything that was committed before this call, and returns the
+    /// Waits until the member has applied everything that was committed before this call, and returns the
     /// member's last zxid.
     ///
     /// # Errors
-    /// The member has no quorum, or the connection failed.
+    /// Fails if the member cannot reach a quorum of the cluster, or if the connection breaks.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.

@@ -1,4 +1,5 @@
-//! Chooses a member, and fails over to another when it fails. Used by both sessions and the CLI.
+//! Chooses a cluster member to connect to, and fails over to another when it fails. Both client sessions and
+//! the CLI use this module.
 //!
 //! ```no_run
 //! # async fn example() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,10 +18,11 @@
 //! # }
 //! ```
 //!
-//! - Endpoints are tried in order, 250 ms apart, or immediately after the previous one fails. The first
-//!   member that confirms a quorum is used until it fails, and then moves to the end of the order.
-//! - If no member confirms a quorum, any member that responds is used, because some requests need no quorum.
-//! - A [`Connection`] fails when its member stops responding, even if it is never closed.
+//! - Endpoints are tried in order, 250 ms apart, or immediately after the previous one fails.
+//! - A sync request checks whether each member can reach a quorum. The first member that can is used until it
+//!   fails, and then moves to the end of the order.
+//! - If no member can reach a quorum, any member that responds is used, because some requests need no quorum.
+//! - A [`Connection`] fails when its member stops responding, even if the socket stays open.
 //! - [`Failover::call`] retries a request if its [`Retry`] policy allows it.
 
 mod call;
@@ -43,7 +45,8 @@ use crate::tls::Tls;
 
 /// The delay before a connection attempt to the next endpoint starts in parallel.
 const STAGGER: Duration = Duration::from_millis(250);
-/// How long to search for a member that confirms a quorum. After this time, any member that responds is used.
+/// How long the client searches for a member that can reach a quorum of the cluster. After this time, it uses
+/// any member that responds.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 /// The maximum delay between retries. It bounds how long a client takes to notice that the cluster has
@@ -76,7 +79,7 @@ pub struct Failover {
     current: Option<Connection>,
 }
 
-/// The progress of one endpoint during a search for a member.
+/// The state of the connection attempt to one endpoint, while the client searches for a member to use.
 enum Candidate {
     Connecting,
     Unreachable(Unreachable),
@@ -145,8 +148,8 @@ impl Failover {
         Ok(self.current.insert(connection).clone())
     }
 
-    /// Connects to the first member that confirms a quorum or, failing that, to any member that responds.
-    /// Does not cache the connection.
+    /// Opens a connection to the first member that is found to reach a quorum. If there is none, uses any
+    /// member that responds. Skips the endpoints in `excluded`, and does not cache the connection.
     pub(crate) async fn search(
         &self,
         excluded: &[usize],
@@ -207,8 +210,9 @@ impl Failover {
         }
     }
 
-    /// Returns a member to use when none has confirmed a quorum. Until the search has timed out (`is_due`),
-    /// returns `None` if any endpoint is still being tried.
+    /// Picks a member that responds, for use when no member is known to reach a quorum. `is_due` says whether
+    /// the wait for a member with a quorum has timed out. Before that, this returns `None` while any endpoint
+    /// is still being tried.
     ///
     /// The member that failed most recently is skipped while others are still connecting. Otherwise a nearby
     /// faulty member would always be chosen over a more distant healthy one.

@@ -15,8 +15,9 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// The interval of the idle timer. Idle time is counted in ticks rather than read from the clock, so that a
-/// pause of this process does not make the member appear unresponsive.
+/// How often a socket checks whether it has received any data. Its idle time is the sum of these intervals,
+/// not a difference of clock readings, so time during which this process was paused does not count toward the
+/// socket's timeout.
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// The upload rate of the slowest supported link, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 64 << 10;
@@ -24,12 +25,12 @@ const UPLOAD_RATE_MIN: u64 = 64 << 10;
 /// before the member acknowledges some of it.
 const IN_FLIGHT_MAX: u64 = 1 << 20;
 
-/// The number of bytes in flight at which outgoing data is treated as a large upload. The socket estimates
-/// the progress of such an upload from the data that the member sends back.
+/// The number of bytes in flight at which outgoing data counts as a large upload. When an upload reaches this
+/// size, the next few socket reads are not taken as acknowledgements of it (see `EARLIER_READS_MAX`).
 const UPLOAD_BYTES_MIN: u64 = 64 << 10;
-/// How many socket reads to ignore when estimating the progress of a large upload that has just started. A
-/// read is normally taken as a flow control update, but the first few may be replies to earlier pings or
-/// settings.
+/// How many socket reads are not taken as acknowledgements at the start of a large upload. To estimate how
+/// much data has reached the member, the socket assumes that each read is an HTTP/2 window update. The first
+/// few reads, however, may be replies to earlier pings or settings frames.
 const EARLIER_READS_MAX: u64 = 3;
 
 /// The life cycle of a socket.
@@ -54,8 +55,8 @@ pub(super) struct Traffic {
     received: AtomicU64,
     /// An estimate of the written bytes that are still in buffers on their way to the member.
     in_flight: AtomicU64,
-    /// How many more socket reads to ignore when estimating upload progress, because they may be replies to
-    /// frames that were sent before the upload.
+    /// How many of the next socket reads are not taken as acknowledgements of the data being uploaded. They
+    /// may be replies to HTTP/2 frames that were sent before the upload began.
     earlier_reads: AtomicU64,
 }
 

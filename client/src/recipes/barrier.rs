@@ -60,7 +60,7 @@ impl Barrier {
     /// Waits until the barrier is open.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the barrier's node.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

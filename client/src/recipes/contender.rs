@@ -30,12 +30,13 @@ use crate::error::{Error, Result};
 use crate::pending::Pending;
 use crate::watch::OneShot;
 
-/// How long a read of the wait queue is trusted as evidence that the contender's own node still exists. If
-/// its last predecessor is deleted later than this, the contender reads the queue again before it takes the
-/// lock.
+/// How long a client that waits for a lock trusts its last read of the lock's wait queue. If the read is
+/// older than this when the previous holder's node is deleted, the client reads the queue again before it
+/// takes the lock, to check that its own node still exists.
 const OWN_READ_MAX_AGE: Duration = Duration::from_millis(50);
 
-/// The delay before retrying a failed check of the contender's own node.
+/// The delay before a client checks again that its node in a lock or election still exists, after the check
+/// failed with a retryable error.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A pending `exists` request with a one-shot watch.
@@ -51,7 +52,8 @@ pub(super) struct Contender {
 }
 
 impl Contender {
-    /// Joins the queue at `parent`. Creates `parent` and its ancestors if they are missing.
+    /// Joins the wait queue of a lock or election by creating an ephemeral sequential node under `parent`.
+    /// Creates `parent` and its ancestors if they are missing.
     pub(super) async fn join(client: &Client, parent: &str, data: Bytes) -> Result<Contender> {
         let prefix = join(parent, CONTENDER);
         loop {
@@ -84,10 +86,10 @@ impl Contender {
         self.created.path.rsplit('/').next().expect("a path has a last element")
     }
 
-    /// Returns the names of this contender's predecessors in queue order, with their data if `with_data` is
-    /// set.
+    /// Returns the names of the nodes that are ahead of this one in the wait queue, in queue order. Includes
+    /// their data if `with_data` is set.
     ///
-    /// A session-consistent read suffices: a read that sees this contender's node also sees all earlier ones.
+    /// The read need not be linearizable: a member that has this contender's node also has all earlier ones.
     pub(super) async fn before(&self, with_data: bool) -> Result<Vec<(String, Option<Bytes>)>> {
         let (queue, check_own_node) = (self.queue(with_data), self.check_own_node());
         let queue = queue.await?;
@@ -95,8 +97,8 @@ impl Contender {
         self.before_in(queue)
     }
 
-    /// Returns the names of this contender's nearest predecessors in queue order: at least two, unless fewer
-    /// exist. The reads are queued immediately, before the future is polled.
+    /// Returns the names of the nodes directly ahead of this one in the wait queue, in queue order: at least
+    /// two, unless fewer exist. The read requests are issued immediately, before the future is polled.
     pub(super) fn nearest(&self) -> impl Future<Output = Result<Vec<String>>> {
         let pending = self.number().map(|own| (own, nearest::list_pages(&self.client, &self.parent, own)));
         let check_own_node = self.check_own_node();
@@ -120,9 +122,9 @@ impl Contender {
         list.into_future()
     }
 
-    /// Queues a read that checks that this contender's node still exists. Call this after reading the queue,
-    /// to confirm that the queue was not deleted and recreated. In a recreated queue, another contender may
-    /// have this contender's name.
+    /// Issues a read that checks that this contender's node still exists, with the same czxid. Call this
+    /// after listing the wait queue: if the queue's parent node was deleted and recreated, the listed node
+    /// with this contender's name may belong to another client.
     fn check_own_node(&self) -> impl Future<Output = Result<()>> {
         let own = self.client.exists(self.path()).consistency(Consistency::Session).into_future();
         async move {
@@ -140,7 +142,7 @@ impl Contender {
         Ok(before.into_iter().map(|(_, child)| (child.name, child.data)).collect())
     }
 
-    /// Waits until this contender is first.
+    /// Waits until this contender is first in the wait queue, and therefore holds the lock or leadership.
     ///
     /// To make the lock handover fast, a contender with several predecessors watches the one two places
     /// ahead. When that node is deleted, the contender reads the queue, usually finds that only the lock
@@ -175,7 +177,8 @@ impl Contender {
         }
     }
 
-    /// Returns the number of predecessors, and a watch that fires when any contender joins or leaves.
+    /// Returns how many nodes are ahead of this one in the wait queue, and a one-shot watch that fires when
+    /// any node joins or leaves the queue.
     pub(super) async fn count_and_watch(&self) -> Result<(usize, OneShot)> {
         let list = self.client.list(&self.parent).consistency(Consistency::Session);
         let (list, check_own_node) = (list.and_watch().into_future(), self.check_own_node());
@@ -253,7 +256,8 @@ impl Drop for Contender {
     }
 }
 
-/// A pending create of a contender's node. If it is dropped, the node is deleted once the create completes.
+/// An in-flight request that creates a client's node in the wait queue of a lock or election. If this value
+/// is dropped before the response arrives, a background task waits for the response and deletes the node.
 struct PendingCreate {
     client: Client,
     pending: Option<Pending<Created>>,
@@ -282,11 +286,11 @@ impl Drop for PendingCreate {
     }
 }
 
-/// Waits for a one-shot watch, and returns the kind of event. Returns `None` after a watch gap, in which case
-/// the caller must read again.
+/// Waits until a one-shot watch fires, and returns the kind of event. Returns `None` if the watch may have
+/// missed events (`WatchGap`), in which case the caller must read the node again.
 ///
 /// # Errors
-/// The session has ended.
+/// Fails if the session has ended.
 pub(super) async fn wait_for_event(change: OneShot) -> Result<Option<EventKind>> {
     match change.await {
         Ok(event) => Ok(Some(event.kind)),
@@ -295,8 +299,8 @@ pub(super) async fn wait_for_event(change: OneShot) -> Result<Option<EventKind>>
     }
 }
 
-/// Returns a listed child's Stat, or `NoAuth` if the member omitted it because the caller may not read the
-/// child.
+/// Unwraps the Stat that a list call returned for the child at `path`. Fails with `NoAuth` if it is `None`,
+/// because the server omits the Stat of a child that the client may not read.
 pub(super) fn require_stat(path: &str, stat: Option<Stat>) -> Result<Stat> {
     stat.ok_or_else(|| {
         let error =
