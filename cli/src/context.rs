@@ -43,7 +43,8 @@ impl Context {
         &self.global.tls
     }
 
-    /// Returns the extra variables for a child command: `own`, and those that select this context's cluster.
+    /// Returns the environment variables to set for a child process: those in `own`, plus the variables that
+    /// point the child at the cluster that this process uses.
     pub fn child_environment(&self, own: &[(&'static str, String)]) -> Vec<(&'static str, String)> {
         [own, self.global.child_environment.as_slice()].concat()
     }

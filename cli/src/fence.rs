@@ -1,14 +1,15 @@
-//! Decides when to terminate the command of `lock` or `elect`, so that it exits before its session can
-//! expire.
+//! Decides when to terminate the child process that `quorate lock` or `quorate elect` runs. The child must
+//! exit before the session that holds the lock or leadership can expire. For a session timeout of 10 s, the
+//! schedule is:
 //!
 //! ```text
-//! last confirmed heartbeat        SIGTERM          SIGKILL   deadline
+//! last confirmed heartbeat        SIGTERM          SIGKILL   earliest session expiry
 //! |-------------------------------|----------------|---------|
-//!                 60 %                  35 %           5 %      of a session timeout of 10 s
+//!                 6 s (60 %)         3.5 s (35 %)   0.5 s (5 %)
 //! ```
 //!
 //! The grace period between SIGTERM and SIGKILL is at most [`GRACE`]. If this process is killed or suspended,
-//! the [`Supervisor`] process sends both signals on the same schedule.
+//! a separate [`Supervisor`] process sends both signals instead.
 
 use std::time::{Duration, Instant};
 
@@ -30,8 +31,9 @@ pub fn session_options(builder: ClientBuilder, timeout: Duration) -> ClientBuild
         .keep_alive_timeout(Duration::from_secs(10).min(timeout) * 35 / 100)
 }
 
-/// The termination deadlines of one command. If dropped without [`Fence::release`], the supervisor terminates
-/// the command.
+/// Tracks when a child process must receive SIGTERM and SIGKILL so that it exits before the client's session
+/// can expire. If the fence is dropped without [`Fence::release`], a separate supervisor process terminates
+/// the child.
 pub struct Fence {
     deadlines: watch::Receiver<Instant>,
     /// The most recently read deadline of the session: the earliest time at which the session could expire.
@@ -61,12 +63,14 @@ impl Fence {
         fence
     }
 
-    /// Returns whether the time for SIGTERM has already come, in which case the command must not be started.
+    /// Returns whether the session is so close to expiry that the child process should already get SIGTERM. A
+    /// child that has not been started yet must then not be started.
     pub fn is_due(&self) -> bool {
         self.terminate_at() <= Instant::now()
     }
 
-    /// Hands the command's process group to the supervisor.
+    /// Sends the child's process group id to the supervisor, the helper process that terminates the child if
+    /// this process is killed or suspended.
     pub fn attach(&mut self, group: u32) {
         if let Some(supervisor) = &mut self.supervisor {
             supervisor.attach(group);

@@ -1,13 +1,15 @@
-//! Expands `~` in paths that no shell has seen: those in `config.toml`, in a systemd unit, or after `=`.
+//! Expands `~` in paths that a shell has not expanded, such as those in `config.toml`, in a systemd unit, or
+//! in an argument of the form `--option=~/file`.
 
 use std::path::{Path, PathBuf};
 
 use crate::failure::{Failure, Outcome};
 
-/// Replaces a leading `~/` with the home directory. A path that exists as written is kept.
+/// Replaces a leading `~/` with the home directory. If the path exists literally, it is returned unchanged.
 ///
 /// # Errors
-/// Returns exit code 2 if the path starts with `~USER` or a variable, or if `HOME` is not set.
+/// Fails with a usage error (exit code 2) if the path starts with `~USER` or `$`, which are not supported, or
+/// if it needs expanding and `HOME` is not set to an absolute path.
 pub fn expand_home(path: &Path) -> Outcome<PathBuf> {
     if !path.to_string_lossy().starts_with(['~', '$']) || path.exists() {
         return Ok(path.into());

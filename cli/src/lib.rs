@@ -1,8 +1,8 @@
 //! `quorate`: the command-line client for a Quorate cluster.
 //!
 //! [`arguments`] defines the command line, and each command is a module of [`commands`]. Most commands use
-//! [`api`], which sends individual calls without a session, so that administration also works without a
-//! quorum. Ephemeral nodes, locks and elections use an SDK session.
+//! [`api`], which sends individual RPCs without opening a session. Opening one needs a quorum, and
+//! administration must also work without a quorum. Ephemeral nodes, locks and elections use an SDK session.
 
 mod api;
 mod arguments;

@@ -1,9 +1,10 @@
-//! Reads and writes snapshot files. Reading verifies the checksums, record order, totals and state digest.
-//! Writing is used for states rebuilt from a backup.
+//! Reads and writes snapshot files. Reading verifies the checksums, the order of the records, the totals in
+//! the footer and the hash of the state. The CLI writes a snapshot file when it has rebuilt a state from a
+//! backup.
 //!
 //! [`quorate_core::record_file`] defines the file format, and docs/formats.md describes the metadata in the
-//! header. This module reads only three parts of the metadata: the cluster version at its start, the log id after it,
-//! and the 16-byte state digest that precedes its final 4-byte checksum.
+//! header. This module reads only three fields of the metadata. The first two, at its start, are the cluster
+//! version and the Raft log id. The third is the 16-byte state hash, just before the final 4-byte checksum.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -42,7 +43,8 @@ pub fn read(path: &Path) -> Outcome<Snapshot> {
     read_with(path, Pieces::read_all)
 }
 
-/// Verifies a file's checksums, and returns its time and cluster record. Does not load the state.
+/// Verifies a snapshot file's checksums without loading its state. Returns the time of the last transaction
+/// in the snapshot, and the cluster's metadata, such as its id and version.
 ///
 /// # Errors
 /// As for [`read`].

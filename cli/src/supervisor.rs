@@ -1,12 +1,14 @@
-//! A helper process that terminates the command of `lock` or `elect` if `quorate` is killed or stopped.
+//! A helper process that terminates a command run by `quorate lock`, `quorate elect` or `quorate service
+//! register` if `quorate` itself is killed. For `lock` and `elect`, it also does so if `quorate` stays
+//! suspended past a deadline.
 //!
 //! The supervisor is the `quorate` binary itself, started with [`ARGUMENT`] in its own process group. It
-//! reads lines from a pipe:
+//! reads these lines from a pipe that `quorate` writes to:
 //!
 //! | line | meaning |
 //! |---|---|
 //! | `group ID` | the command's process group |
-//! | `deadline TERM KILL` | when the signals are due, in milliseconds of the machine's monotonic clock |
+//! | `deadline TERM KILL` | when SIGTERM and SIGKILL are due, in milliseconds of the machine's monotonic clock |
 //! | `terminated` | `quorate` has sent SIGTERM itself |
 //! | `release` | the command has ended |
 //!
@@ -34,8 +36,9 @@ mod platform {
     /// How often the supervisor compares the clock with its deadlines. It polls because a timer would not
     /// count time during which the machine is suspended.
     const POLL_INTERVAL: Duration = Duration::from_millis(50);
-    /// How long after the deadline the supervisor sends SIGTERM. The delay lets `quorate` send SIGTERM first,
-    /// so that the command does not receive the signal twice.
+    /// How long the supervisor process waits after SIGTERM is due before it sends the signal. The delay lets
+    /// the main `quorate` process send SIGTERM first, so that the supervised command does not receive it
+    /// twice.
     const HEAD_START: Duration = Duration::from_millis(250);
 
     /// The pipe to a running supervisor.

@@ -36,7 +36,8 @@ struct Changes {
     /// Who may administer the cluster: any client, or only clients with a role.
     #[arg(long, value_parser = ["anyone", "roles"])]
     admin_access: Option<String>,
-    /// Whether clients may access paths for which no role has a rule. deny implies --admin-access roles.
+    /// Whether clients may access a path on which no role has been given permissions. Choosing `deny` also
+    /// implies `--admin-access roles`.
     #[arg(long, value_parser = ["allow", "deny"])]
     default_access: Option<String>,
     /// What a client's connection needs: nothing, TLS, or TLS with a client certificate.
@@ -77,7 +78,8 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
     })
 }
 
-/// Returns whether the policy is known to deny by default.
+/// Returns whether the cluster's access policy has `default_access` set to `deny`. Returns false if the
+/// policy cannot be fetched.
 pub(super) async fn denies_by_default(context: &mut Context) -> bool {
     fetch(context)
         .await
@@ -95,7 +97,8 @@ pub(super) async fn security_settings(context: &mut Context) -> Outcome<String> 
     }
 }
 
-/// Fetches the policy. Members of releases before 0.3.0 have none.
+/// Fetches the cluster's access policy. Returns an empty response if the member runs a release before 0.3.0,
+/// which does not implement the RPC.
 async fn fetch(context: &mut Context) -> Outcome<v1::AccessPolicyResponse> {
     let fetched = context.api.access(Call::Read, async |client| {
         match client.get_access_policy(v1::GetAccessPolicyRequest {}).await {

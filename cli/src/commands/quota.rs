@@ -17,7 +17,7 @@ use crate::failure::{Failure, NOT_FOUND, Outcome};
 use crate::output::human::size;
 use crate::output::table::{Cell, Table};
 
-/// The names of ZooKeeper's quota nodes.
+/// The name of the node in which ZooKeeper stores the limits of a quota.
 const ZOOKEEPER_LIMITS: &str = "zookeeper_limits";
 const ZOOKEEPER_STATS: &str = "zookeeper_stats";
 /// Usage is highlighted once it reaches this fraction of the limit.

@@ -31,7 +31,7 @@ enum RingCommand {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
-        /// Show the ring of this version of the service.
+        /// Show the ring as it was at this service version (the zxid of a change to the service).
         #[arg(long, default_value = "0", hide_default_value = true)]
         version: u64,
         /// Write an SVG diagram of the ring to this file.
@@ -49,7 +49,7 @@ enum RingCommand {
         /// Show this many instances for each key, the owner first.
         #[arg(long, default_value = "1")]
         replicas: u32,
-        /// Use the ring of this version of the service.
+        /// Use the ring as it was at this service version (the zxid of a change to the service).
         #[arg(long, default_value = "0", hide_default_value = true)]
         version: u64,
     },
@@ -58,7 +58,8 @@ enum RingCommand {
 
 /// Simulate how many keys each hashing algorithm would move if instances were added or removed.
 ///
-/// Nothing is changed. The migration plan is for the ring algorithm, which the cluster uses.
+/// Nothing is changed. For ring hashing, which is the algorithm that the cluster uses, the output also shows
+/// how many keys would move between each pair of instances.
 #[derive(Args, Debug)]
 struct SimulateArguments {
     /// Service, as NAME or NAMESPACE/NAME.
@@ -275,7 +276,7 @@ struct SimulationJson {
     version: u64,
     keys: u64,
     algorithms: Vec<ComparisonJson>,
-    /// The ring algorithm's migration plan: the number of keys that move between each pair of instances.
+    /// The number of keys that would move between each pair of instances under ring hashing.
     plan: Vec<FlowJson>,
 }
 

@@ -30,7 +30,8 @@ const ATTEMPTS_MAX: usize = 8;
 
 /// Manage roles and their permissions.
 ///
-/// Once a role has a rule for a path, that subtree is accessible only through a role. ACLs still apply.
+/// A rule gives a role permissions on a subtree. Once a subtree has a rule, clients can access it only
+/// through a role. ACLs still apply.
 ///
 /// If the members are configured with admin_access = "roles", the built-in roles reader, operator and admin
 /// also control cluster administration; each includes the rights of the previous one. A user with access to a
@@ -59,7 +60,7 @@ enum RoleCommand {
         #[command(flatten)]
         scope: Scope,
     },
-    /// Show which permissions an identity has on a path, and which rule decides.
+    /// Show which permissions an identity has on a path, and why each is allowed or denied.
     Check {
         /// Identity in ACL syntax, as for `role grant`.
         #[arg(value_name = "IDENTITY", value_parser = identity)]
@@ -95,8 +96,8 @@ struct Holder {
 
 #[derive(Args, Debug)]
 struct Scope {
-    /// A path, such as /apps/*/settings, or service:NAMESPACE/SERVICE. * matches any name, and shop.*
-    /// any name that starts with shop.
+    /// A path, such as /apps/*/settings, or a service, as service:NAMESPACE/SERVICE. In both, `*` matches any
+    /// name, and `shop.*` matches any name that starts with `shop.`.
     #[arg(value_name = "PATH", value_parser = scope)]
     path: String,
 }
@@ -140,8 +141,8 @@ fn role_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Returns whether `name` is the reserved node that is stored next to the role nodes but holds the access
-/// policy and the accounts.
+/// Returns whether `name` is `.access`, which no role may be called. Each role is stored in a node named
+/// after it, and their sibling `.access` holds the access policy and the accounts.
 fn is_reserved(name: &str) -> bool {
     roles::name_of(quorate_core::access::ROOT) == Some(name)
 }
@@ -212,7 +213,9 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
     }
 }
 
-/// Adds holders and rules to a role in one write. A rule replaces the role's rule for the same path.
+/// Adds `lines` to the node that defines `role`, in one write. Each line either grants the role to an
+/// identity or gives the role permissions on a path. New permissions replace the role's earlier ones on the
+/// same path.
 pub(super) async fn add_lines(context: &mut Context, role: &str, lines: &[Line]) -> Outcome {
     change(context, role, |known| {
         for line in lines {

@@ -29,16 +29,18 @@ pub struct TeamArguments {
 
 #[derive(Debug, Subcommand)]
 enum TeamCommand {
-    /// Give a team a role, a subtree, a service namespace, a configuration prefix and quotas.
+    /// Give a team a role, a subtree, a service namespace, a name prefix for `quorate config` values, and
+    /// quotas.
     ///
-    /// Running the command again adds members and sets all quotas again. Use `quorate role` and `quorate quota`
-    /// for other changes.
+    /// Running the command again grants the team's role to the given identities and overwrites all of its
+    /// quotas. Use `quorate role` and `quorate quota` for other changes.
     Create(CreateArguments),
 }
 
 #[derive(Args, Debug)]
 struct CreateArguments {
-    /// Name of the team, its role and its service namespace. Its configuration values are named NAME.*.
+    /// Name of the team, which also names its role and its service namespace. The team gets access to the
+    /// `quorate config` values whose names match `NAME.*`.
     #[arg(value_parser = team_name)]
     name: String,
     /// Identities of the team's members, as for `role grant`.
@@ -47,7 +49,8 @@ struct CreateArguments {
     /// Root of the team's subtree. Default: /apps/NAME.
     #[arg(long, value_parser = subtree)]
     path: Option<String>,
-    /// Maximum number of nodes. Each quota applies to the subtree and to the namespace separately.
+    /// Maximum number of nodes. Like the other quotas, it applies separately to the team's subtree and to its
+    /// service namespace.
     #[arg(long, value_name = "NUMBER", default_value = "100000", value_parser = amount)]
     nodes: Amount,
     /// Maximum total size of node data.
@@ -56,7 +59,7 @@ struct CreateArguments {
     /// Maximum number of sessions with ephemeral nodes.
     #[arg(long, value_name = "NUMBER", default_value = "10000", value_parser = amount)]
     sessions: Amount,
-    /// Maximum number of watches per member.
+    /// Maximum number of watches on each cluster member.
     #[arg(long, value_name = "NUMBER", default_value = "100000", value_parser = amount)]
     watches: Amount,
     /// Maximum number of writes per second.

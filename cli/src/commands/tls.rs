@@ -57,8 +57,8 @@ struct CreateCertArguments {
 
 /// Add certificates to crl.pem, the revocation list of the CA in --dir.
 ///
-/// Copy the list to the file that tls_crl names on each member. Without certificates, the command creates an
-/// empty list or renews the existing one.
+/// Afterwards, copy crl.pem to each member, to the path in the member's tls_crl setting. If no certificates
+/// are given, the command creates an empty list or renews the existing one.
 #[derive(Args, Debug)]
 struct RevokeArguments {
     /// Certificates to revoke (PEM files).

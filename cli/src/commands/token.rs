@@ -19,8 +19,8 @@ use crate::values::parse_duration;
 
 /// Manage bearer tokens, for clients without certificates.
 ///
-/// A client authenticates with --auth token:TOKEN or the header `authorization: Bearer TOKEN`, and is
-/// token:NAME in roles and ACLs.
+/// A client authenticates with --auth token:TOKEN or the header `authorization: Bearer TOKEN`. Roles and ACLs
+/// refer to that client as token:NAME, where NAME is the token's name.
 #[derive(Args, Debug)]
 pub struct TokenArguments {
     #[command(subcommand)]
@@ -42,7 +42,7 @@ enum TokenCommand {
     },
     /// Revoke tokens, and disconnect their clients.
     Revoke {
-        /// A token, its id, or a name to revoke all tokens with that name.
+        /// The token to revoke, or its id. A token name revokes all tokens with that name.
         #[arg(value_name = "ID|NAME")]
         token: String,
     },

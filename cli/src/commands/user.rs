@@ -18,8 +18,8 @@ use crate::output::table::{Cell, Table};
 
 /// Manage user accounts.
 ///
-/// A user authenticates with --auth user:NAME:PASSWORD, and is user:NAME in roles and ACLs. Passwords are read
-/// from the terminal, or from the first line of standard input.
+/// A user authenticates with --auth user:NAME:PASSWORD. Roles and ACLs refer to the user as user:NAME.
+/// Passwords are read from the terminal, or from the first line of standard input.
 #[derive(Args, Debug)]
 pub struct UserArguments {
     #[command(subcommand)]
@@ -113,7 +113,8 @@ async fn list(context: &mut Context) -> Outcome {
     })
 }
 
-/// Reads a new password. It is never an argument, because other users of the machine can see those.
+/// Reads a new password from the terminal or standard input. Passwords are not accepted as command-line
+/// arguments, which other users of the machine can see.
 fn read_password() -> Outcome<String> {
     if !io::stdin().is_terminal() {
         return read_line();

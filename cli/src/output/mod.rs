@@ -49,8 +49,8 @@ impl Output {
         self.raw(line.as_bytes())
     }
 
-    /// Prints text, adding a final newline unless the text is empty or already has one. Control characters are
-    /// escaped, except for those of the layout and the colours.
+    /// Prints text, adding a final newline unless the text is empty or already has one. Control characters
+    /// are escaped, except for newlines, tabs and, if colours are enabled, the ESC that starts a colour code.
     pub fn text(&self, text: &str) -> Outcome {
         let kept: &[char] = if self.style.has_colours() { &['\n', '\t', '\x1b'] } else { &['\n', '\t'] };
         let text = escape_bytes(text.as_bytes(), kept);

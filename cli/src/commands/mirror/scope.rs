@@ -1,4 +1,5 @@
-//! Which nodes an exact copy covers: one subtree without `/zookeeper`, and possibly the subtree's quotas.
+//! Selects the nodes that an import or a subtree restore copies: one subtree and, optionally, its quota
+//! nodes. The rest of `/zookeeper` is never copied.
 
 use quorate_core::path::{self, is_within};
 use quorate_core::roles::admin_only_below;
@@ -6,7 +7,7 @@ use quorate_core::tenants::QUOTA_ROOT;
 
 use super::copy::is_user_path;
 
-/// The nodes that an exact copy covers.
+/// The set of nodes that an import or a subtree restore copies.
 #[derive(Clone, Debug)]
 pub(super) struct Scope {
     /// The root of the subtree.
@@ -25,8 +26,9 @@ impl Scope {
         Scope { top: top.to_owned(), quotas, excluded: Vec::new() }
     }
 
-    /// Creates the scope for restoring the subtree at `top`. The subtrees that store roles and cluster links
-    /// are excluded unless `top` is inside them, because restoring them could bring back revoked access.
+    /// Creates the scope for restoring the subtree at `top` from a backup. The subtrees that store roles and
+    /// links to other clusters are excluded, because restoring them could bring back revoked access. Such a
+    /// subtree is restored only if `top` is its root or lies inside it.
     pub fn restored(top: &str) -> Scope {
         Scope { excluded: admin_only_below(top).collect(), ..Scope::subtree(top) }
     }
@@ -37,7 +39,7 @@ impl Scope {
         Scope { quotas: own.quotas.or(Some(format!("{QUOTA_ROOT}{}", top.trim_end_matches('/')))), ..own }
     }
 
-    /// Returns whether the node at `path` is covered.
+    /// Returns whether the node at `path` is one of the nodes to copy.
     pub fn contains(&self, path: &str) -> bool {
         match is_user_path(path) {
             true => is_within(path, &self.top) && !self.excluded.iter().any(|root| is_within(path, root)),
@@ -45,7 +47,8 @@ impl Scope {
         }
     }
 
-    /// Returns the nodes from which a traversal reaches all covered nodes.
+    /// Returns the paths at which to start a tree walk that visits every node in this scope: the root of the
+    /// subtree and, if it is a different node, the root of its quota nodes.
     pub fn roots(&self) -> Vec<&str> {
         let quotas = self.quotas.as_deref().filter(|quotas| *quotas != self.top);
         std::iter::once(self.top.as_str()).chain(quotas).collect()

@@ -5,9 +5,10 @@ use quorate_core::path::{self, is_within};
 use super::copy::SYSTEM_ROOT;
 use super::{Progress, report};
 
-/// Warns about the user-created subtrees of `/zookeeper` that a copy of `top` leaves out. `children` resolves
-/// to the names of the children of [`SYSTEM_ROOT`] in the source, or to `None` if they cannot be read. It is
-/// awaited only if the copied subtree overlaps `/zookeeper`.
+/// Warns that user-created subtrees of `/zookeeper` are skipped when the subtree at `top` is copied.
+///
+/// `children` yields the names of the children of [`SYSTEM_ROOT`] in the source tree, or `None` if they
+/// cannot be read. It is awaited only if the subtree at `top` overlaps `/zookeeper`.
 pub(super) async fn warn(
     progress: &Progress<'_>,
     top: &str,

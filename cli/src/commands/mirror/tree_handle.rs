@@ -37,7 +37,7 @@ enum Tree {
     Memory(MemoryTree),
 }
 
-/// The parts of a node that a copy needs.
+/// The fields of a node that are needed to copy it to another tree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Node {
     pub data: Bytes,
@@ -95,7 +95,8 @@ impl TreeHandle {
         Ok(())
     }
 
-    /// Returns the set of persistent nodes seen in this tree. Callers remove paths that were deleted.
+    /// Locks and returns the paths of the persistent nodes that have been read from this tree. A caller that
+    /// learns that a node was deleted must remove its path from the set.
     pub fn seen(&self) -> MutexGuard<'_, BTreeSet<String>> {
         self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -192,8 +193,8 @@ impl TreeHandle {
         }
     }
 
-    /// Creates a node, unless another client has just created it. Returns false if its parent is missing or
-    /// ephemeral.
+    /// Creates a node. Returns true if the node was created or already exists, and false if its parent is
+    /// missing or ephemeral.
     pub async fn create(&self, path: &str, node: &Node) -> Outcome<bool> {
         match &self.tree {
             Tree::ZooKeeper(client) => match client.create(path, &node.data, &node.acl).await {
@@ -293,11 +294,12 @@ fn session(client: &Mutex<quorate::Client>) -> quorate::Client {
     client.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
-/// The hint for a permission error from ZooKeeper.
+/// The advice that is shown to the user when ZooKeeper denies access to a node.
 pub(super) const AUTH_HINT: &str =
     "authenticate with --zookeeper-auth digest:USER:PASSWORD; the superuser may read everything";
 
-/// Why a node with a masked ACL cannot be copied.
+/// The error message for a node that cannot be copied because the server hides the password digests in its
+/// ACL.
 pub(super) const MASKED: &str = "reading the password digests in the node's ACL requires ADMIN permission";
 
 /// Returns whether the ACL entry's password digest is masked. Servers replace the digest with `x` for callers

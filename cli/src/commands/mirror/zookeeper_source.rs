@@ -1,4 +1,4 @@
-//! Reads nodes with their metadata from a ZooKeeper ensemble, as far as the client protocol shows it.
+//! Reads nodes from a ZooKeeper ensemble, with all the metadata that the client protocol exposes.
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;

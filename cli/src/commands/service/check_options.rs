@@ -16,9 +16,9 @@ const SYNTAX: &str =
 /// The health checks of an instance. Each option applies to all checks that support it.
 #[derive(Args, Debug)]
 pub struct CheckOptions {
-    /// Add a health check: tcp, tls, http:/PATH, https:/PATH, grpc[:SERVICE], grpcs[:SERVICE] or ttl:DURATION.
-    /// Can be repeated. ID= before the kind names the check, and @PORT after it selects a port by name or number,
-    /// as in ready=http@admin:/ready.
+    /// Add a health check: tcp, tls, http:/PATH, https:/PATH, grpc[:SERVICE], grpcs[:SERVICE] or
+    /// ttl:DURATION. Can be repeated. A check can also be given an id, and a port by name or number: for
+    /// example, ready=http@admin:/ready is an HTTP check with the id `ready` on the port named `admin`.
     #[arg(long, value_parser = parse_check)]
     check: Vec<HealthCheck>,
     /// Interval between health checks.

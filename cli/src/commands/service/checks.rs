@@ -56,7 +56,8 @@ pub struct CheckJson {
     status: &'static str,
     #[serde(skip_serializing_if = "String::is_empty")]
     reason: String,
-    /// The last result, if the current leader has one.
+    /// The most recent result of the check. Absent if the cluster's current leader has not recorded a result
+    /// yet.
     #[serde(skip_serializing_if = "Option::is_none")]
     last: Option<LastJson>,
 }
@@ -102,7 +103,8 @@ impl From<v1::CheckResult> for CheckJson {
 }
 
 impl CheckJson {
-    /// Returns the output of the last result, unless that result was a success.
+    /// Returns the check's id and the output of its most recent run. Returns `None` if that run passed or
+    /// there is no result yet.
     pub fn failure(&self) -> Option<(&str, &str)> {
         let last = self.last.as_ref().filter(|last| last.status != "passing")?;
         Some((&self.id, &last.output))

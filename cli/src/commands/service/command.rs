@@ -21,10 +21,11 @@ use crate::supervisor::Supervisor;
 /// How long the cluster may take to record the drain. After that, the command is stopped anyway.
 const DRAIN_WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Runs `command` until it exits, while `reporting` prints the changes of the registration.
+/// Runs `command` as a child process until it exits. Meanwhile, polls `reporting`, a future that prints
+/// changes in the state of the service instance's registration.
 ///
 /// # Errors
-/// Returns the command's own exit code, or 126 or 127 if it cannot be started.
+/// Fails with the command's exit code if that is not 0, or with 126 or 127 if the command cannot be started.
 pub async fn run(
     context: &Context,
     command: &[String],

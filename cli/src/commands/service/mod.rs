@@ -53,7 +53,7 @@ enum ServiceCommand {
     Checks(checks::ChecksArguments),
     Heartbeat(checks::HeartbeatArguments),
     Watch(watch::WatchArguments),
-    /// Drain an instance: stop sending it new requests, and remove it after the drain window.
+    /// Drain an instance: stop sending it new requests and, with --window, remove it later.
     Drain {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
@@ -91,12 +91,12 @@ enum ServiceCommand {
         /// Id of the instance.
         id: String,
     },
-    /// Export a service to a linked cluster.
+    /// Allow another cluster to import a service (see `quorate link`).
     Export {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
-        /// Name of the importing cluster, as given by --as in its link.
+        /// Name of the importing cluster: the value that it passed to `quorate link create --as`.
         #[arg(long, value_name = "NAME")]
         to: String,
         /// Stop exporting the service.

@@ -33,13 +33,13 @@ const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Register an instance and keep it registered until Ctrl-C, or while COMMAND runs.
 ///
-/// The instance is removed when the command exits, or after --ttl if the command is killed. A restarted
-/// command waits for its previous registration to expire. After an outage or a pause, the command registers
-/// the instance again unless it was deregistered or replaced. With --persistent, the instance stays until it
-/// is deregistered, and the cluster can check its health.
+/// The instance is removed when quorate exits, or after --ttl if quorate is killed. If quorate is restarted,
+/// it waits for its previous registration to expire. After an outage or a pause, it registers the instance
+/// again unless the instance was deregistered or replaced. With --persistent, the instance stays until it is
+/// deregistered, and the cluster can check its health.
 ///
-/// With COMMAND, SIGTERM first drains the instance, and reaches the command after --drain. The exit code is the
-/// command's.
+/// If COMMAND is given, SIGTERM first drains the instance, and is forwarded to COMMAND after --drain. The
+/// exit code is that of COMMAND.
 #[derive(Args, Debug)]
 pub struct RegisterArguments {
     /// Service, as NAME or NAMESPACE/NAME.
@@ -83,15 +83,16 @@ pub struct RegisterArguments {
     /// Tag to attach to the instance. Can be repeated.
     #[arg(long)]
     tag: Vec<String>,
-    /// Never send traffic to the instance while it is critical, even in panic mode. Use this if a failing check is
-    /// normal, as it is for the replicas of a primary.
+    /// Never send traffic to the instance while it is critical, even in panic mode (when so few instances are
+    /// healthy that clients use all of them). Use this if a failing check is normal, as for a database
+    /// replica whose check passes only on the primary.
     #[arg(long)]
     no_panic: bool,
     /// Generation number. A registration replaces one with the same id and a lower generation.
     #[arg(long, default_value = "0")]
     generation: u64,
-    /// How long the instance stays registered if the command is killed. By default, the cluster limits this
-    /// to between 4s and 40s.
+    /// How long the instance stays registered if this quorate process is killed. By default, the cluster
+    /// clamps the value to between 4s and 40s.
     #[arg(long, default_value = "10s", value_parser = parse_duration, conflicts_with = "persistent")]
     ttl: Duration,
     /// Register a persistent instance, which stays until it is deregistered.
@@ -228,8 +229,8 @@ async fn register_persistent(
 /// Fails if the cluster's `check_targets` setting forbids the instance's health check. Such a check would
 /// never run, so the instance would stay critical.
 ///
-/// Only the `Register` RPC validates check targets. It does so before looking up the lease, so a request with
-/// a nonexistent lease is validated without writing anything.
+/// Only the `Register` RPC validates check targets, so this function calls it with a lease that does not
+/// exist. The server validates the targets first and then rejects the lease, so nothing is written.
 async fn validate_check(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome {
     request.lease =
         Some(v1::Lease { session_id: u64::MAX, password: vec![0; 16].into(), ..Default::default() });

@@ -35,7 +35,7 @@ pub struct ShowArguments {
     /// Add a column with each instance's share of the traffic.
     #[arg(long)]
     traffic: bool,
-    /// Show the traffic of a caller in this zone.
+    /// Show each instance's share of the traffic that a client in this zone sends.
     #[arg(long, value_name = "ZONE")]
     from_zone: Option<String>,
 }
@@ -202,7 +202,8 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     })
 }
 
-/// Lists the instances. The traffic column is optional, because existing scripts count the columns.
+/// Builds a table with one row per instance. The TRAFFIC column is added only if `shows_traffic` is set, so
+/// that scripts that select columns by position keep working.
 fn table_of(instances: &[InstanceJson], shows_traffic: bool) -> Table {
     const TRAFFIC_COLUMN: usize = 4;
     let mut header = vec!["ID", "ENDPOINT", "STATUS", "WEIGHT", "ZONE", "RELEASE", "SESSION", "NOTE"];

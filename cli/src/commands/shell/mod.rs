@@ -25,7 +25,8 @@ use reader::ShellRequest;
 #[derive(Args, Debug)]
 pub struct ShellArguments {}
 
-/// Enter commands without the leading `quorate`. Use exit or Ctrl-D to leave the shell.
+/// The interactive quorate shell. Enter commands without the leading `quorate`, and use exit or Ctrl-D to
+/// leave.
 #[derive(Debug, Parser)]
 #[command(name = "", no_binary_name = true, disable_version_flag = true, max_term_width = 100)]
 pub(super) struct Line {
@@ -91,7 +92,8 @@ enum Next {
     End,
 }
 
-/// Waits for a termination signal. Never returns in an interactive shell.
+/// Waits for a termination signal. Never returns if `signals` is `None`, as it is when the shell is
+/// interactive.
 ///
 /// # Cancel safety
 /// Cancel safe: no signal is lost.

@@ -1,4 +1,5 @@
-//! `quorate snapshot`: manages snapshot files of the whole state. Each subcommand has its own file.
+//! `quorate snapshot`: saves, inspects and restores snapshot files, which hold the cluster's whole state.
+//! Each subcommand is implemented in its own module.
 
 mod inspect;
 pub mod restore;

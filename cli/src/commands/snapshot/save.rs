@@ -21,7 +21,8 @@ use crate::output::json::hex;
 use crate::partial_file::PartialFile;
 use crate::snapshot_file;
 
-/// The timeout for the first part of a snapshot. The member must write a checkpoint before it can send one.
+/// How long to wait for the first message of a snapshot download. The timeout is long because the member must
+/// write its state to disk before it can start sending.
 const FIRST_PART_TIMEOUT: Duration = Duration::from_secs(600);
 /// The minimum timeout for confirming a quorum, regardless of `--timeout`.
 const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
@@ -114,8 +115,8 @@ impl From<DownloadError> for Failure {
     }
 }
 
-/// Downloads a snapshot from a current member into the temporary file `partial`, verifying checksums. If the
-/// member fails, the download restarts from another member.
+/// Downloads a snapshot into the temporary file `partial` from a member that has just confirmed a quorum, and
+/// verifies its checksums. If that member fails, the download restarts from another member.
 pub async fn download(
     context: &mut Context,
     partial: &mut PartialFile,

@@ -1,8 +1,9 @@
 //! `quorate xds bootstrap`: prints an xDS bootstrap file for gRPC or Envoy.
 //!
-//! For gRPC clients, one DNS name that resolves to all members works best. Given a list of servers, gRPC
-//! falls back to the next one only for resources that it has not cached. Given several addresses in one
-//! target (`ipv4:a:1,b:2`), gRPC sends the whole list as the HTTP/2 authority, which members reject.
+//! gRPC clients work best with one DNS name that resolves to all cluster members. Both alternatives have
+//! drawbacks. If the file lists several xDS servers, gRPC falls back to the next one only for resources that
+//! it has not cached. If one target lists several addresses (`ipv4:a:1,b:2`), gRPC sends the whole list as
+//! the HTTP/2 authority, which members reject.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};

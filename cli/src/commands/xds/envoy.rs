@@ -14,7 +14,8 @@ const TYPE: &str = "type.googleapis.com/envoy";
 /// The name of two Envoy resources: the static cluster that points at the Quorate members, and the route
 /// configuration that covers all services.
 const SERVER: &str = "quorate";
-/// Where Debian, Red Hat and macOS keep the system's CAs. Envoy has no default.
+/// The paths of the system's CA bundle on Debian, Red Hat and macOS. Envoy does not look for the bundle
+/// itself, so its configuration must name the file.
 const SYSTEM_CA_FILES: [&str; 3] =
     ["/etc/ssl/certs/ca-certificates.crt", "/etc/pki/tls/certs/ca-bundle.crt", "/etc/ssl/cert.pem"];
 

@@ -37,9 +37,9 @@ pub struct PolicyArguments {
     /// Split traffic by release, for example v1=90,v2=10. An empty value removes the split.
     #[arg(long, value_name = "RELEASE=WEIGHT,…")]
     split: Option<String>,
-    /// Send the requests with a path prefix or headers to some releases, for example
-    /// prefix=/api/,header=x-tester:yes,to=v2. Repeat the option for several routes; the first match wins. The
-    /// given routes replace all existing ones, and an empty value removes them.
+    /// Add a route, which sends requests that match a path prefix or headers to the given releases of the
+    /// service, for example prefix=/api/,header=x-tester:yes,to=v2. Repeat the option for several routes; the
+    /// first match wins. The given routes replace all existing ones, and an empty value removes them.
     #[arg(long = "route", value_name = "prefix=PATH,header=NAME[:VALUE],to=RELEASE[=WEIGHT]")]
     routes: Vec<String>,
     /// Request timeout; 0s disables it.
@@ -191,7 +191,7 @@ struct PolicyJson {
 struct Current {
     policy: Policy,
     routes: Vec<Route>,
-    /// `None` for the default policy.
+    /// The version of the stored policy, or `None` if the service has no stored policy and uses the default.
     version: Option<i32>,
     changed_zxid: u64,
 }

@@ -1,6 +1,8 @@
-//! Finds the settings of a policy that a kind of client does not apply. The Rust SDK applies all of them.
+//! Finds the settings of a service's policy that Envoy, gRPC, DNS or Linkerd clients ignore. The Rust SDK
+//! applies all settings.
 //!
-//! Only settings that differ from the default are reported. docs/mesh.md has the same table, with details.
+//! Only settings that differ from the default are reported. docs/mesh.md describes in detail which client
+//! supports which setting.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +14,8 @@ const GRPC: &str = "grpc";
 const DNS: &str = "dns";
 const LINKERD: &str = "linkerd";
 
-/// For each kind of client, the options whose values it does not apply.
+/// Maps each kind of client, such as `envoy`, to the policy settings that it ignores. A setting is identified
+/// by its command-line option, such as `--rate-limit`.
 pub(super) type NotApplied = BTreeMap<&'static str, Vec<&'static str>>;
 
 /// Returns the options of this policy that some kind of client ignores.
