@@ -9,7 +9,7 @@ use crate::error::Error;
 use crate::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use crate::znode::Stat;
 
-/// The reply to a write. The state caches it for retries until the client acknowledges it.
+/// The reply to a write. The state machine caches it, so that a retry of the write gets the same reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WriteReply {
     /// The zxid of the transaction. A retry returns the zxid of the original attempt.
@@ -76,7 +76,7 @@ pub enum WriteResult {
     DataSet(Stat),
     /// The ACL was set.
     AclSet(Stat),
-    /// A check or guard passed.
+    /// A version check or another precondition (a guard) was met.
     Checked,
     /// The results of a multi, one per operation.
     Multi(Vec<WriteResult>),
@@ -99,10 +99,11 @@ pub struct Attachment {
     pub password: [u8; 16],
     /// The negotiated session timeout in milliseconds.
     pub timeout_ms: u32,
-    /// The session's epoch for this connection.
+    /// How many times the session has been attached to a connection, including this one. Commands that carry
+    /// a lower epoch come from an earlier connection, and are rejected.
     pub epoch: AttachEpoch,
-    /// The number of the session's last applied write. After a resume, the member resends the unacknowledged
-    /// replies up to this number.
+    /// The sequence number of the session's last applied write. When a client resumes the session, the server
+    /// resends the replies up to this number that the client has not acknowledged.
     pub last_applied: WriteNumber,
 }
 

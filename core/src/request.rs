@@ -78,7 +78,8 @@ pub enum ReadRequest {
         path: String,
         /// The kind of watch.
         kind: WatchKind,
-        /// If set, first replays the events after this position.
+        /// If set, the watch first replays the past events that follow this position (a zxid, and an index
+        /// within that transaction).
         since: Option<Position>,
         /// Whether events include the node's data, if the change log retained it.
         with_value: bool,
@@ -110,8 +111,8 @@ pub struct WatchId(pub u64);
 /// The kind of a watch, which determines the events that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchKind {
-    /// Fires once, when the node's data changes or the node is deleted. Data watches and `Exists` watches are
-    /// stored in the same list.
+    /// Fires once, when the node's data changes or the node is deleted. Once registered, it is stored
+    /// together with the node's `Exists` watches.
     Data,
     /// Fires once, when the node is created, changed or deleted.
     Exists,

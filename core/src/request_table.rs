@@ -1,16 +1,18 @@
-//! Deduplicates writes without a session: maps each request id to its reply, so that retries take effect
-//! once.
+//! Deduplicates writes that are sent without a session. A table maps each write's request id to its reply, so
+//! that a retried write takes effect only once.
 //!
 //! The table is limited in age and in size. An id older than the deduplication window is rejected with
 //! `OutcomeUnknown`, and new ids are rejected while the table is full. The start of the window (`floor`)
 //! never moves backwards, so an evicted id is never mistaken for a new one, even if the window is extended.
 //!
-//! Since cluster version 3, each entry is charged to an [`Owner`] (a client), and no client can fill the
-//! table:
-//! - An owner's entries may take at most a fixed multiple of the space that is still free. One busy owner
-//!   therefore leaves space for all others, and several busy owners get equal shares.
-//! - Large replies may take at most half of the table. Beyond that, the owner whose large replies take the
-//!   most space loses its oldest one. The request id is kept, so a retry still cannot take effect twice.
+//! Since cluster version 3, each entry records the client that sent the write (its [`Owner`]). Two rules keep
+//! a single client from filling the table:
+//! - A client may add an entry only while its entries take less than a fixed multiple of the remaining free
+//!   space. One busy client therefore always leaves some space free, and several busy clients get equal
+//!   shares.
+//! - Large replies may take at most half of the table. Beyond that, the table drops the oldest large reply of
+//!   the client whose large replies take the most space. The request id is kept, so a retry still cannot take
+//!   effect twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,18 +32,20 @@ const ENTRY_BYTES: u64 = 64;
 /// The size in bytes above which a table entry counts as a large reply. Large replies may be dropped early to
 /// save space.
 const SMALL_ENTRY_BYTES_MAX: u64 = 512;
-/// Limits one principal's share of the table: its entries may take at most this multiple of the space that is
-/// still free. A single principal can therefore fill at most 3/4 of the table.
+/// Limits one client's share of the request table: its entries may take at most this multiple of the
+/// remaining free space. A single client can therefore fill at most 3/4 of the table. A client is identified
+/// by its authenticated identities, or by its IP address if it has none.
 const PRINCIPAL_SHARE: u64 = 3;
-/// Limits one IP address's share of the table: the entries of all its principals may take at most this
-/// multiple of the space that is still free, so at most 7/8 of the table. A limit per principal is not
-/// enough, because any client can make up new `digest` (user and password) identities.
+/// Limits one IP address's share of the request table: the entries of all clients at that address may take at
+/// most this multiple of the remaining free space, which is at most 7/8 of the table. A limit per identity
+/// alone could be evaded, because a client can make up any number of `digest` (user and password) identities.
 const ADDRESS_SHARE: u64 = 7;
-/// Sets the extra table space that is reserved for administrators: the table's size limit divided by this
-/// number.
+/// Administrators may exceed the request table's size limit by that limit divided by this number, so that
+/// they can still write when other clients have filled the table.
 const RESERVE_DIVISOR: u64 = 8;
 
-/// The client that an entry is charged to, as hashes of its identities.
+/// Identifies the client that sent a write, by hashes of its identities and of its IP address. The write's
+/// cached reply counts towards that client's share of the request table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Owner {
     /// A hash of the client's authenticated identities, or of its IP address if it has not authenticated.
@@ -82,11 +86,11 @@ impl Owner {
 /// The cached reply to one write.
 #[derive(Debug)]
 pub(crate) struct CachedRequest {
-    /// The value of the entry's record: the encoded reply, followed by the owner if there is one.
+    /// The entry in its stored form: the encoded reply, followed by the encoded `owner` if there is one.
     pub reply: Box<[u8]>,
-    /// The owner. Entries from before cluster version 3 have none.
+    /// The client that sent the write. It is `None` for entries that were created before cluster version 3.
     pub owner: Option<Owner>,
-    /// Whether a checkpoint has to write the entry.
+    /// The entry's dirty flag, which shows whether a checkpoint still has to write the entry to disk.
     pub mark: Mark,
 }
 
@@ -100,7 +104,8 @@ impl CachedRequest {
     }
 }
 
-/// The number of bytes that each owner holds. Owners without entries are not stored.
+/// The number of bytes that each client's entries take in the request table, keyed by a hash of the client's
+/// identities or IP address. Clients without entries are omitted.
 #[derive(Debug, Default)]
 struct Usage(BTreeMap<u64, u64>);
 
@@ -121,17 +126,17 @@ impl Usage {
 #[derive(Debug, Default)]
 struct LargeReplies {
     bytes: u64,
-    /// The entries by principal, oldest first.
+    /// The (client hash, request id) pair of each large reply. Each client's pairs are sorted oldest first.
     ids: BTreeSet<(u64, RequestId)>,
     principals: Usage,
-    /// (bytes of large replies, principal) pairs in ascending order, to find the principal that uses the most
-    /// space.
+    /// For each client, the total size in bytes of its large replies, paired with the hash that identifies
+    /// the client. The last pair belongs to the client that uses the most space.
     ranking: BTreeSet<(u64, u64)>,
 }
 
 impl LargeReplies {
-    /// Updates the index for a large reply of `principal`. `bytes` is the reply's size: positive to add the
-    /// reply, negative to remove it.
+    /// Adds a large reply to the index, or removes it. `principal` is the hash that identifies the client.
+    /// `bytes` is the reply's size: positive to add the reply, negative to remove it.
     fn update(&mut self, principal: u64, id: &RequestId, bytes: i64) {
         self.bytes = self.bytes.saturating_add_signed(bytes);
         if bytes > 0 {
@@ -180,19 +185,21 @@ impl RequestTable {
         self.entries.get(id)
     }
 
-    /// Returns the entry for a request id, so that the caller can update its dirty mark.
+    /// Returns the entry for a request id mutably, so that checkpointing can mark it as dirty or clean.
     pub fn get_mut(&mut self, id: &RequestId) -> Option<&mut CachedRequest> {
         self.entries.get_mut(id)
     }
 
-    /// Returns whether `owner` may add an entry to a table that is limited to `bytes_max`.
+    /// Returns whether the client `owner` may add an entry, which requires that neither it nor its IP address
+    /// has used up its share of the table. `bytes_max` is the table's size limit.
     pub fn admits(&self, owner: Owner, bytes_max: u64) -> bool {
         let free = bytes_max.saturating_sub(self.bytes);
         self.principals.of(owner.principal) < free.saturating_mul(PRINCIPAL_SHARE)
             && self.addresses.of(owner.address) < free.saturating_mul(ADDRESS_SHARE)
     }
 
-    /// Like [`RequestTable::admits`], but includes the space that is reserved for administrators.
+    /// Like [`RequestTable::admits`], but for administrators: they may exceed `bytes_max` by a small reserve,
+    /// and the limit per IP address does not apply to them.
     pub fn admits_admin(&self, owner: Owner, bytes_max: u64) -> bool {
         let free = bytes_max.saturating_add(bytes_max / RESERVE_DIVISOR).saturating_sub(self.bytes);
         self.principals.of(owner.principal) < free.saturating_mul(PRINCIPAL_SHARE)
@@ -215,7 +222,7 @@ impl RequestTable {
         self.entries.insert(id, entry);
     }
 
-    /// Inserts an entry from the value of its record.
+    /// Decodes an entry that was read from storage, and inserts it under `id`.
     pub fn load(&mut self, id: RequestId, value: &[u8]) -> Result<(), DecodeError> {
         let malformed = || DecodeError::new("cached reply of a request id");
         let owner = match postcard::take_from_bytes::<WriteReply>(value).map_err(|_| malformed())? {
@@ -243,7 +250,8 @@ impl RequestTable {
         self.entries.iter()
     }
 
-    /// Adds an entry's size to the usage if `sign` is 1, and subtracts it if `sign` is −1.
+    /// Updates the byte counts of the table and of the client that owns `entry`. `sign` is 1 if the entry is
+    /// being added, and −1 if it is being removed.
     fn charge(&mut self, id: &RequestId, entry: &CachedRequest, sign: i64) {
         let bytes = sign * entry.bytes().cast_signed();
         self.bytes = self.bytes.saturating_add_signed(bytes);
@@ -256,7 +264,8 @@ impl RequestTable {
     }
 }
 
-/// Returns an entry's contribution to the digest.
+/// Returns the hash of a request id and its cached reply. The hash is added to the state digest, the checksum
+/// of the whole replicated state.
 pub(crate) fn request_element(id: &RequestId, reply: &[u8], scratch: &mut Vec<u8>) -> u128 {
     scratch.clear();
     RecordId::Request(id.clone()).put_prefix(scratch);

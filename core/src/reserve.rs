@@ -1,13 +1,14 @@
 //! Decides which writes a leader accepts while it is low on disk space or memory.
 //!
-//! The leader checks a command before it proposes it. Apply never does, so these rules may change without a
-//! new cluster version. Writes that can make the tree larger are rejected, except:
-//! - changes to roles and cluster links, and an admin's changes to ACLs and quotas, so that an admin can stop
-//!   the client that filled the disk and delete its data;
-//! - the bulk write that aborts a migration;
-//! - changes of a service instance's status, and the markers of stale imports, because rejecting them would
-//!   keep traffic on instances that have failed or are about to stop;
-//! - the leader's own writes if only disk space is low, so that imports from linked clusters stay current.
+//! The leader checks a command before it proposes it. The state machine does not repeat the check, so these
+//! rules may change without a new cluster version. Writes that can make the tree larger are rejected, except:
+//! - changes to roles and to links with other clusters, and an admin's changes to ACLs and quotas, so that an
+//!   admin can stop the client that filled the disk and delete its data;
+//! - the write that aborts a data migration;
+//! - writes that change a service instance's status, or that flag the services copied from a linked cluster
+//!   as stale, because rejecting them would keep traffic on instances that have failed or are about to stop;
+//! - the leader's own writes if only disk space is low, so that the services copied from linked clusters stay
+//!   current.
 
 use bytes::Bytes;
 
@@ -30,7 +31,7 @@ const LOW_DISK: &str = "disk: free space on the leader is below its reserve (dis
 const LOW_MEMORY: &str =
     "memory: the leader is almost out of memory; delete data or give the members more memory";
 
-/// The resource that is below its reserve on the leader.
+/// The resource that the leader is running out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
     /// Free disk space.
@@ -39,19 +40,21 @@ pub enum Shortage {
     Memory,
 }
 
-/// The queue through which a command reached the leader's proposer.
+/// Where a command that the leader is about to propose came from: the leader itself, or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// The leader decided on the write itself, and it is valid only in the leader's term.
+    /// The leader generated the write itself, such as a session expiry. The write may be proposed only in the
+    /// term in which it was generated.
     Leader,
     /// Any other write, from this member or a follower.
     Client,
 }
 
-/// Checks that the leader may propose `command` despite `shortage`.
+/// Checks that the leader may propose `command` while it is low on disk space or memory.
 ///
 /// # Errors
-/// `Overloaded` if the command can make the tree larger and is not exempt.
+/// Returns `Overloaded` if the command can make the tree larger, unless it is one of the essential writes
+/// that the module documentation lists, such as an admin's change to a quota.
 pub fn check(state: &State, command: &Command, source: Source, shortage: Shortage) -> Result<(), Error> {
     let is_accepted = !can_grow_tree(&command.operation)
         || (source == Source::Leader && shortage == Shortage::Disk)
@@ -77,8 +80,12 @@ fn can_grow_tree(operation: &Operation) -> bool {
     }
 }
 
-/// Returns whether a bulk write stores nodes, other than by replacing reserved system nodes or the node named in
-/// its initial version check. The abort of a migration replaces only those.
+/// Returns whether a bulk write (an admin's transaction that writes nodes with their metadata) can add data
+/// to the tree.
+///
+/// Replacing a reserved system node does not count, nor does replacing the node whose version the first
+/// operation checks. This lets an operator abort a migration on a full disk, because the abort replaces only
+/// such nodes.
 fn imports_nodes(write: &BulkWrite) -> bool {
     let guard = match write.operations.first() {
         Some(BulkOperation::Check { path, version: Some(_) }) => Some(path),
@@ -107,8 +114,8 @@ fn is_admin_repair(state: &State, command: &Command) -> bool {
     is_repair && state.has_role(&command.identities, Role::Admin)
 }
 
-/// Returns whether the command comes from the superuser, and only creates the marker nodes that flag services
-/// imported from a linked cluster as stale.
+/// Returns whether the command comes from the superuser and only creates staleness markers. Such a marker is
+/// an empty node which says that the local copy of another cluster's service is out of date.
 fn marks_imports_stale(command: &Command) -> bool {
     let Operation::Multi(operations) = &command.operation else { return false };
     let is_marker = |operation: &MultiOperation| match operation {
@@ -120,8 +127,9 @@ fn marks_imports_stale(command: &Command) -> bool {
     command.identities.contains(&Identity::superuser()) && operations.iter().all(is_marker)
 }
 
-/// Returns whether the command is authorized and changes only the status of one service instance. It may also
-/// write the node that records the instance's maintenance.
+/// Returns whether the command is an authorized update of one service instance that changes only its status.
+/// The command may also delete nodes, and write the separate node that keeps the instance in maintenance mode
+/// across restarts.
 fn changes_only_status(state: &State, command: &Command) -> bool {
     let Operation::Multi(operations) = &command.operation else { return false };
     let [MultiOperation::Guard(_), MultiOperation::SetData { path, data: Some(new), .. }, further @ ..] =

@@ -26,7 +26,8 @@ pub const ROOT: &str = "/quorate/roles";
 /// The maximum number of lines in a role.
 pub const LINES_MAX: usize = 10_000;
 
-/// A line of a role.
+/// One parsed line of a role's definition. It either names a holder of the role, or grants permissions on a
+/// path.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Line {
     /// An identity that holds the role.
@@ -83,8 +84,8 @@ pub fn name_of(path: &str) -> Option<&str> {
 /// Validates `data` as a role definition if `path` is a role's node.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] for the first invalid line. Ignoring such a line could leave a path open that
-/// the operator meant to restrict.
+/// Returns [`ErrorKind::BadArguments`] if a line is invalid, or if there are too many lines. An invalid line
+/// is rejected rather than skipped, because the operator may have meant it to restrict access to a path.
 pub fn check(path: &str, data: &[u8], cluster_version: ClusterVersion) -> Result<(), Error> {
     if name_of(path).is_none() {
         return Ok(());
@@ -131,8 +132,9 @@ impl Role {
     }
 }
 
-/// The subtrees that only the role `admin` may write: the roles themselves, and the links to other clusters.
-/// Links are restricted because they determine which hosts the members connect to.
+/// The subtrees that only the role `admin` may write: the role definitions, and the configuration of links to
+/// other clusters. The latter is restricted because it determines which hosts this cluster's servers connect
+/// to.
 const ADMIN_ONLY: [&str; 2] = [ROOT, LINKS];
 
 /// Returns whether only the role `admin` may write this node.

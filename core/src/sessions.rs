@@ -1,8 +1,9 @@
-//! Replicated session state: the attached member, the last applied write, and the replies cached for retries.
+//! The replicated state of client sessions. Each session records the member that it is connected to, the
+//! sequence number of its last applied write, and the replies that are cached for retries.
 //!
-//! state/session_ops.rs implements write numbering, attaching and closing. Invariants:
-//! - the cached replies belong to consecutive write numbers, and the newest belongs to `last_applied`;
-//! - `ephemerals` holds exactly the slots of the nodes that the session owns.
+//! `state/session_ops.rs` applies the commands that change a session. Invariants:
+//! - the cached replies belong to consecutive writes, and the newest belongs to the write `last_applied`;
+//! - `ephemerals` lists exactly the nodes that the session owns.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -20,8 +21,8 @@ const REPLIES_MAX: usize = 64 << 10;
 /// The maximum estimated size in bytes of a session's cached replies. When the session resumes, all of them
 /// may be resent at once, so they must fit in the connection's send queue.
 const REPLY_WEIGHT_MAX: usize = 32 << 20;
-/// The estimated size in bytes of one decoded result in a reply. It is added to the reply's encoded size,
-/// because a decoded result takes more memory than its encoding.
+/// The estimated memory overhead in bytes of each operation's result once a cached reply has been decoded.
+/// The reply cache adds it to the reply's encoded size when it enforces its size limit.
 const RESULT_WEIGHT: usize = 128;
 
 /// The size in bytes of the fixed part of a session's record.
@@ -42,13 +43,14 @@ pub(crate) struct Session {
     replies: VecDeque<CachedReply>,
     reply_bytes: usize,
     reply_weight: usize,
-    /// The sum of the cached replies' hashes.
+    /// The sum of the cached replies' hashes. It is part of the state digest, the checksum of the replicated
+    /// state.
     reply_hash: u128,
     /// The hash of the session's fixed-size fields, which is part of the state digest.
     head_hash: u128,
     /// The ephemeral nodes that the session owns.
     pub ephemerals: BTreeSet<Slot>,
-    /// Whether a checkpoint has to write the session.
+    /// The session's dirty flag, which shows whether a checkpoint still has to write the session to disk.
     pub mark: Mark,
 }
 
@@ -67,7 +69,8 @@ impl CachedReply {
 }
 
 impl Session {
-    /// Creates a newly opened session at epoch 1.
+    /// Creates a session that a client has just opened on `member`. Its epoch, which counts the connections
+    /// that the session has been attached to, starts at 1.
     pub fn new(password: [u8; 16], member: MemberId, timeout_ms: u32) -> Session {
         Session {
             password,
@@ -85,7 +88,8 @@ impl Session {
         }
     }
 
-    /// Returns the session's contribution to the digest.
+    /// Returns the hash of the session and its cached replies. The hash is added to the state digest, the
+    /// checksum of the whole replicated state.
     pub fn hash(&self) -> u128 {
         self.head_hash.wrapping_add(self.reply_hash)
     }
@@ -98,7 +102,8 @@ impl Session {
         self.head_hash = element_hash(scratch);
     }
 
-    /// Computes the session's contribution to the digest from scratch.
+    /// Computes the same value as `hash`, but from the session's fields and replies instead of from cached
+    /// hashes.
     pub fn recompute_hash(&self, id: SessionId) -> u128 {
         let mut scratch = Vec::new();
         RecordId::Session(id).put_prefix(&mut scratch);
@@ -248,8 +253,9 @@ fn reply_element(id: SessionId, number: WriteNumber, reply: &[u8], scratch: &mut
     element_hash(scratch)
 }
 
-/// Starts the hash input for a cached reply: fills `scratch` with a tag byte, the session id and the write
-/// number, and returns their length. The caller appends the reply and hashes the result for the state digest.
+/// Replaces the contents of `scratch` with the prefix under which a cached reply is hashed: a tag byte, the
+/// session id and the write's sequence number. Returns the length of the prefix. The caller then appends the
+/// reply and hashes the buffer.
 fn start_element(id: SessionId, number: WriteNumber, scratch: &mut Vec<u8>) -> usize {
     let mut head = [0; 17];
     head[0] = ELEMENT_REPLY;

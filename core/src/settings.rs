@@ -3,15 +3,16 @@
 
 use serde::{Deserialize, Serialize};
 
-/// The replicated settings, which are part of the state and its digest. The stored format cannot take another
-/// field: add new settings to the [cluster record](crate::cluster) instead.
+/// The cluster-wide settings, which are part of the replicated state and of its checksum. Adding a field
+/// would break the storage format, so add new settings to the extensible [cluster record](crate::cluster)
+/// instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     /// Unused, but part of the stored format.
     /// [`State::cluster_version`](crate::state::State::cluster_version) returns the current cluster version.
     pub rules_version: u32,
-    /// The size limit of the change log in bytes. A watch that resumes from an evicted position gets
-    /// `WatchGap`.
+    /// The size limit in bytes of the change log, the history of recent changes from which watches resume. A
+    /// watch that needs changes that have been evicted fails with `WatchGap`.
     pub change_log_bytes: u64,
     /// The maximum size in bytes of a value in the change log. Events for larger values carry no data.
     pub change_value_bytes: u32,

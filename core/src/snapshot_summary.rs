@@ -1,14 +1,17 @@
-//! Extracts the time and the cluster of a snapshot from its records, without loading the state.
+//! Extracts a snapshot's timestamp and cluster metadata (such as the cluster's id and version) from its
+//! records, without loading the whole state.
 
 use crate::cluster::ClusterRecord;
 use crate::codec::{DecodeError, Reader};
 use crate::id::Timestamp;
 use crate::record::RecordId;
 
-/// The size in bytes of the fields that precede the time in the meta record: the format version and the zxid.
+/// The byte offset of the timestamp in a snapshot's metadata record. The format version (1 byte) and the zxid
+/// (8 bytes) precede it.
 const TIME_OFFSET: usize = 1 + 8;
 
-/// Collects the meta and cluster records of a snapshot, and ignores all others.
+/// Reads a snapshot's timestamp and cluster metadata. It is given all of the snapshot's key-value records,
+/// and keeps only the two that hold these.
 #[derive(Debug, Default)]
 pub struct SnapshotSummary {
     meta: Vec<u8>,
@@ -25,10 +28,12 @@ impl SnapshotSummary {
         }
     }
 
-    /// Returns the state time and the cluster record.
+    /// Returns the latest timestamp of the log entries that the snapshot includes, and the cluster's
+    /// metadata.
     ///
     /// # Errors
-    /// [`DecodeError`] if the meta record is missing, or either record is malformed.
+    /// Returns [`DecodeError`] if the record with the timestamp is missing, or if either of the two records
+    /// is malformed.
     pub fn finish(self) -> Result<(Timestamp, ClusterRecord), DecodeError> {
         let mut meta = Reader::new(&self.meta, "meta record");
         meta.take(TIME_OFFSET)?;

@@ -1,12 +1,14 @@
-//! Withholds traffic from certain critical instances even in panic mode, in which unhealthy instances
-//! normally receive traffic too. Also sets the initial health of a newly registered instance.
+//! Sets the initial health of a newly registered service instance, and decides which instances are
+//! *withheld*. A withheld instance gets no traffic even in panic mode, in which so few instances are healthy
+//! that the unhealthy ones get traffic too.
 //!
-//! A critical instance is *withheld* if it has never passed its checks since it registered, or if it has
+//! A critical instance is withheld if it has never passed its health checks since it registered, or if it has
 //! opted out of panic mode. A withheld instance does not count towards the panic threshold.
 //!
 //! Older SDK releases build the hash ring from the stored records themselves, and must map keys to the same
-//! instances. They know nothing of withholding, but [`Mode::Maintenance`] has the same effect. So a withheld
-//! instance is stored in that mode, with a marker in its metadata, and decoding restores its real mode:
+//! instances as newer ones. They know nothing of withholding, but [`Mode::Maintenance`] has the same effect.
+//! So a withheld instance is stored in that mode, with a marker in its metadata, and decoding restores its
+//! real mode:
 //!
 //! ```text
 //!   in memory                              stored
@@ -35,9 +37,11 @@ const STARTING: &str = "has not passed its checks yet";
 const STARTING_UNMARKED: &str = "has not passed its checks yet; withheld";
 
 impl Instance {
-    /// Sets the initial health for a registration. Each check starts with its initial health, which is critical
-    /// by default. If the existing registration has the same generation, address and ports, checks inherit the
-    /// state of the existing check with the same id instead.
+    /// Sets the health of an instance that is being registered. Each health check starts in its configured
+    /// initial state, which is critical by default.
+    ///
+    /// `existing` is the registration that this one replaces. If it has the same `generation` number, address
+    /// and ports, each check instead keeps the state of the check with the same id in `existing`.
     pub fn init_health(&mut self, existing: Option<&Instance>) {
         let mut checks = self.checks();
         if checks.is_empty() {

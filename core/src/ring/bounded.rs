@@ -32,10 +32,11 @@ impl Slack {
     }
 }
 
-/// Picks the member for one more key at `hash`. `held` returns a member's current load, and `held_by_all` is
-/// the total load.
+/// Picks the member for a new key with this `hash`: the first member in the key's failover order that is
+/// below its capacity. Returns `None` only if there are no members.
 ///
-/// `total_weight` is the sum of the members' weights. Returns `None` only if there are no members.
+/// `held` returns a member's current load, `held_by_all` is the sum of all loads, and `total_weight` is the
+/// sum of the members' weights.
 pub fn pick(
     placement: &dyn Placement,
     hash: u64,

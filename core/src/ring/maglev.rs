@@ -12,7 +12,8 @@ use super::{Member, Placement, Visited, sorted};
 
 /// The table size for up to about 650 members. Maglev requires the size to be prime.
 const SLOTS_SMALL: u64 = 65_537;
-/// The table size for more than about 650 members. It gives 6,500 members 100 slots each.
+/// The size of the lookup table for more than about 650 members. It is a prime that is large enough for 100
+/// slots per member with up to about 6,500 members.
 const SLOTS_LARGE: u64 = 655_373;
 
 /// A Maglev table. Immutable: share it behind an `Arc`.

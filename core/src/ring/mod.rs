@@ -1,11 +1,12 @@
-//! Decides which instance owns a key: rings and their alternatives.
+//! Maps keys to service instances with consistent hashing. In this module, the instances are called
+//! *members*.
 //!
-//! - [`Ring`]: the construction of gRPC's `ring_hash` (gRFC A42) over XXH64, so that the SDK, gRPC's xDS
-//!   client and Envoy choose the same instance; the default;
-//! - [`size`]: how many points each member gets;
-//! - [`Maglev`], [`Rendezvous`], [`Jump`]: alternatives with the same trait, [`Placement`];
-//! - [`bounded`]: consistent hashing with bounded loads on top of any of them;
-//! - [`movement`]: the keys that a change of members moves; [`picture`]: a ring as SVG.
+//! - [`Ring`] is the default algorithm. It builds the same ring as gRPC's `ring_hash` (gRFC A42, with XXH64),
+//!   so that the SDK, gRPC's xDS client and Envoy choose the same instance.
+//! - [`size`] computes how many points each member gets on the ring.
+//! - [`Maglev`], [`Rendezvous`] and [`Jump`] are alternatives to the ring. All four implement [`Placement`].
+//! - [`bounded`] adds a limit on each member's load to any of the algorithms.
+//! - [`movement`] measures how many keys move when the members change, and [`picture`] draws a ring as SVG.
 //!
 //! Invariants:
 //! - the order in which members are given does not matter: they are sorted by id;

@@ -8,8 +8,8 @@
 //! weight. The only keys that move are then those that a new member takes over. (With unequal weights,
 //! rounding can change a member's count by one point.)
 
-/// The target number of points for a member of average weight. The points per unit of weight are then rounded
-/// up to a power of two.
+/// The target number of points on the ring for a member of average weight. Such a member can get up to twice
+/// as many, because the number of points per unit of weight is rounded up to a power of two.
 pub const POINTS: u64 = 256;
 /// The hard limit on the number of points in a ring, as in Envoy.
 pub const RING_POINTS_MAX: u64 = 8 << 20;

@@ -15,11 +15,13 @@ use crate::path;
 use crate::roles::{self, Role};
 use crate::tree::node::Slot;
 
-/// The published membership, which ZooKeeper clients read to find the members.
+/// The path of the node that lists the cluster's members. ZooKeeper clients read it to find the servers.
 const MEMBERSHIP: &str = "/zookeeper/config";
 
 impl State {
-    /// Returns the index of the roles and the access policy. The `Arc` is replaced only when they change.
+    /// Returns the parsed access control configuration: all roles, and the cluster-wide access policy. The
+    /// `Arc` is replaced only when the configuration changes, so callers can detect a change by comparing
+    /// pointers.
     pub fn access(&self) -> &Arc<Access> {
         &self.access
     }
@@ -32,8 +34,9 @@ impl State {
 
     /// Returns whether one of these identities has `role` or a more privileged built-in role.
     ///
-    /// Reads the roles' nodes, because a transaction's later operations must see its changes to them.
-    /// [`Access::built_in_role`] is faster, but the index is rebuilt only after the transaction.
+    /// This method reads the role definitions from the tree, so it sees changes made earlier in the current
+    /// transaction. [`Access::built_in_role`] is faster, but uses a cache that is rebuilt only after the
+    /// transaction.
     pub fn has_role(&self, identities: &[Identity], role: Role) -> bool {
         let has = |role: &Role| {
             let data = self.tree.lookup(&role.path()).and_then(|slot| self.tree.data_ref(slot));
@@ -79,13 +82,15 @@ impl State {
             && self.access.built_in_role(identities) == Some(Role::Admin)
     }
 
-    /// Returns whether a write to `path` is allowed as an exception, after the normal permission check on the
-    /// node in `slot` has failed. For a create or delete, `slot` is the parent. One exception is that admins
-    /// may set any ACL.
+    /// Returns whether a write to `path` is allowed even though the normal permission check on the node in
+    /// `slot` has failed. For a create or delete, `slot` is the parent. The exceptions are:
+    /// - An admin may set any ACL.
+    /// - A caller may create or delete a node on which its role grants that permission, even if the role
+    ///   grants nothing on the parent. This lets teams share a parent such as `/quorate/config`. It requires
+    ///   that the role's rule uses a name prefix (`PREFIX*`), or that the access policy denies by default.
+    /// - A caller may try to create the ancestors of a subtree that its roles grant access to.
     ///
-    /// The other exception serves teams that share a parent, such as `/quorate/config`, on which their roles
-    /// grant nothing. A role's rule for the child is enough if it is a name-prefix rule, or if the access
-    /// policy denies by default. The parent's ACL still applies.
+    /// In the last two cases, the parent's ACL must still allow the write.
     pub(super) fn is_exempt(
         &self,
         slot: Slot,
@@ -190,14 +195,15 @@ impl State {
         }
     }
 
-    /// Returns whether roles let these identities read `path`. Only operators may read the role definitions,
-    /// which can contain password hashes. The check is for reads only, and is not used when applying
-    /// commands.
+    /// Returns whether these identities' roles let them read `path`. Role definitions can contain password
+    /// hashes, so reading them requires at least the `operator` role. Use this check to serve reads, not to
+    /// apply commands from the log.
     pub fn roles_permit_read(&self, path: &str, identities: &[Identity]) -> bool {
         !self.hides_role(path, identities) && self.roles_permit_path(path, Permissions::READ, identities)
     }
 
-    /// Returns true if [`State::roles_permit_read`] is certain to treat both paths alike, whatever the caller.
+    /// Returns true if [`State::roles_permit_read`] gives the same result for both paths, no matter who the
+    /// caller is. The check is conservative: it may return false even though the results are the same.
     pub fn has_same_readers_by_role(&self, one: &str, other: &str) -> bool {
         let is_special =
             |path: &str| roles::is_in_roles_subtree(path) || roles::is_admin_only(path) || path == MEMBERSHIP;

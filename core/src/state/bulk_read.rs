@@ -1,6 +1,7 @@
-//! Reads nodes with all their metadata, for the tools that prepare and verify a [bulk write](crate::bulk).
+//! Reads nodes with all their metadata. Restore and migration tools use these reads to prepare and verify a
+//! [bulk write](crate::bulk), the transaction that stores exact copies of nodes.
 //!
-//! These reads ignore ACLs and roles, so the frontend must authorize the caller.
+//! These reads ignore ACLs and roles, so the API frontend must authorize the caller.
 
 use super::State;
 use crate::bulk::NodeImage;

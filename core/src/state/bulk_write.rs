@@ -23,12 +23,12 @@ enum Existing {
 }
 
 impl State {
-    /// Checks that the cluster version supports bulk writes, and that the caller may make one. The `admin`
-    /// role is required if the cluster has any admins or restricts access to any path. Otherwise every caller
-    /// passes this check, and the API frontend decides whether to accept the request.
+    /// Checks that the caller may make a bulk write, a transaction that stores nodes with their metadata and
+    /// ignores ACLs. This normally requires the `admin` role. If the cluster has no admins and restricts no
+    /// paths, every caller passes, and the API frontend decides whether to accept the request.
     ///
     /// # Errors
-    /// `Unimplemented` below cluster version 3; `NoAuth` if the caller lacks the role.
+    /// Returns `Unimplemented` if the cluster version is below 3, and `NoAuth` if the caller lacks the role.
     pub fn authorize_bulk_write(&self, identities: &[Identity]) -> Result<(), Error> {
         if !self.cluster_version().supports_bulk_write() {
             let detail = "a bulk write needs cluster version 3: run `quorate cluster upgrade`";
@@ -89,7 +89,8 @@ impl State {
         })
     }
 
-    /// Validates all operations, and returns the highest zxid that the write contains.
+    /// Validates all operations of a bulk write. Returns the highest zxid among `write.zxid_floor` and the
+    /// metadata of the nodes to be stored. The caller must give the transaction a higher zxid than that.
     fn validate_bulk_write(&self, identities: &[Identity], write: &BulkWrite) -> Result<Zxid, Error> {
         if write.zxid_floor > ZXID_MAX {
             return Err(Error::new(ErrorKind::BadArguments, "zxid_floor must be at most 2^62"));
@@ -142,7 +143,9 @@ impl State {
         }
     }
 
-    /// Creates or updates a node. Returns false, without changing anything, on a conflict.
+    /// Creates or updates a node from `image`, a copy of its data and metadata. Returns false, without
+    /// changing anything, if the current tree does not allow this, for example because the parent is missing
+    /// or ephemeral.
     fn put(
         &mut self,
         transaction: &mut Transaction<'_>,
@@ -251,7 +254,8 @@ impl State {
         (node.version, node.aversion, node.creates) = (image.version, image.aversion, image.sequence);
     }
 
-    /// Deletes a node if it exists. Returns false, without changing anything, on a conflict.
+    /// Deletes a node if it exists. Returns false, without changing anything, if the node has children, or if
+    /// it is ephemeral and its subtree is not being imported.
     fn bulk_delete(&mut self, transaction: &mut Transaction<'_>, path: &str, updates_parent: bool) -> bool {
         let Some(slot) = self.tree.lookup(path) else { return true };
         let node = self.tree.node(slot);

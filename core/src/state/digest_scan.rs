@@ -17,7 +17,7 @@ use crate::tree::node::Slot;
 /// Hashing a block of the change log takes about as long as hashing this many nodes.
 const NODES_PER_BLOCK: u32 = 128;
 
-/// The progress of a scan.
+/// The progress of a scan that recomputes the state digest (a hash of the whole state) in small steps.
 #[derive(Debug, Default)]
 pub(super) struct DigestScan {
     next: Slot,

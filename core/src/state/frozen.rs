@@ -1,10 +1,11 @@
-//! The frozen view: a copy-on-write, point-in-time view of the records that changed since the previous
-//! freeze. Checkpoints read from it.
+//! A copy-on-write, point-in-time view of the state, called the *frozen view*. It lets a checkpoint write
+//! consistent data to disk while new commands are applied. The view contains only the storage records that
+//! changed since the previous checkpoint started.
 //!
-//! Freezing moves the lists of dirty records into the view and encodes the small metadata records.
-//! Afterwards, before a record that the view has not yet emitted is modified, `journal.rs` saves its old
-//! value in the view. All other records are read from the live state when they are emitted. So freezing is
-//! O(1), and the view needs memory only for records that are modified while it exists.
+//! Creating the view (*freezing*) takes over the lists of dirty records and encodes a few small metadata
+//! records. The checkpoint then reads the records from the live state, one by one. If a record is about to
+//! change before it has been read, `journal.rs` first saves its old value in the view. Freezing is therefore
+//! cheap, and the view holds copies only of the records that change while it exists.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::{Bound, Range};
@@ -25,7 +26,8 @@ use crate::record::{RecordId, RecordWrite};
 use crate::tree::node::{Mark, Slot};
 use crate::tree::slab::SlotSet;
 
-/// A frozen view that has not been fully read yet.
+/// A copy-on-write, point-in-time view of the changed records that a checkpoint has to write. It also tracks
+/// how far the checkpoint has read.
 #[derive(Debug)]
 pub(super) struct Frozen {
     digest: u128,
@@ -37,31 +39,37 @@ pub(super) struct Frozen {
     pub data: Unmarked<Slot, Bytes>,
     pub sessions: Marked<SessionId, Box<[u8]>>,
     pub requests: Marked<RequestId, Box<[u8]>>,
-    /// Stored change blocks that were evicted before the freeze, and whose deletion is yet to be emitted.
+    /// The numbers of the change log blocks that the checkpoint has yet to delete from storage, because they
+    /// were evicted from the log before the checkpoint started.
     blocks_deleted: Range<u64>,
-    /// Change blocks that are yet to be emitted.
+    /// The numbers of the change log blocks that the checkpoint has yet to write.
     blocks: Range<u64>,
-    /// The length in bytes of the last change block when the view was frozen. The live block may have grown
-    /// since.
+    /// The length in bytes of the change log's last block when the checkpoint started. The block may have
+    /// grown since, but the checkpoint writes only this many bytes.
     tail_length: usize,
     blocks_saved: BTreeMap<u64, Block>,
-    /// The checkpoint bookkeeping for the change log at the time of the freeze: the number of the first dirty
-    /// block, and the range of blocks in storage. It is restored if the view is abandoned.
+    /// The number of the change log's first dirty block, and the range of its blocks in storage, as they were
+    /// when the checkpoint started. If the checkpoint fails, they are restored so that the next one covers
+    /// the same blocks.
     blocks_dirty: (u64, Range<u64>),
-    /// The remaining parts of a record that did not fit in the previous chunk.
+    /// The key-value writes for the current record that `frozen_chunk` has not returned yet. A large record
+    /// is split across several keys, so it needs several writes.
     pending: VecDeque<RecordWrite>,
 }
 
-/// A record's value at the time when the view was frozen; `None` if the record did not exist.
+/// The value that a storage record had when the current checkpoint started, or `None` if the record did not
+/// exist then.
 type Saved<Value> = Option<Value>;
 type SavedNode = Saved<Box<[u8]>>;
 
-/// The frozen view's dirty records of one kind, with the old values that were saved for them. Each live
-/// record carries the view's [`Mark`] until the view has emitted it.
+/// The sessions or cached replies that the current checkpoint has to write, with the old values of those that
+/// have changed since it started. A dirty flag ([`Mark`]) on each live record shows whether the checkpoint
+/// has yet to read it.
 #[derive(Debug)]
 pub(super) struct Marked<Id, Value> {
-    /// The record ids. Each is paired with the number of parts that storage may hold for the record, so that
-    /// unused parts can be deleted.
+    /// The ids of the records to write, each with the number of storage keys that the record may currently
+    /// occupy. A large record is split across several keys, and if it shrinks, the extra keys must be
+    /// deleted.
     ids: Vec<(Id, u16)>,
     emitted: usize,
     saved: BTreeMap<Id, Saved<Value>>,
@@ -72,14 +80,15 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
         Marked { ids, emitted: 0, saved: BTreeMap::new() }
     }
 
-    /// Saves the old value of a record that is about to change. The caller must have checked the record's
-    /// [`Mark`] to ensure that the view has not emitted the record yet.
+    /// Saves the old value of a record that is about to change, so that the current checkpoint can still
+    /// write it. Call this only if the record's dirty flag ([`Mark`]) shows that the checkpoint has yet to
+    /// read it.
     pub fn save(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
         self.saved.entry(id).or_insert_with(value);
     }
 
-    /// Returns the next record to emit: its id, the number of parts that storage may hold for it, and its
-    /// saved old value, if any.
+    /// Returns the next record for the checkpoint to write: its id, the number of storage keys that it may
+    /// currently occupy, and its old value if the record has changed since the checkpoint started.
     fn next(&mut self) -> Option<(Id, u16, Option<Saved<Value>>)> {
         let (id, parts) = self.ids.get(self.emitted)?.clone();
         self.emitted += 1;
@@ -88,8 +97,9 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
     }
 }
 
-/// The frozen view's dirty nodes, with the old values that were saved for them. Unlike [`Marked`], it stores
-/// no part counts, because a node's record always has exactly one part.
+/// The nodes that the current checkpoint has to write, with the old values of those that have changed since
+/// it started. Unlike [`Marked`], it does not count each record's storage keys, because a node's record
+/// always fits under one key.
 #[derive(Debug)]
 pub(super) struct Nodes {
     ids: SlotSet,
@@ -111,13 +121,14 @@ impl Nodes {
     }
 }
 
-/// The frozen view's dirty records of one kind, with the old values that were saved for them. Unlike in
-/// `Marked`, the live records carry no [`Mark`] that shows whether the view has yet to emit them. They are
-/// rare, so a lookup by id is cheap enough instead.
+/// The ACLs or large node values that the current checkpoint has to write, with the old values of those that
+/// have changed since it started. These records have no dirty flag ([`Mark`]) that shows whether the
+/// checkpoint has yet to read them. They are rare, so they are looked up by id instead.
 #[derive(Debug)]
 pub(super) struct Unmarked<Id, Value> {
-    /// The record ids. Each is paired with the number of parts that storage may hold for the record, so that
-    /// unused parts can be deleted.
+    /// The ids of the records to write, each with the number of storage keys that the record may currently
+    /// occupy. A large record is split across several keys, and if it shrinks, the extra keys must be
+    /// deleted.
     ids: BTreeMap<Id, u16>,
     emitted: Option<Id>,
     saved: BTreeMap<Id, Saved<Value>>,
@@ -128,7 +139,8 @@ impl<Id: Ord + Clone, Value> Unmarked<Id, Value> {
         Unmarked { ids, emitted: None, saved: BTreeMap::new() }
     }
 
-    /// Saves the old value of a record that is about to change, if the view has yet to emit it.
+    /// Saves the old value of a record that is about to change, if the current checkpoint has yet to read
+    /// that record.
     pub fn save(&mut self, id: Id, value: impl FnOnce() -> Saved<Value>) {
         let is_emitted = self.emitted.as_ref().is_some_and(|emitted| id <= *emitted);
         if !is_emitted && self.ids.contains_key(&id) {
@@ -213,8 +225,9 @@ impl State {
         chunk
     }
 
-    /// Drops the frozen view and marks all its records dirty again, including those already emitted. Call
-    /// this when a checkpoint fails to become durable.
+    /// Discards the point-in-time view that `freeze` created for a checkpoint. All of the view's records
+    /// become dirty again, even those already read, so that the next checkpoint writes them. Call this when a
+    /// checkpoint fails to become durable.
     pub fn abandon_frozen(&mut self) {
         let Some(frozen) = self.journal.frozen.take() else { return };
         let mark = self.journal.mark;
@@ -251,7 +264,8 @@ impl State {
         dirty.blocks_stored.start = dirty.blocks_stored.start.min(stored.start);
     }
 
-    /// Queues the view's next record in `pending`. Returns false if no record is left.
+    /// Encodes the next record that the checkpoint has to write or delete, and queues the resulting key-value
+    /// writes in `frozen.pending`. Returns false if no record is left.
     fn emit_next(&mut self, frozen: &mut Frozen) -> bool {
         if let Some(meta) = frozen.meta.take() {
             frozen.emit(RecordId::Meta, 0, Some(meta));
@@ -298,8 +312,8 @@ impl State {
         true
     }
 
-    /// Marks a node as clean when the frozen view emits it from the live state. The view no longer needs the
-    /// node, so later changes do not have to save its old value.
+    /// Marks a node as clean because the current checkpoint is reading its live value. Later changes to the
+    /// node then do not have to save its old value for that checkpoint.
     fn clean_node(&mut self, slot: Slot) {
         let generation = self.journal.mark;
         let node = self.tree.node_mut(slot);
@@ -329,8 +343,8 @@ impl State {
     }
 }
 
-/// Merges the ids of an abandoned view into `dirty`. Removes duplicates, because a view must emit each record
-/// only once.
+/// Adds the record ids in `again`, which an abandoned checkpoint did not store, to the list `dirty`. Removes
+/// duplicates, because a checkpoint must write each record only once.
 fn merge<Id: Ord>(dirty: &mut Vec<(Id, u16)>, again: Vec<(Id, u16)>) {
     let mut merged = BTreeMap::new();
     for (id, parts) in dirty.drain(..).chain(again) {
@@ -341,7 +355,8 @@ fn merge<Id: Ord>(dirty: &mut Vec<(Id, u16)>, again: Vec<(Id, u16)>) {
 }
 
 impl Frozen {
-    /// Saves a block that is being evicted from the change log, if the view has yet to emit it.
+    /// Keeps a block that is being evicted from the change log, if the current checkpoint has yet to write
+    /// it.
     pub fn save_block(&mut self, number: u64, block: Block) {
         if self.blocks.contains(&number) {
             self.blocks_saved.insert(number, block);

@@ -1,5 +1,6 @@
-//! Blocks client access to subtrees while they are being imported, so that no client acts on a partial copy.
-//! A [bulk write](crate::bulk) marks the start and the end of a subtree's import.
+//! Blocks client access to a subtree while it is being imported, that is, copied in by a restore or a
+//! migration. This keeps clients from acting on a partial copy. The importing tool marks the start and the
+//! end of the import with a [bulk write](crate::bulk).
 //!
 //! The superuser is exempt. An import of `/` does not block `/quorate` and `/zookeeper`, which are needed to
 //! administer the cluster.
@@ -14,7 +15,8 @@ use crate::path::{self, is_within};
 const SYSTEM_ROOTS: [&str; 2] = ["/quorate", "/zookeeper"];
 
 impl State {
-    /// Returns whether the whole tree is being imported. Sessions then neither attach nor expire.
+    /// Returns whether a restore or a migration is importing the whole tree. During such an import, clients
+    /// cannot open or resume sessions, and no session expires.
     pub fn is_importing_all(&self) -> bool {
         self.cluster.imports.contains("/")
     }
@@ -24,7 +26,9 @@ impl State {
         self.cluster.imports.iter().any(|root| is_within(path, root))
     }
 
-    /// Returns whether `operation` is an expiry that must wait until an import is complete.
+    /// Returns whether `operation` expires a node or a session, and must be postponed because data is still
+    /// being imported. A node does not expire while its subtree is being imported, nor a session while the
+    /// whole tree is.
     pub(super) fn is_paused(&self, operation: &Operation) -> bool {
         match operation {
             Operation::CloseSession { reason: CloseReason::Expired { .. }, .. } => self.is_importing_all(),
@@ -33,10 +37,12 @@ impl State {
         }
     }
 
-    /// Rejects a client's write if it refers to a subtree that is being imported.
+    /// Rejects a client's operation if it conflicts with an unfinished import (a restore or a migration of a
+    /// subtree).
     ///
     /// # Errors
-    /// `Unavailable` for a write to the subtree; `Overloaded` for opening or resuming a session.
+    /// Returns `Unavailable` for a write to a subtree that is being imported. Returns `Overloaded` for an
+    /// attempt to open or resume a session while the whole tree is being imported.
     pub fn check_imports(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
         if self.cluster.imports.is_empty() {
             return Ok(());

@@ -1,4 +1,5 @@
-//! Applies the cluster's internal commands: node expiry, settings, upgrades and the published membership.
+//! Applies the commands that the cluster issues itself. They expire nodes, change settings, upgrade the
+//! cluster version, and write the member list to `/zookeeper/config`.
 //!
 //! Each command includes the values that the leader based it on. The command is a no-op if those values have
 //! changed in the meantime, or if it was already applied.
@@ -14,8 +15,8 @@ use crate::reply::WriteResult;
 use crate::settings::Setting;
 use crate::tree::node::Kind;
 
-/// Parses the hexadecimal `version=…` line of the membership text in `/zookeeper/config`. Returns `None` if
-/// there is no such line; such a membership is never considered outdated.
+/// Returns the version of a member list in the format of `/zookeeper/config`, parsed from its hexadecimal
+/// `version=…` line. Returns `None` if there is no valid line of that form.
 pub fn published_version(text: &[u8]) -> Option<u64> {
     let text = std::str::from_utf8(text).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix("version="))?;
@@ -60,8 +61,9 @@ impl State {
         WriteResult::Done
     }
 
-    /// Applies a command that updates the cluster record and takes no zxid. Returns false for any other
-    /// command.
+    /// Applies `operation` and returns true if it is a cluster version upgrade or a member's report that it
+    /// has started. These operations change only the cluster's metadata, and consume no zxid. Returns false
+    /// for any other operation.
     pub(super) fn update_cluster_record(&mut self, header: &EntryHeader, operation: &Operation) -> bool {
         match *operation {
             Operation::Upgrade { cluster_version, cluster, .. } => {

@@ -1,9 +1,10 @@
-//! Tracks every change to the state, to maintain the digest, the dirty records and the frozen view.
+//! Tracks every change to the state's records (its nodes, sessions and so on, in their stored form), for
+//! checkpoints and for the state digest. The digest is a checksum: the sum of the hashes of all records.
 //!
 //! Before a record changes, a `touch` hook does three things. It subtracts the record's old hash from the
-//! state digest, once per transaction. It saves the old value if the frozen view (the point-in-time view that
-//! a checkpoint reads) still needs it. And it marks the record dirty for the next checkpoint.
-//! [`State::finish_command`] adds the new hashes at the end of the command.
+//! digest, once per transaction. It saves the old value if a running checkpoint still needs it. And it marks
+//! the record dirty for the next checkpoint. [`State::finish_command`] adds the new hashes at the end of the
+//! command.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -25,13 +26,14 @@ use crate::sessions::Session;
 use crate::tree::node::{DataStorage, INLINE_DATA_MAX, Mark, Slot};
 use crate::tree::slab::SlotSet;
 
-/// Change tracking for the digest and for checkpoints. None of it is stored in records.
+/// Tracks changes to the state, in order to keep the state's checksum (`digest`) current and to know what the
+/// next checkpoint must write. The journal itself is kept only in memory.
 #[derive(Debug)]
 pub(super) struct Journal {
     pub digest: u128,
-    /// The dirty mark given to nodes, sessions and request ids that are modified now. It alternates between
-    /// `Even` and `Odd` each time a checkpoint freezes the state, so records that the running checkpoint has
-    /// yet to write carry the other value.
+    /// The value that the dirty flag of a node, session or cached reply is set to when it is modified. It
+    /// alternates between `Even` and `Odd` each time a checkpoint starts. This distinguishes new changes from
+    /// those that the running checkpoint has yet to write.
     pub mark: Mark,
     pub dirty: Dirty,
     pub frozen: Option<Box<Frozen>>,
@@ -41,17 +43,18 @@ pub(super) struct Journal {
     meta_hash: u128,
     settings_hash: u128,
     cluster_hash: u128,
-    /// The highest number of parts that the cluster record has been split into since it was loaded. Storage
-    /// may still hold that many, so a checkpoint must delete those that are no longer used.
+    /// The highest number of storage keys that the encoded cluster metadata has been split across since it
+    /// was loaded. If the metadata has shrunk, a checkpoint uses this number to delete the leftover keys.
     pub cluster_parts: u16,
     pub scratch: Vec<u8>,
-    /// A buffer for the ACL ids of a transaction's changes. It is reused to avoid an allocation per
-    /// transaction.
+    /// A buffer that holds, for each change in a transaction, the ACL ids of the changed node and of its
+    /// parent. It is reused to avoid an allocation per transaction.
     pub change_acls: Vec<[AclId; 2]>,
 }
 
-/// The records to write at the next checkpoint. Each `u16` is the number of parts that storage already holds
-/// for the record. The checkpoint deletes the parts that are no longer needed.
+/// The records that the next checkpoint must write. A large record is split across several storage keys, so
+/// most ids are paired with the number of keys that the record occupies now. If the record has shrunk, the
+/// checkpoint deletes the extra keys.
 #[derive(Debug, Default)]
 pub(super) struct Dirty {
     pub nodes: SlotSet,
@@ -59,9 +62,11 @@ pub(super) struct Dirty {
     pub acls: BTreeMap<AclId, u16>,
     pub sessions: Vec<(SessionId, u16)>,
     pub requests: Vec<(RequestId, u16)>,
-    /// The number of the first dirty change block.
+    /// The number of the first block of the change log that the next checkpoint must write. It also writes
+    /// all later blocks.
     pub blocks_from: u64,
-    /// Change blocks that the last checkpoint stored.
+    /// The numbers of the change log blocks that are in storage as of the last checkpoint. The next
+    /// checkpoint deletes those that have since been evicted from the log.
     pub blocks_stored: Range<u64>,
 }
 
@@ -85,7 +90,8 @@ impl Default for Journal {
 }
 
 impl Mark {
-    /// Returns the opposite dirty mark: `Odd` for `Even`, and `Even` otherwise.
+    /// Returns `Odd` for `Even`, and `Even` otherwise. Modified records are flagged with one of these two
+    /// values, which alternate from one checkpoint to the next.
     pub(super) fn other(self) -> Mark {
         if self == Mark::Even { Mark::Odd } else { Mark::Even }
     }
@@ -115,8 +121,9 @@ impl State {
         Digest(self.journal.digest)
     }
 
-    /// Updates the digest, the dirty set and the frozen view for a node. Must be called before the node is
-    /// created, modified or deleted.
+    /// Prepares for a change to a node: subtracts its hash from the state's checksum, marks it dirty, and
+    /// saves its old value if a running checkpoint still needs it. Must be called before the node is created,
+    /// modified or deleted.
     pub(super) fn touch_node(&mut self, slot: Slot) {
         let node = self.tree.node(slot);
         let mark = node.mark();
@@ -153,8 +160,9 @@ impl State {
         node.set_mark(mark);
     }
 
-    /// Marks a node's separate data record as dirty if its old or new data is too large to be stored inline.
-    /// Must be called before the node's data is set to `data`.
+    /// Prepares for setting a node's data to `data`, and must be called before that change. Large data is
+    /// stored in a record of its own, apart from the node. If the old or the new data is large, this method
+    /// marks that record dirty for the next checkpoint.
     pub(super) fn touch_data(&mut self, slot: Slot, data: Option<&[u8]>) {
         let node = self.tree.node(slot);
         let was_large = !node.is_vacant() && node.data_storage() == DataStorage::Large;
@@ -234,13 +242,13 @@ impl State {
         }
     }
 
-    /// Adds the entry for a new request id.
+    /// Caches the reply for a new request id in the deduplication table, so that a retry gets the same reply.
     pub(super) fn cache_request(&mut self, id: &RequestId, entry: CachedRequest) {
         self.journal.dirty.requests.push((id.clone(), 0));
         self.insert_request(id, entry);
     }
 
-    /// Replaces the entry for a request id.
+    /// Replaces the reply that the deduplication table has cached for a request id.
     pub(super) fn replace_request(&mut self, id: &RequestId, entry: CachedRequest) {
         self.remove_request(id);
         self.insert_request(id, entry);
@@ -276,8 +284,9 @@ impl State {
         }
     }
 
-    /// Appends a change to the change log. To bound memory during a large transaction, the log is trimmed
-    /// whenever a block is full. This leaves the same blocks as trimming once at the end of the transaction.
+    /// Appends a change to the change log, the history from which watches resume. Whenever the log's last
+    /// block is full, old blocks are evicted first, which bounds memory use during a large transaction. The
+    /// outcome is the same as if they were evicted only at the end of the transaction.
     pub(super) fn log_change(&mut self, change: &Change, acls: [AclId; 2]) {
         if self.changes.is_at_block_end() {
             self.trim_change_log();
@@ -352,7 +361,8 @@ impl State {
         self.journal.add(hash);
     }
 
-    /// Updates the cluster record's hash in the digest. Must be called after the cluster record changes.
+    /// Updates the state's checksum after a change to the cluster metadata (`self.cluster`). Must be called
+    /// after every such change.
     pub(super) fn rehash_cluster(&mut self) {
         let value = self.cluster.encode();
         let parts = part_count(value.as_ref().map_or(0, Vec::len));

@@ -39,9 +39,10 @@ pub struct StateLoader {
     state: State,
     has_meta: bool,
     has_settings: bool,
-    /// The record whose parts are being collected.
+    /// The record that is being reassembled. A large record is split across consecutive keys, so it is
+    /// decoded only when the next record begins or the input ends.
     partial: Option<PartialRecord>,
-    /// One past the number of the last change block, according to the meta record.
+    /// One past the number of the change log's last block, as stated in the stored state's metadata.
     blocks_end: u64,
 }
 
@@ -65,7 +66,8 @@ impl StateLoader {
         StateLoader::with_index_seed(0)
     }
 
-    /// Creates an empty loader with a seed for the name index; see [`State::with_index_seed`].
+    /// Creates an empty loader. `seed` is the hash seed of the in-memory index that looks up nodes by name;
+    /// see [`State::with_index_seed`].
     pub fn with_index_seed(seed: u64) -> StateLoader {
         StateLoader {
             state: State::empty(seed),
@@ -76,10 +78,11 @@ impl StateLoader {
         }
     }
 
-    /// Adds the next record, or the next part of one.
+    /// Adds the next key-value pair from storage. It holds either a whole record, or one piece of a large
+    /// record that is split across consecutive keys.
     ///
     /// # Errors
-    /// [`LoadError`] if the record is malformed, out of order, or inconsistent with earlier records.
+    /// Returns [`LoadError`] if the record is malformed, out of order, or inconsistent with earlier records.
     pub fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), LoadError> {
         let (id, part) = RecordId::parse(key)?;
         match &mut self.partial {

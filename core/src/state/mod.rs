@@ -1,14 +1,16 @@
-//! The replicated state and its only transition: `(State, EntryHeader, Command) -> (State, Applied)`.
+//! The replicated state machine. It has a single transition: `(State, EntryHeader, Command) -> (State,
+//! Applied)`.
 //!
 //! Invariants:
-//! - [`State::apply`] reads only the state, the entry header and the command;
-//! - every transaction takes exactly one zxid, whether it succeeds or fails. Retries, out-of-order writes,
-//!   commands rejected before execution, session attachments and outdated internal commands take none;
-//! - every change to a record goes through `journal.rs` first, so that the digest and the frozen view stay
-//!   correct.
+//! - [`State::apply`] reads only the state, the log entry's header and the command.
+//! - Every transaction consumes exactly one zxid, whether it succeeds or fails. No zxid is consumed by
+//!   retries, out-of-order writes, commands rejected before execution, session resumptions or outdated
+//!   internal commands.
+//! - Every change is reported to `journal.rs` before it is made. This keeps the state's checksum (the digest)
+//!   correct, and lets a running checkpoint save the old value.
 //!
 //! Writes are in `node_ops`, `multi`, `bulk_write`, `session_ops`, `internal_ops` and `quota`; reads are in
-//! `read` and `bulk_read`. Storage is in `journal` (digest and dirty tracking), `frozen` (the view that
+//! `read` and `bulk_read`. Storage is in `journal` (change tracking), `frozen` (the point-in-time view that
 //! checkpoints read), `records` and `loader`.
 
 mod authorization;
@@ -93,7 +95,8 @@ pub struct State {
     /// A counter of ACL changes, used to invalidate cached permissions ([`State::acl_changes`]). Not
     /// replicated.
     acl_changes: u64,
-    /// The path permissions derived from the role nodes stored under the path [`crate::roles::ROOT`].
+    /// The parsed roles and access policy, which determine who may access which paths. They are rebuilt from
+    /// the nodes under [`crate::roles::ROOT`] whenever those change.
     access: std::sync::Arc<Access>,
     /// The limits and session counts derived from the quota nodes.
     tenants: TenantTable,
@@ -105,7 +108,8 @@ pub struct State {
     journal: Journal,
 }
 
-/// The outcome of an operation, before its reply is cached under a write number or request id.
+/// The outcome of executing an operation: the reply for the client, the changes to the tree, and the session
+/// that the operation ended, if any.
 struct Executed {
     reply: WriteReply,
     changes: Vec<Change>,
@@ -220,7 +224,8 @@ impl State {
         self.zxid
     }
 
-    /// Returns the state time: the latest time in any applied entry header.
+    /// Returns the state machine's clock: the highest of the timestamps that leaders put in the log entries
+    /// applied so far.
     pub fn time(&self) -> Timestamp {
         self.time
     }
@@ -256,9 +261,11 @@ impl State {
         Ok(self.changes.since(position, &self.acls))
     }
 
-    /// Returns one page of the change log, for paging backwards. The page is the newest block that ends
-    /// before `position`. The result is the position of the block's first change, and those of its changes
-    /// whose paths satisfy `matches_path`, oldest first.
+    /// Reads the log of recent changes backwards, one block of consecutive changes per call.
+    ///
+    /// Finds the newest block that ends before `position`, or returns `None` if there is none. Returns the
+    /// position at which that block starts, to pass to the next call, and the block's changes whose paths
+    /// satisfy `matches_path`, oldest first.
     pub fn changes_before(
         &self,
         position: Position,
@@ -267,7 +274,8 @@ impl State {
         self.changes.block_before(position, &self.acls, matches_path)
     }
 
-    /// Returns all TTL and container nodes, except those that are being imported.
+    /// Returns all TTL and container nodes, except those in a subtree that a restore or a migration is still
+    /// importing.
     pub fn expirable_nodes(&self) -> impl Iterator<Item = ExpirableNode> {
         let nodes = self.tree.expirable().map(|slot| {
             let node = self.tree.node(slot);
@@ -287,9 +295,11 @@ impl State {
         nodes.filter(|node| !self.is_importing(&node.path))
     }
 
-    /// Returns a counter that increases when the ACL of an existing node changes, which triggers no watch, and when
-    /// a bulk write creates a node. Use it with [`State::access`] to invalidate cached permissions. It starts at 0
-    /// in a state that was loaded.
+    /// Returns a counter of ACL changes. These changes trigger no watch, so a cache of permissions must check
+    /// this counter, along with [`State::access`], to notice that it is stale.
+    ///
+    /// The counter also increases when a bulk write creates a node, because the node may have existed before
+    /// with another ACL. The counter is not stored, and restarts at 0 when the state is loaded.
     pub fn acl_changes(&self) -> u64 {
         self.acl_changes
     }

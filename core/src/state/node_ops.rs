@@ -1,4 +1,5 @@
-//! Applies operations on nodes: create, delete, set data, set ACL, check and guard.
+//! Applies operations on nodes: create, delete, set data, set ACL, version checks, and other preconditions of
+//! a transaction (guards).
 //!
 //! Each operation runs its checks in ZooKeeper's order, because clients can observe which error comes first
 //! (docs/semantics.md, "Order of path checks"). It changes nothing until all checks have passed.
@@ -31,9 +32,9 @@ pub const EPHEMERALS_MAX: usize = 100_000;
 /// full path of every deleted node.
 const DELETE_PATH_BYTES_MAX: usize = 64 << 20;
 
-/// A search key for finding the first lock contender with a non-negative sequence number. In name order, it
-/// sorts after contenders whose number has wrapped to negative (`lock--…`), and before all others
-/// (`lock-0…`).
+/// The name from which to search a lock's children for the first one with a non-negative sequence number.
+/// Clients queue for a lock by creating children named `lock-NUMBER`. This name sorts after those whose
+/// number has overflowed to negative (`lock--…`), and before all others (`lock-0…`).
 const FIRST_POSITIVE: &str = "lock-/";
 
 /// Limits how many child nodes one transaction may examine to evaluate lock guards (preconditions on who
@@ -272,8 +273,9 @@ impl State {
         if holds { Ok(WriteResult::Checked) } else { Err(at(ErrorKind::GuardFailed, path)) }
     }
 
-    /// Returns the child that holds the lock at `lock`: the contender that is first in the queue by sequence
-    /// number. If no child is named like a contender, returns the first child in name order.
+    /// Returns the child of the node `lock` that holds the lock. Clients queue for a lock by creating
+    /// sequential children, and the first in that queue holds it. If no child is named like a queue entry,
+    /// returns the first child in name order.
     fn holder(&self, lock: Slot) -> Option<Slot> {
         if self.cluster_version().guards_all_lock_recipes() {
             // Most recipes start a contender's name with a random id, so name order is not queue order.
