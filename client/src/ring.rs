@@ -28,15 +28,15 @@ impl ServiceFollower {
         self.ring().locate(key.as_ref(), count).into_iter().cloned().collect()
     }
 
-    /// Returns whether the instance `id` owns a key and may act on it. Returns `false` while a draining
-    /// instance is still handing the key over.
+    /// Returns whether the instance `id` owns `key` on the hash ring and may act on it.
     ///
-    /// Also returns `false` once this follower's session has ended, because the cluster then reassigns the
-    /// instance's keys. A paused process may notice that too late: use a lock's fencing token for work that
-    /// must never be done twice.
+    /// If the key's previous owner is draining, this returns `false` for the new owner until the draining
+    /// instance has been removed. An instance learns that it is draining through
+    /// [`ServiceFollower::changed`].
     ///
-    /// When an instance drains, it learns of this through [`ServiceFollower::changed`]. For the new owner of
-    /// its keys, this method returns `true` only after the draining instance has been removed.
+    /// This also returns `false` once this follower's session has ended, because the cluster then removes the
+    /// session's instances and their keys move to others. A paused process may notice that too late, so use a
+    /// lock's fencing token for work that must never be done twice.
     pub fn may_own(&self, id: &str, key: impl AsRef<[u8]>) -> bool {
         if self.session.borrow().is_over() || self.changes.borrow().1.is_some() {
             return false;

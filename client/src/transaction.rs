@@ -113,11 +113,12 @@ impl<'a> Transaction<'a> {
         self.and(MultiOperation::Guard(Guard::Absent { path }))
     }
 
-    /// Queues the transaction.
+    /// Queues the transaction for sending, and returns a future for its result.
     ///
     /// # Errors
-    /// The error of the first operation that failed, with the operation's index in
-    /// [`quorate_core::error::Error::operation`]; `GuardFailed`; `TooLarge`.
+    /// Fails with the error of the first operation that failed, and stores that operation's index in
+    /// [`quorate_core::error::Error::operation`]. The error is `GuardFailed` if a `guard_*` precondition does
+    /// not hold, and `TooLarge` if the transaction exceeds a size limit.
     pub fn send(self) -> Pending<Committed> {
         let client = self.client;
         client.write(self.into_operation(), |response, chroot| match write_result(response)? {

@@ -48,8 +48,9 @@ pub struct NodeEvent {
 pub enum WatchEvent {
     /// A watched node changed.
     Node(NodeEvent),
-    /// Events were lost, because the change log no longer covers the time since the last event. Read the
-    /// watched nodes again: a new read sees everything up to this position, and later events come after it.
+    /// Events were lost, because the cluster no longer retains the changes since the watch's last event. To
+    /// recover, read the watched nodes again. The read reflects all changes up to the given position, and the
+    /// stream continues after that position.
     Gap(Position),
 }
 
@@ -94,7 +95,8 @@ impl<'a> WatchCall<'a> {
         self
     }
 
-    /// Includes the node's data in events. The cluster keeps only small values in its change log.
+    /// Includes the node's data in events. The cluster retains only small values for watches, so an event for
+    /// a larger value carries `Value::NotKept`, and the caller must read the node.
     pub fn with_value(mut self) -> Self {
         self.with_value = true;
         self
@@ -111,8 +113,9 @@ impl<'a> WatchCall<'a> {
     /// call.
     ///
     /// # Errors
-    /// Same as [`Client::watch`]. Also [`Error::Overtaken`] if the watch has no [`WatchCall::since`] and a
-    /// retry after a reconnect would miss later writes.
+    /// Fails in the same cases as [`Client::watch`]. Also fails with [`Error::Overtaken`] if a reconnect
+    /// interrupts the registration and a later write of this session has already been applied, because the
+    /// watch would miss that write. This cannot happen if [`WatchCall::since`] is set.
     pub fn send(self) -> Pending<Watch> {
         self.queue(ReadOrder::Strict)
     }
@@ -188,8 +191,9 @@ pub struct OneShot {
 }
 
 impl Future for OneShot {
-    /// The event that fired the watch. The future fails if the session ends. It fails with `WatchGap` if the
-    /// change log was truncated, so that the member cannot determine whether the watch should have fired.
+    /// The event that fired the watch, or an error if the session ends first. The error is `WatchGap` if the
+    /// cluster no longer retains the changes made while the client was disconnected, and so cannot tell
+    /// whether the watch should have fired.
     type Output = Result<NodeEvent>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Result<NodeEvent>> {
@@ -225,11 +229,12 @@ impl<'a, T: 'static> AndWatch<'a, T> {
         AndWatch { client, request, path, kind, consistency, finish }
     }
 
-    /// Queues the call. The read does not see writes that are sent after this call, but those writes do
-    /// trigger the watch.
+    /// Queues the read and its watch. The read does not see writes that are sent after this call, but those
+    /// writes do trigger the watch.
     ///
     /// # Errors
-    /// The errors of the read itself, and [`Error::Overtaken`]. After an error no watch is registered.
+    /// Fails if the read fails. The error is [`Error::Overtaken`] if a reconnect interrupts the read and a
+    /// later write of this session has already been applied. After an error, no watch is registered.
     pub fn send(self) -> Pending<(T, OneShot)> {
         self.queue(ReadOrder::Strict)
     }

@@ -1,6 +1,7 @@
-//! A program that uses what release 0.2.0 (1ebe57d) added to the SDK. It is not run: it only has to compile.
+//! A backward compatibility test: a program that uses the API that release 0.2.0 (commit 1ebe57d) added to
+//! the SDK. It is not run: it only has to compile.
 //!
-//! released_b77a135.rs covers the older items.
+//! released_b77a135.rs does the same for the API that existed before that release.
 
 #![allow(deprecated)]
 #![allow(dead_code)]

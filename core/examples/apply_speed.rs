@@ -1,8 +1,9 @@
-//! Measures the cost of applying a command, including the digest, change log and reply table updates.
+//! Measures the cost of applying a command to the state machine. This includes updating the state's hash, the
+//! change log that watches read, and the replies that are stored to deduplicate retried writes.
 //!
 //! Run `cargo run --release -p quorate-core --example apply_speed [nodes]`. The program first grows the tree
-//! to that many nodes and reports the create speed, which must not drop as the tree grows. It then measures
-//! individual kinds of commands.
+//! to that many nodes and reports the rate of creates, which must not drop as the tree grows. It then
+//! measures individual kinds of commands.
 
 use std::time::Instant;
 

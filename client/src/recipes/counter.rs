@@ -22,7 +22,8 @@ impl Counter {
     /// Returns the value.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`; [`Error::Protocol`] if the node holds no number.
+    /// Fails with `NoAuth` if the client may not read the counter, and with [`Error::Protocol`] if its node
+    /// does not contain a number. Also fails if the session has ended.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -37,8 +38,8 @@ impl Counter {
     /// Adds `delta` exactly once, and returns the new value.
     ///
     /// # Errors
-    /// Same as [`Counter::value`]; `BadArguments` if the sum overflows; `OutcomeUnknown` if the session ended
-    /// during the write.
+    /// Fails in the same cases as [`Counter::value`]. Also fails with `BadArguments` if the sum overflows,
+    /// and with `OutcomeUnknown` if the session ended during the write.
     ///
     /// # Cancel safety
     /// If the future is dropped, `delta` may or may not have been added.

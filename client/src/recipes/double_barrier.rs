@@ -34,7 +34,8 @@ impl DoubleBarrier {
     /// Enters the barrier, and waits until all participants have entered.
     ///
     /// # Errors
-    /// The session has ended; `GuardFailed` if another client deleted this participant's node.
+    /// Fails if the session has ended, or with `GuardFailed` if another client deleted the node that
+    /// represents this participant.
     ///
     /// # Cancel safety
     /// If the future is dropped, this participant leaves the barrier.
@@ -93,8 +94,8 @@ impl DoubleBarrierGuard {
     }
 }
 
-/// Waits until all participants of a round have left or lost their sessions, then deletes the round's `ready`
-/// node.
+/// Waits until all participants that entered the barrier before its `ready` node was created have left or
+/// lost their sessions, then deletes that node. `round` is the zxid at which `ready` was created.
 async fn end_round(client: &Client, members: &str, ready: &str, round: Zxid) -> Result<()> {
     loop {
         let (list, changed) =

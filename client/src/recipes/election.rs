@@ -40,7 +40,8 @@ impl Election {
     /// Becomes a candidate and waits until it is elected. Observers then see `value` as the leader's value.
     ///
     /// # Errors
-    /// The session has ended; `GuardFailed` if another client deleted this candidate's node.
+    /// Fails if the session has ended, or with `GuardFailed` if another client deleted the node that
+    /// represents this candidate.
     ///
     /// # Cancel safety
     /// Dropping the future withdraws the candidacy.
@@ -53,7 +54,7 @@ impl Election {
     /// Returns the leader, if there is one.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the election's nodes.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -64,7 +65,7 @@ impl Election {
     /// Returns an observer that reports changes of the leader and its value.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the election's nodes.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
@@ -105,7 +106,7 @@ impl LeaderObserver {
     /// Short-lived leaders may be skipped.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the election's nodes.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -147,7 +148,7 @@ impl Leadership {
     /// Changes the published value.
     ///
     /// # Errors
-    /// `GuardFailed` if this candidate is no longer the leader; the session has ended.
+    /// Fails if the session has ended, or with `GuardFailed` if this candidate is no longer the leader.
     ///
     /// # Cancel safety
     /// The change is queued when the future is first polled.

@@ -23,7 +23,7 @@ pub struct Group {
 pub struct Member {
     /// The path of the member's node.
     pub path: String,
-    /// The zxid at which the member joined. Later members have higher tokens.
+    /// The zxid at which the member joined. A member that joined later has a higher value.
     pub token: Zxid,
     /// The data that the member published.
     pub data: Option<Bytes>,
@@ -39,7 +39,7 @@ impl Group {
     /// ends.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not create a node in the group.
     ///
     /// # Cancel safety
     /// If the future is dropped, this member leaves the group.
@@ -51,7 +51,7 @@ impl Group {
     /// Returns the members, in the order of joining.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the group's nodes.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -62,7 +62,7 @@ impl Group {
     /// Returns an observer that reports changes of the members and their data.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the group's nodes.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
@@ -101,7 +101,7 @@ impl GroupObserver {
     /// change.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the group's nodes.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -142,7 +142,7 @@ impl Membership {
     /// Changes the member's data.
     ///
     /// # Errors
-    /// `NoNode` if the membership is lost; the session has ended.
+    /// Fails if the session has ended, or with `NoNode` if this member's node has been deleted.
     ///
     /// # Cancel safety
     /// The change is queued when the future is first polled.

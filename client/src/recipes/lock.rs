@@ -35,7 +35,8 @@ impl Lock {
         Lock { client: client.clone(), path: path.into(), data: Bytes::new() }
     }
 
-    /// Sets the data of this contender's node, which other clients can read, for example an address.
+    /// Sets the data of the node that represents this client while it waits for or holds the lock. Other
+    /// clients can read the data, for example to learn the holder's address.
     pub fn data(mut self, data: impl Into<Bytes>) -> Lock {
         self.data = data.into();
         self
@@ -44,7 +45,8 @@ impl Lock {
     /// Waits until the lock is acquired.
     ///
     /// # Errors
-    /// The session has ended; `GuardFailed` if another client deleted this contender's node.
+    /// Fails if the session has ended, or with `GuardFailed` if another client deleted the node that
+    /// represents this client in the wait queue.
     ///
     /// # Cancel safety
     /// Dropping the future removes this contender from the wait queue.

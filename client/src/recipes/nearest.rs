@@ -1,9 +1,10 @@
-//! Finds a contender's nearest predecessors, at a cost that does not depend on the length of the queue.
+//! Finds the nodes just ahead of a contender (a client's sequential node in a lock's wait queue), at a cost
+//! that does not depend on the length of the queue.
 //!
-//! Children are listed in name order. If all contenders use this SDK's naming scheme, that is also queue
-//! order, and three short lists in one atomic read are enough: the first children, those just before the
-//! contender, and any child that sorts after all SDK names. Contenders from other client libraries may sort
-//! anywhere, so if one is present the whole queue must be read.
+//! The server lists children in name order, which is also queue order if this SDK named all of them. One
+//! atomic read then fetches three short pages: the front of the queue, the children just before the
+//! contender, and any child that sorts after all SDK names. Nodes created by other client libraries have
+//! other names, so if the first or the last page reveals one, the whole queue must be read.
 
 use quorate_core::command::{CONTENDER, queue_number};
 
@@ -11,10 +12,11 @@ use crate::calls::{Children, lists};
 use crate::client::Client;
 use crate::pending::Pending;
 
-/// The number of children to list from the front of the queue: enough for a contender and two predecessors.
+/// The number of nodes to list from the front of a lock's wait queue: enough for this client's own node and
+/// two nodes ahead of it.
 const FIRST: u32 = 3;
-/// The size of the search window: how many sequence numbers below the contender's own are searched for its
-/// two nearest predecessors.
+/// How far back a client that waits for a lock searches for the two nodes just ahead of its own, counted in
+/// sequence numbers.
 const NEAR: u32 = 32;
 /// A name that sorts after every contender name of this SDK.
 const AFTER_ALL: &str = "lock-:";
@@ -32,8 +34,9 @@ fn pages(own: u32) -> [(String, u32); 3] {
     [(String::new(), FIRST), (AFTER_ALL.to_owned(), 1), (near, NEAR)]
 }
 
-/// Returns the two nearest predecessors, or all if there are fewer. Returns `None` if the whole queue must be
-/// read.
+/// Returns the names of the two nodes just ahead of sequence number `own` in a lock's wait queue, or fewer if
+/// fewer are ahead. `lists` holds the responses to `list_pages`. Returns `None` if they are not enough to
+/// tell, in which case the caller must read the whole queue.
 pub(super) fn predecessors_in(lists: &[Children], own: u32) -> Option<Vec<String>> {
     let [first, foreign, near] = lists else { return None };
     if !first.children.first().is_some_and(|child| is_sdk_name(&child.name)) || !foreign.children.is_empty() {

@@ -26,10 +26,10 @@ pub struct Queue {
 /// An item of a [`Queue`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Item {
-    /// The path of the item's node. After [`Queue::peek`], delete this node in the same transaction that
-    /// processes the item.
+    /// The path of the item's node. [`Queue::peek`] leaves the item in the queue: to consume it exactly once,
+    /// delete this node in the transaction that writes the results of processing it.
     pub path: String,
-    /// The zxid at which the item was added. Later items have higher tokens.
+    /// The zxid at which the item was added. An item that was added later has a higher value.
     pub token: Zxid,
     /// The item's data.
     pub data: Bytes,
@@ -65,7 +65,7 @@ impl Queue {
     /// Waits for an item and returns it without removing it.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the queue.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -78,8 +78,8 @@ impl Queue {
     /// transaction that processes it.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`; `OutcomeUnknown` if the session ended while an item was being
-    /// taken.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the queue or delete its
+    /// items. Fails with `OutcomeUnknown` if the session ended while an item was being removed.
     ///
     /// # Cancel safety
     /// Not cancel safe: dropping the future may lose an item.

@@ -7,8 +7,8 @@ use super::contender::Contender;
 use crate::client::Client;
 use crate::error::{Error, Result};
 
-/// The data that marks a reader's node. Every other contender counts as a writer, including those of
-/// [`super::Lock`].
+/// The data that marks a node in the lock's wait queue as a reader. A node with any other data counts as a
+/// writer, including the nodes that [`super::Lock`] creates.
 const READER: &[u8] = b"r";
 const WRITER: &[u8] = b"w";
 
@@ -29,7 +29,8 @@ impl ReadWriteLock {
     /// Acquires the lock for reading, after all earlier writers have released it.
     ///
     /// # Errors
-    /// The session has ended; `GuardFailed` if another client deleted this contender's node.
+    /// Fails if the session has ended, or with `GuardFailed` if another client deleted the node that
+    /// represents this client in the wait queue.
     ///
     /// # Cancel safety
     /// Dropping the future removes this contender from the wait queue.
@@ -46,7 +47,8 @@ impl ReadWriteLock {
     /// Acquires the lock for writing, after all earlier readers and writers have released it.
     ///
     /// # Errors
-    /// The session has ended; `GuardFailed` if another client deleted this contender's node.
+    /// Fails if the session has ended, or with `GuardFailed` if another client deleted the node that
+    /// represents this client in the wait queue.
     ///
     /// # Cancel safety
     /// Dropping the future removes this contender from the wait queue.

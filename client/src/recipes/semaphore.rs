@@ -24,8 +24,8 @@ impl Semaphore {
     /// Waits for a permit.
     ///
     /// # Errors
-    /// The session has ended; `GuardFailed` if another client deleted this contender's node; `BadArguments` if
-    /// the number of permits is 0.
+    /// Fails if the session has ended, or with `GuardFailed` if another client deleted the node that
+    /// represents this client in the wait queue. Fails with `BadArguments` if the semaphore has 0 permits.
     ///
     /// # Cancel safety
     /// Dropping the future removes this contender from the wait queue.

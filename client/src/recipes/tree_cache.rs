@@ -49,7 +49,7 @@ impl TreeCache {
     /// Loads the subtree at `path` and keeps it up to date. The node need not exist yet.
     ///
     /// # Errors
-    /// The session has ended; `NoAuth`.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the subtree.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.

@@ -1,4 +1,5 @@
-//! Heartbeats of TTL checks, and the other registry calls that do not use the session.
+//! Registry calls that are sent as unary RPCs outside the client's session: heartbeats of TTL health checks,
+//! and the query for the registry features that the cluster supports.
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_core::access::accounts::USER;
@@ -55,8 +56,8 @@ impl TtlCheck {
     /// nothing unless the health changes.
     ///
     /// # Errors
-    /// `NoNode` if the instance or the check is not registered; `NoAuth`; `Unavailable` if the cluster has no
-    /// leader.
+    /// Fails with `NoNode` if the instance or the check is not registered, with `NoAuth` if the client lacks
+    /// permission, and with `Unavailable` if the cluster has no leader.
     ///
     /// # Cancel safety
     /// If the future is dropped, the heartbeat may or may not be recorded.

@@ -1,5 +1,5 @@
-//! A registration that is restored automatically after a session expires. [`super::task`] has its
-//! background task.
+//! A service registration that is restored automatically after its session expires. The background task that
+//! restores it is in [`super::task`].
 
 use std::time::Duration;
 
@@ -56,21 +56,23 @@ pub struct ManagedRegistration {
 }
 
 impl Registry {
-    /// Registers an instance like [`Registry::register`], and re-registers it in a new session
-    /// ([`Client::ensure_session`](crate::Client::ensure_session)) after an outage or a process pause of any
-    /// length.
+    /// Registers an instance like [`Registry::register`], and keeps it registered. Whenever the session
+    /// expires, however long the outage or process pause, the instance is registered again in a new session
+    /// ([`Client::ensure_session`](crate::Client::ensure_session)).
     ///
     /// # Notable behaviour
-    /// - If the earlier registration still exists, one transaction replaces it. A registration of another
-    ///   process is never replaced, whatever its generation.
-    /// - The instance keeps its last record, including an operator's changes to its mode and weight. If it
-    ///   had expired and has a health check, it is critical until the check passes.
-    /// - A deregistration is final, even if it happened while this client was disconnected. To distinguish a
-    ///   deregistration from a session expiry, the session owns a second ephemeral node, which an expiry
-    ///   deletes together with the instance but a deregistration leaves in place. The two cases cannot be
-    ///   distinguished if the cluster's change log no longer covers the outage, or if the client may not create
-    ///   that node. A deregistration during an outage longer than the session timeout is then treated as an
-    ///   expiry.
+    /// - If the expired session's registration still exists, it is replaced atomically. Registering again
+    ///   never replaces another process's registration of the same id, even one with a lower generation
+    ///   number.
+    /// - The instance keeps its last record, including an operator's changes to its mode and weight. If the
+    ///   expiry had removed the instance and it has a health check, its health is critical until the check
+    ///   passes.
+    /// - An instance that was deregistered is not registered again, even if that happened while this client
+    ///   was disconnected. To detect this, the session owns a second ephemeral node: an expiry deletes it
+    ///   together with the instance, but a deregistration leaves it in place.
+    /// - That detection fails if the client may not create the second node, or if the cluster's change log
+    ///   (its history of recent changes) no longer covers the outage. An instance that was deregistered
+    ///   during an outage longer than the session timeout is then registered again.
     ///
     /// # Errors
     /// Same as [`Registry::register`].

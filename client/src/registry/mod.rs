@@ -78,12 +78,12 @@ impl Client {
 }
 
 impl Registry {
-    /// Registers an instance that lives as long as this client's session, or until the returned
-    /// registration is dropped. It replaces an instance with the same id and a lower generation.
+    /// Registers an instance that lives as long as this client's session, or until the returned registration
+    /// is dropped. It replaces an instance with the same id and a lower generation.
     ///
     /// # Errors
-    /// `NodeExists` if another client has registered this id with the same or a higher generation;
-    /// `BadArguments` or `TooLarge` for an invalid field; the session has ended.
+    /// Fails with `NodeExists` if another client has registered this id with the same or a higher generation,
+    /// and with `BadArguments` or `TooLarge` if a field is invalid. Also fails if the session has ended.
     ///
     /// # Cancel safety
     /// Dropping the future may leave the instance registered until the session ends.
@@ -114,7 +114,7 @@ impl Registry {
     /// Deregisters an instance, even if another client registered it. Returns whether the instance existed.
     ///
     /// # Errors
-    /// `NoAuth`; the session has ended.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not delete the instance.
     ///
     /// # Cancel safety
     /// The removal is queued when the future is first polled.
@@ -132,7 +132,7 @@ impl Registry {
     /// Reads the current state of a service. An unknown service is returned with no instances.
     ///
     /// # Errors
-    /// `NoAuth`; the session has ended.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the service.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -144,7 +144,7 @@ impl Registry {
     /// Watches a service and keeps a local copy of it up to date. Reading the copy needs no network access.
     ///
     /// # Errors
-    /// `NoAuth`; the session has ended.
+    /// Fails if the session has ended, or with `NoAuth` if the client may not read the service.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
@@ -184,7 +184,8 @@ impl Registry {
     /// Replaces the service's whole policy atomically, except for its [routes](Registry::set_routes).
     ///
     /// # Errors
-    /// `BadArguments` or `TooLarge` for an invalid field; `NoAuth`; the session has ended.
+    /// Fails with `BadArguments` or `TooLarge` if a field is invalid, and with `NoAuth` if the client may not
+    /// write the policy. Also fails if the session has ended.
     ///
     /// # Cancel safety
     /// If the future is dropped, the write may or may not be applied.
@@ -253,7 +254,8 @@ impl Registry {
         Err(last.unwrap_or(Error::Closed))
     }
 
-    /// Replaces the record in `entry` with `instance`.
+    /// Overwrites the stored record of a registered instance with `instance`, and returns the zxid of the
+    /// write. `entry` is the registration as it was last read. The write fails if it has changed since.
     async fn write_change(
         &self,
         service: &ServiceName,
@@ -353,9 +355,10 @@ impl Registry {
         self.client.ensure_nodes(&service.instances_path(), nodes).await
     }
 
-    /// Applies `operation`, which registers an instance, and creates an ephemeral node at `marker` in the
-    /// same transaction. The marker lets [`task`] distinguish a session expiry from a deregistration. It is omitted
-    /// if an ACL or a quota forbids it.
+    /// Applies `operation`, which registers an instance, and creates an ephemeral node at the path `marker`
+    /// in the same transaction. A session expiry deletes both nodes, but a deregistration deletes only the
+    /// instance's, which lets [`task`] tell the two apart. If an ACL or a quota forbids the marker, only
+    /// `operation` is applied.
     async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
         let (mut operations, path) = match (operation.clone(), marker) {
             (Operation::Create(create), Some(path)) => (vec![MultiOperation::Create(create)], path.into()),
@@ -543,11 +546,13 @@ struct Updater {
     client: Client,
     name: ServiceName,
     watch: Watch,
-    /// An event that is held back, because more events of its transaction may still be in flight.
+    /// A watch event that was received but not applied yet. A transaction's events must be applied together,
+    /// and the rest of this event's transaction may still be in flight.
     held: Option<NodeEvent>,
     catalog: Catalog,
-    /// Whether the current iteration of `catch_up` has read a node from the member. If so, another iteration
-    /// is needed, because the data that was read may be newer than the events received so far.
+    /// Whether a node's data was fetched from the server during the current iteration of the loop in
+    /// `catch_up`. That data may be newer than the watch events applied so far, so the loop must run again to
+    /// apply the events in between.
     has_read: bool,
     /// Whether an event was dropped because a read failed. If so, the whole service must be reloaded.
     needs_reload: bool,
@@ -572,11 +577,12 @@ impl Updater {
         self.catch_up().await
     }
 
-    /// Applies the pending watch events, stopping only between transactions, and returns the updated service.
+    /// Applies the watch events that have arrived, and returns the updated service. The result never reflects
+    /// only part of a transaction.
     ///
-    /// To learn which transactions have arrived in full, this sends a read request. Before it responds, the
-    /// member sends all events up to the response's zxid. Events with a later zxid are held back, because the
-    /// rest of their transaction may not have arrived.
+    /// This first sends a read, because the server delivers all events up to a response's zxid before that
+    /// response. Transactions up to that zxid have therefore arrived in full. Events with a later zxid are
+    /// left for later.
     async fn catch_up(&mut self) -> Result<Arc<Service>> {
         loop {
             self.has_read = false;

@@ -9,7 +9,8 @@ use crate::error::{Error, Result};
 
 impl Registry {
     /// Replaces the routes of the service's policy atomically, and keeps its other settings. An empty list
-    /// removes the routes. [`Registry::set_policy`] keeps them.
+    /// removes the routes. To change the other settings, use [`Registry::set_policy`], which keeps the
+    /// routes.
     ///
     /// ```no_run
     /// # async fn example(client: quorate::Client) -> quorate::Result<()> {
@@ -24,7 +25,8 @@ impl Registry {
     /// Members and SDKs before 0.3.0 ignore routes, so set them only after all have been upgraded.
     ///
     /// # Errors
-    /// `BadArguments` or `TooLarge` for an invalid field; `NoAuth`; the session has ended.
+    /// Fails with `BadArguments` or `TooLarge` if a field is invalid, and with `NoAuth` if the client may not
+    /// write the policy. Also fails if the session has ended.
     ///
     /// # Cancel safety
     /// If the future is dropped, the write may or may not be applied.

@@ -29,8 +29,9 @@ use crate::watch::{NodeEvent, WatchEvent};
 /// The maximum number of sessions that the task remembers as possible owners of the instance's node. A
 /// session is a possible owner if its registration attempt had an unknown outcome.
 const SESSIONS_MAX: usize = 16;
-/// The event capacity of a watch that replays the change log. The change log holds fewer events than this for
-/// one node, so the watch never fills up and pauses.
+/// The buffer size, in events, of the watch that reads a node's past events from the cluster's change log. A
+/// watch pauses when its buffer is full, so this is larger than the number of events that the log can hold
+/// for one node.
 const REPLAY_MAX: usize = 1 << 20;
 
 pub(super) struct RegistrationTask {
@@ -43,8 +44,9 @@ pub(super) struct RegistrationTask {
     instance: Instance,
     /// The sessions that may own the instance's node, oldest first.
     sessions: VecDeque<SessionId>,
-    /// A random number in the path of this task's marker node, which lets it distinguish a session expiry from a
-    /// deregistration. The number keeps the paths of several tasks in one session distinct.
+    /// A random number that makes the path of this task's marker node unique among the tasks of a session.
+    /// The marker is an ephemeral node that is created with the instance. If it outlives the instance, the
+    /// instance was deregistered rather than expired.
     nonce: u32,
     /// The zxid up to which the instance is known not to have been deregistered.
     checked: Zxid,
@@ -115,8 +117,10 @@ impl RegistrationTask {
         }
     }
 
-    /// Watches the instance's node if the session that registered it is still alive. Otherwise registers the
-    /// instance again in a new session. Returns `Some` once the registration has reached a final state.
+    /// Runs one iteration of the loop that keeps the instance registered. If the session that registered the
+    /// instance is still alive, this watches the instance's node until it is removed or replaced. Otherwise
+    /// it tries to register the instance in a new session. Returns the final state, or `None` if the loop
+    /// must continue.
     async fn step(&mut self) -> Result<Option<RegistrationState>> {
         self.registry = Registry { client: self.registry.client.ensure_session().await? };
         let (session, registered) = {
@@ -240,8 +244,9 @@ impl RegistrationTask {
         Ok(None)
     }
 
-    /// Replays the change log after the zxid `checked`. Returns `Deregistered` or `Replaced` if that is why
-    /// the instance was removed, otherwise `None`. Also saves the latest instance record found in the log.
+    /// Finds out why the instance's node was removed, by reading its events after the zxid `self.checked`
+    /// from the cluster's change log. Returns `Deregistered` or `Replaced`, or `None` if the log shows
+    /// neither, as after a session expiry. Also updates `self.instance` to the latest record in those events.
     async fn find_removal(&mut self) -> Result<Option<RegistrationState>> {
         let events = self.replay(&self.path(), self.checked).await?;
         let own: Vec<&NodeEvent> =
@@ -292,8 +297,9 @@ impl RegistrationTask {
         Ok(events)
     }
 
-    /// Deletes the instance's node and the accompanying marker node, if the newest session owns them. A
-    /// session's requests are applied in order, so this also removes a registration that is still in flight.
+    /// Deletes the instance's node and the ephemeral marker node that was created with it, if they belong to
+    /// this task's registration. A session's requests are applied in order, so this also removes a
+    /// registration that is still in flight.
     async fn remove(&self) -> Result<()> {
         let client = &self.registry.client;
         let (path, session) = (self.path(), client.session_id());

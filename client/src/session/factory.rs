@@ -18,7 +18,8 @@ use crate::options::Options;
 pub(crate) struct SessionFactory {
     options: Options,
     connector: Connector,
-    /// The replacement session, as long as a client still holds it.
+    /// The session that was opened to replace the expired one, if any. The reference is weak, so that it does
+    /// not keep that session open after its last `Client` is dropped.
     replacement: Mutex<Weak<Handle>>,
 }
 
@@ -58,7 +59,8 @@ impl Handle {
         }
     }
 
-    /// Returns the cluster's endpoints, for calls outside the session.
+    /// Returns a `Failover`, which sends RPCs to any reachable member of the cluster. It is for calls that do
+    /// not go through the session's stream.
     pub(crate) fn failover(&self) -> Failover {
         self.factory.connector.failover()
     }

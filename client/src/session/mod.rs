@@ -1,12 +1,13 @@
-//! The session: one background task that owns the stream to a member, and the handle to it.
+//! The client side of a session: a background task that owns the gRPC stream to a cluster member, and the
+//! handle through which callers reach that task.
 //!
 //! - [`requests`]: outstanding requests in call order, kept for resending after a reconnect;
-//! - [`watches`]: the registered watches, with the position that each has reached;
+//! - [`watches`]: the registered watches, and how far each has got in the event stream;
 //! - [`task`]: connects, sends, receives, keeps the session alive, and resumes it on another member;
 //! - [`factory`]: opens a replacement session when this one has expired.
 //!
 //! A call queues its request before it returns its future, so requests take effect in call order. The task
-//! ends with the last [`Handle`].
+//! exits when the last reference to its [`Handle`] is dropped.
 
 mod factory;
 pub(crate) mod requests;
@@ -90,8 +91,9 @@ pub(crate) enum JobKind {
 /// Whether a read that is retried after a reconnect may see later writes of its own session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReadOrder {
-    /// The read must not see later writes, because its caller may have pipelined them. If any were applied,
-    /// the read fails with [`Error::Overtaken`].
+    /// The read must not see writes that the session sent after it. If a reconnect interrupts the read and
+    /// such a write has already been applied, the read fails with [`Error::Overtaken`] instead of being
+    /// retried.
     Strict,
     /// The read may see later writes. Its caller awaits it before sending anything else, so those writes are
     /// concurrent ones from other tasks.
@@ -103,7 +105,8 @@ pub(crate) enum ReadOrder {
 pub(crate) enum Control {
     /// The listener was dropped.
     Remove(u64),
-    /// The listener has caught up and needs the events that it missed.
+    /// Resumes the watch with this key, which was paused because its event queue was full. The listener has
+    /// emptied the queue and now needs the events that it missed.
     Resume(u64),
 }
 

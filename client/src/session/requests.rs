@@ -1,11 +1,13 @@
-//! Outstanding requests in call order, kept for resending after a reconnect.
+//! A session's outstanding requests in call order, kept for resending after a reconnect.
 //!
 //! Invariants:
-//! - a request's xid is its position among all requests of the session, so lookup by xid is an index
-//!   operation;
-//! - write numbers are 1, 2, 3, … in call order, and a write keeps its number when it is sent again;
-//! - `acknowledged` is the highest write number up to which all responses have arrived;
-//! - a read with [`ReadOrder::Strict`] is not sent again once a later write has taken effect.
+//! - a request's id (xid) is its position among all requests of the session, so it serves as an index into
+//!   the queue;
+//! - writes are also numbered 1, 2, 3, … in call order. A resent write keeps its number, so that the cluster
+//!   can detect duplicates;
+//! - `Requests::acknowledged` is the highest write number up to which all responses have arrived;
+//! - a read with [`ReadOrder::Strict`] is not resent once a later write has been applied, because it would
+//!   see that write.
 
 use std::collections::VecDeque;
 
@@ -23,8 +25,9 @@ pub(crate) struct Entry {
     pub(crate) purpose: Purpose,
     /// Whether the request was sent at least once. A write that was sent may have been applied.
     pub(crate) sent: bool,
-    /// For a read that must not see later writes: the write number of the first write after this read. That
-    /// write may not have been queued yet.
+    /// The sequence number that the session's first write after this read has, or will have. Once that write
+    /// has been applied, the read must not be resent. `None` unless the request is a read that must not see
+    /// later writes.
     next_write: Option<WriteNumber>,
 }
 
@@ -33,7 +36,8 @@ pub(crate) struct Entry {
 pub(crate) enum Purpose {
     /// The response does not change the session's state.
     Call,
-    /// The response confirms the watch with this key, which starts at the response's zxid.
+    /// The response confirms that a watch is registered, starting at the response's zxid. The field is the
+    /// watch's client-side id.
     Watch(u64),
     /// The response confirms this credential, which is then sent on every later connection.
     Auth(v1::Credential),
@@ -50,11 +54,13 @@ pub(crate) struct Requests {
     front: u64,
     /// The xid of the next entry to send.
     next: u64,
-    /// The xids of the writes whose numbers are above `acknowledged`. `None` marks a completed write.
+    /// The request ids (xids) of the writes in call order, starting at the oldest write that has no response
+    /// yet. `None` marks a later write whose response has arrived.
     writes: VecDeque<Option<u64>>,
     acknowledged: u64,
-    /// The highest write number that was applied before the last reconnect. The client does not resend writes
-    /// up to this number, because the member resends their responses automatically.
+    /// The sequence number of the session's last applied write, as the server reported it at the last
+    /// reconnect. The client does not resend writes up to this number, because the server resends their
+    /// responses on its own.
     applied: u64,
 }
 
@@ -135,11 +141,13 @@ impl Requests {
         taken
     }
 
-    /// Prepares all outstanding requests for resending on a new connection. Writes up to `applied` have been
-    /// applied: they are not resent, and the member resends their responses. Any other write from an earlier
-    /// connection can no longer be applied.
+    /// Prepares the outstanding requests for resending on a new connection. `applied` is the number of the
+    /// last write that the cluster has applied. Writes up to it are not resent, because the server resends
+    /// their responses. Later writes are safe to resend, because the copies sent on earlier connections can
+    /// no longer be applied.
     ///
-    /// Returns the reads that must not be sent again, because a later write has taken effect.
+    /// Removes and returns the reads that cannot be resent, because they must not see a later write that has
+    /// been applied.
     #[must_use = "the callers of these reads are waiting for a response"]
     pub(crate) fn rewind(&mut self, applied: WriteNumber) -> Vec<Entry> {
         self.applied = applied.0;

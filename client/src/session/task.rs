@@ -41,8 +41,9 @@ const FRAME_BYTES_MAX: usize = 256 << 10;
 /// The maximum size of one request, leaving headroom for the rest of its frame. A member closes the
 /// connection on an oversized frame.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The average delay before reconnecting, which prevents a tight reconnect loop. The client waits only if the
-/// last connection received no frames, or if another connection took over the session.
+/// The average delay before reconnecting, to avoid a tight reconnect loop. The delay applies only if the lost
+/// connection received no frames after its handshake, or if the session was resumed on another connection.
+/// Otherwise the client reconnects immediately.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long to try to close the session after the last handle is dropped. After that the session is left to
 /// expire.
@@ -91,7 +92,7 @@ pub(crate) struct Task {
     is_expiry_confirmed: bool,
 }
 
-/// The reason why `serve` returned.
+/// The reason why the session task stopped using a connection.
 enum ConnectionEnd {
     /// The connection failed. The task reconnects to another member.
     Lost(Rejection),
@@ -265,13 +266,14 @@ impl Task {
         self.heartbeat_due.get_or_insert_with(Instant::now);
     }
 
-    /// Decides whether to keep waiting for an overdue heartbeat response. Returns the time until which to
-    /// wait, or `None` if the client must fail over now. Called when a third of the session timeout is left.
+    /// Decides whether to keep waiting for a heartbeat response when only a third of the session timeout is
+    /// left. Returns the time until which to wait, or `None` if the client must fail over to another member
+    /// now.
     ///
-    /// The session expires without acknowledged heartbeats, even if the member serves other requests, so the
-    /// client must fail over in time. The wait is 5/12 of the session timeout if the member has sent other
-    /// frames since the heartbeat became due, and 1/6 otherwise. It is measured from when the heartbeat
-    /// became due, so that a stall of this process does not count against the member.
+    /// Only acknowledged heartbeats keep the session alive, so the client must leave even a member that still
+    /// answers other requests. Such a member gets 5/12 of the session timeout to respond, and a member that
+    /// has sent nothing gets 1/6. Both are measured from when this task scheduled the heartbeat, so that an
+    /// earlier pause of this process is not blamed on the member.
     fn heartbeat_timeout(&mut self) -> Option<Instant> {
         self.schedule_heartbeat();
         let due = self.heartbeats.front().map(|heartbeat| heartbeat.due).or(self.heartbeat_due)?;

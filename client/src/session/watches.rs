@@ -1,13 +1,14 @@
-//! The watches of this session, and the position that each has reached.
+//! The client-side state of a session's watches. Each watch has a listener (the receiver that the application
+//! reads events from) and a position, which records how far it has got in the cluster's event stream.
 //!
 //! Invariants:
-//! - a watch's position advances only when an event is queued for its listener, or when the member reports
+//! - a watch's position advances only when an event is queued for its listener, or when the server reports
 //!   that it has no events up to a later position. Re-registering the watch at its position therefore neither
 //!   loses nor repeats an event;
-//! - a watch pauses when its listener's bounded queue is full. Once the listener has caught up, the watch is
-//!   re-registered and the cluster replays the missed events;
-//! - a watch gets a new id each time it is registered, so that late events for the old id are not mistaken
-//!   for new ones.
+//! - a watch pauses when its listener's bounded queue is full. Once the listener has emptied the queue, the
+//!   watch is re-registered and the cluster replays the missed events;
+//! - a watch gets a new id each time it is registered, so that late events of an earlier registration are not
+//!   mistaken for new ones.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -44,7 +45,8 @@ pub(crate) enum WatchMessage {
 /// The sending end of a watch, created by the call that registers it.
 #[derive(Debug)]
 pub(crate) struct WatchSender {
-    /// The client-side id of the watch. Unlike its wire id, it never changes.
+    /// The id of the watch within this client. It never changes, whereas the id that is sent to the server is
+    /// new for each registration.
     pub(crate) key: u64,
     pub(crate) path: String,
     pub(crate) kind: WatchKind,
@@ -63,7 +65,8 @@ struct Watch {
     is_active: bool,
     /// Whether the watch was ever registered. If so, it is re-registered after a reconnect.
     was_registered: bool,
-    /// Whether a gap still has to be reported to the listener.
+    /// Whether the watch has missed events that the cluster can no longer replay, and its listener has not
+    /// been notified yet.
     gap: bool,
     /// Whether the listener's queue filled up and the listener has not resumed the watch yet.
     paused: bool,
@@ -80,8 +83,8 @@ pub(crate) struct Watches {
 }
 
 impl Watches {
-    /// Adds a watch whose registration is about to be sent, so that its events can be routed. Returns its
-    /// wire id.
+    /// Adds a watch before its registration request is sent, so that its first events can be routed to it.
+    /// Returns the id that identifies the watch in that request and in the server's events.
     pub(crate) fn expect(&mut self, sender: WatchSender) -> WatchId {
         let (key, position) = (sender.key, sender.since);
         let watch = Watch {

@@ -74,8 +74,8 @@ async fn fresh_path(client: &Client, name: &str) -> String {
         .path
 }
 
-/// A background task that drops all connections at a fixed interval, and transfers leadership in every fourth
-/// round. Dropping this value stops the task.
+/// A background task that drops all proxied connections at a fixed interval. Every fourth time, it also
+/// transfers the Raft leadership. Dropping this value stops the task.
 struct FaultInjector(tokio::task::JoinHandle<()>);
 
 impl FaultInjector {

@@ -294,8 +294,8 @@ async fn a_lost_guard_does_not_release_a_new_lock_with_the_same_path() {
     held.release().await.expect("release should succeed");
 }
 
-/// Atomically deletes and recreates the queue at `/l`, with new contenders of the same names. Returns their
-/// paths.
+/// Atomically deletes and recreates the lock node `/l` and its children, which form the lock's wait queue.
+/// The new children have the same names as the old ones. Returns their paths.
 async fn recreate_queue(client: &Client) -> Vec<String> {
     let queue = client.list("/l").await.expect("list should succeed");
     let old = queue.names().map(|name| format!("/l/{name}"));

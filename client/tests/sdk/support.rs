@@ -70,7 +70,7 @@ struct Inner {
     connections: HashMap<u64, Connection>,
     connection_last: u64,
     clock: i64,
-    /// The numbers of all received writes, including duplicates.
+    /// The per-session sequence number of each write received so far. A resent write appears more than once.
     received_writes: Vec<u64>,
 }
 
@@ -140,7 +140,8 @@ impl Member {
         self.faults.writes_until_cut.store(writes, Ordering::SeqCst);
     }
 
-    /// Returns the numbers of all received writes, including duplicates.
+    /// Returns the per-session sequence number of each write received so far. A resent write appears more
+    /// than once.
     pub fn received_writes(&self) -> Vec<u64> {
         self.lock().received_writes.clone()
     }
