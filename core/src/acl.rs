@@ -1,7 +1,7 @@
-//! Access control: permissions, ACL entries, and the identities of a caller.
+//! Access control lists (ACLs): permissions, ACL entries, and the identities of a caller.
 //!
-//! The server checks credentials and passes the identities with each request. Nothing is inherited: each node
-//! has its own list.
+//! The server authenticates each caller, and attaches the resulting identities to the caller's requests. As
+//! in ZooKeeper, each node has its own ACL and inherits nothing from its parent.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -89,7 +89,8 @@ impl FromStr for Permissions {
 pub struct AclEntry {
     /// The permissions granted.
     pub permissions: Permissions,
-    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509`, `spiffe`, `sasl` or `link`.
+    /// The authentication scheme: `world`, `auth`, `digest`, `ip`, `x509`, `spiffe`, `sasl`, `user`, `token`
+    /// or `link`.
     pub scheme: String,
     /// The id within the scheme, such as `anyone`, `user:base64(sha1(user:password))` or `10.0.0.0/8`.
     pub id: String,
@@ -114,7 +115,7 @@ impl AclEntry {
 /// An identity of a client connection: its address, or the result of authentication.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Identity {
-    /// The authentication scheme: `ip`, `digest`, `x509`, `spiffe`, or [`Identity::SUPER`].
+    /// The authentication scheme, such as `ip`, `digest`, `x509`, `user` or [`Identity::SUPER`].
     pub scheme: String,
     /// The id within the scheme, such as an IP address or a certificate's subject.
     pub id: String,
@@ -129,7 +130,8 @@ impl Identity {
         Identity { scheme: Identity::SUPER.into(), id: String::new() }
     }
 
-    /// Returns the identity of the linked cluster `name`.
+    /// Returns the identity `link:NAME`, which represents another cluster in ACLs and roles. `name` is the
+    /// name of the link (the connection for sharing services and configuration) to that cluster.
     pub fn of_link(name: &str) -> Identity {
         Identity { scheme: "link".into(), id: name.into() }
     }
@@ -159,7 +161,7 @@ impl Identity {
 pub const ACL_ENTRIES_MAX: usize = 256;
 
 /// The maximum length in bytes of the id in an ACL entry or an authenticated identity. The limit bounds the
-/// memory that ACLs use, because the change log keeps an ACL in memory even after its nodes are deleted.
+/// memory that ACLs use. An ACL can outlive its nodes, because the log of recent changes still refers to it.
 pub const ID_BYTES_MAX: usize = 1024;
 
 /// Returns whether the ACL `list` grants `identities` at least one of the `requested` permissions. The

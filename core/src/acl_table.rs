@@ -1,7 +1,7 @@
-//! Stores each distinct ACL once; a node refers to it by a four-byte id.
+//! Interns ACLs: each distinct ACL is stored once, and nodes refer to it by a four-byte id.
 //!
-//! Ids are stored in records, so allocation must be deterministic: a new ACL gets the lowest unused id. An id
-//! is freed when no node and no entry of the change log refers to it.
+//! The ids are part of the replicated state, so all members must allocate the same ones: a new ACL gets the
+//! lowest unused id. An id is freed when no node and no entry in the log of recent changes refers to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,8 @@ pub(crate) struct AclTable {
     entries: Vec<Option<Interned>>,
     unused: FreeSlots,
     by_list: BTreeMap<Arc<[AclEntry]>, AclId>,
-    /// The most recently acquired id, as a fast path: consecutive creates usually have the same ACL.
+    /// The id that `acquire` returned most recently. `acquire` compares with this ACL first, to avoid a map
+    /// lookup: nodes that are created in a row usually have the same ACL.
     latest: AclId,
 }
 
@@ -28,7 +29,8 @@ struct Interned {
     users: u64,
 }
 
-/// The highest ACL id accepted when loading, so that a corrupt key cannot cause a huge allocation.
+/// The highest ACL id that is accepted when a stored state is loaded. Ids are indexes into a vector, so a
+/// corrupt id could otherwise cause a huge allocation.
 pub(crate) const ID_LOADED_MAX: AclId = 1 << 24;
 
 /// The estimated size in bytes of an ACL entry, excluding its strings.
@@ -110,7 +112,8 @@ impl AclTable {
         true
     }
 
-    /// Returns an id whose reference count is zero, if any. Used to validate a loaded state.
+    /// Returns the id of an ACL whose reference count is zero, if there is one. A consistent state has no
+    /// such ACL, so the loader calls this to detect corruption.
     pub fn find_unused(&self) -> Option<AclId> {
         self.ids().find(|id| self.entry(*id).users == 0)
     }

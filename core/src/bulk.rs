@@ -1,7 +1,9 @@
-//! The bulk write: an administrator's transaction that writes nodes together with their metadata.
+//! The bulk write: an administrator's transaction that writes nodes together with their metadata, such as
+//! zxids and versions.
 //!
-//! Subtree restores and imports use it to make exact copies (docs/bulk-write.md). It ignores ACLs, path roles
-//! and quota limits. Since cluster version 3. [`crate::state`] applies it.
+//! It is used to make exact copies of nodes when a subtree is restored from a backup or imported from another
+//! system (docs/bulk-write.md). It bypasses ACLs, the path permissions of roles, and quotas, and requires
+//! cluster version 3. This module defines the types, and [`crate::state`] applies the write.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,7 +19,8 @@ use crate::znode::Stat;
 /// The highest zxid that a bulk write may contain. The limit leaves enough zxids for all later transactions.
 pub const ZXID_MAX: Zxid = Zxid(1 << 62);
 
-/// The maximum number of subtrees that can be marked as being imported.
+/// The maximum number of subtrees that can be imported at the same time. An import starts with
+/// `BulkOperation::BeginImport`, and blocks client access to its subtree until it ends.
 pub const IMPORTS_MAX: usize = 256;
 
 /// The exclusive upper limit of a TTL: 2^40 ms, about 34 years.
@@ -40,21 +43,24 @@ pub struct BulkWrite {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum BulkOperation {
     // The order of the variants is part of the stored format. Add new variants only at the end.
-    /// Create a node exactly as given, or [merge](NodeImage::merged_into) it into the existing node. If the
-    /// path is being imported and the existing node has a different czxid, that node is replaced instead.
+    /// Create a node exactly as given, or [merge](NodeImage::merged_into) it into the existing node.
     ///
-    /// The operation is skipped if the parent is missing or ephemeral, or if the owning session does not
-    /// exist. Outside a subtree that is being imported, it is also skipped if the given or the existing node
-    /// is ephemeral.
+    /// The operation is skipped if the parent is missing or ephemeral, or if the node is ephemeral and its
+    /// session does not exist.
+    ///
+    /// Within a subtree that is being imported (see `BeginImport`), an existing node with a different czxid
+    /// is replaced rather than merged. Outside such a subtree, the operation is also skipped if the given or
+    /// the existing node is ephemeral.
     Put {
         /// The node.
         node: NodeImage,
-        /// Whether creating the node advances the parent's sequence counter and pzxid. Pass `false` if the
-        /// parent is written from an image that already accounts for this child.
+        /// Whether creating the node advances the parent's pzxid and its counter for sequential children.
+        /// Pass `false` if the parent is also being copied, and its copied metadata already counts this
+        /// child.
         updates_parent: bool,
     },
-    /// Delete a node, if it exists. Skipped if the node has children, or if it is ephemeral and the path is
-    /// not being imported.
+    /// Delete a node, if it exists. The operation is skipped if the node has children. An ephemeral node is
+    /// deleted only within a subtree that is being imported (see `BeginImport`).
     Delete {
         /// The path of the node.
         path: String,
@@ -72,15 +78,16 @@ pub enum BulkOperation {
         /// The root of the subtree.
         path: String,
     },
-    /// Like [`BulkOperation::Put`], but store the node exactly as given even if that lowers a counter. The
-    /// parent is not updated. Skipped if the path is not being imported.
+    /// Like [`BulkOperation::Put`], but store the node exactly as given, even if that lowers the existing
+    /// node's versions or zxids. The parent is not updated. The operation is skipped unless the node is
+    /// within a subtree that is being imported (see `BeginImport`).
     Replace {
         /// The node.
         node: NodeImage,
     },
-    /// Import a session from another system, such as ZooKeeper, so that its client can resume it here. The
-    /// operation is skipped if `/` is not being imported, or if a client has already attached to a session
-    /// with this id.
+    /// Import a session from another system, such as ZooKeeper, so that its client can resume it in this
+    /// cluster. The operation is skipped unless an import of the whole tree is in progress (`BeginImport` on
+    /// `/`). It is also skipped if a client has already connected to a session with this id.
     PutSession {
         /// The session id, which must not be 0.
         session: SessionId,
@@ -89,8 +96,9 @@ pub enum BulkOperation {
         /// The session timeout in milliseconds.
         timeout_ms: u32,
     },
-    /// Delete an imported session, if it exists. The operation is skipped if the session owns ephemeral
-    /// nodes, and in the same cases as [`BulkOperation::PutSession`].
+    /// Delete a session that [`BulkOperation::PutSession`] imported, if it exists. The operation is skipped
+    /// unless an import of the whole tree is in progress. It is also skipped if the session owns ephemeral
+    /// nodes, or if a client has already connected to it.
     DeleteSession {
         /// The session id.
         session: SessionId,
@@ -170,8 +178,8 @@ impl BulkOperation {
 }
 
 impl NodeImage {
-    /// Builds an image from what a client can read. A Stat does not show whether a node is a container or has
-    /// a TTL, so such a node becomes persistent.
+    /// Builds a `NodeImage` from what a client can read of a node: its data, ACL and `Stat`. A `Stat` does
+    /// not identify container or TTL nodes, so they get the kind `Persistent`.
     pub fn from_stat(path: String, data: Option<Bytes>, acl: Vec<AclEntry>, stat: &Stat) -> NodeImage {
         let kind = match stat.ephemeral_owner {
             SessionId(0) => NodeKind::Persistent,
@@ -217,11 +225,14 @@ impl NodeImage {
         }
     }
 
-    /// Returns the result of writing this image over the node `live`, in the transaction `zxid` at `time`.
+    /// Merges this image into the existing node `live`, and returns the resulting node. `zxid` and `time` are
+    /// those of the transaction that performs the write.
     ///
-    /// The data, ACL and kind are the image's. Each counter, version and zxid is the higher of the two. A
-    /// change of the data or the ACL always raises its version, so that a compare-and-set that was prepared
-    /// before the write fails. An image of a later state of the same node is therefore stored unchanged.
+    /// The data, ACL and kind come from the image. Each counter, version and zxid is the higher of the
+    /// image's and the existing node's. In addition, a change to the data or the ACL always raises the
+    /// corresponding version, so that a compare-and-set based on the old value fails.
+    ///
+    /// If the image is a later state of the same node, the result equals the image.
     pub fn merged_into(&self, live: &NodeImage, zxid: Zxid, time: Timestamp) -> NodeImage {
         let version = merged_version(self.version, live.version, self.data != live.data);
         let (mzxid, mtime) = if self.mzxid > live.mzxid {
@@ -253,7 +264,8 @@ pub fn sequence_of(stat: &Stat) -> i32 {
     (stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2).cast_signed()
 }
 
-/// Returns the later of two values of a counter that wraps around.
+/// Returns the more recent of two values of a wrapping counter, such as a node's version. For example,
+/// `i32::MIN` is more recent than `i32::MAX`.
 pub fn later(first: i32, second: i32) -> i32 {
     if first.wrapping_sub(second) > 0 { first } else { second }
 }
@@ -270,10 +282,10 @@ fn merged_version(image: i32, live: i32, is_changed: bool) -> i32 {
     later(image, if is_changed { next_version(live) } else { live })
 }
 
-/// Returns the indexes of the operations that a bulk write skipped.
+/// Returns the indexes of the operations that a bulk write skipped, given the write's `result`.
 ///
-/// The result of a bulk write is `Done` if it skipped nothing. Otherwise it is a `Multi` with `Checked` for
-/// each skipped operation and `Done` for the others.
+/// A bulk write that skips nothing returns `WriteResult::Done`. Otherwise it returns `WriteResult::Multi`
+/// with one result per operation, in which `Checked` means skipped and `Done` means applied.
 pub fn skipped(result: &WriteResult) -> Vec<u32> {
     let WriteResult::Multi(results) = result else { return Vec::new() };
     (0..)

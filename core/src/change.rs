@@ -1,7 +1,8 @@
 //! The changes that a transaction makes, and the events that watchers receive.
 //!
-//! Apply returns [`Change`]s in order. The state keeps the latest ones, so that watches can resume.
-//! [`crate::watches`] turns them into [`WatchEvent`]s.
+//! Applying a transaction produces an ordered list of [`Change`]s, which [`crate::watches`] turns into
+//! [`WatchEvent`]s. The state machine keeps the most recent changes, so that a client that reconnects can
+//! receive the events that it missed.
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ pub struct Change {
     pub path: Arc<str>,
     /// The node's Stat after the change, or before it for a deletion.
     pub stat: Stat,
-    /// The node's data after the change, if it is small enough to be retained.
+    /// The node's data after the change. Data that is too large for the change log is omitted.
     pub value: Value,
     /// The node's ACL at the time of the change. Only clients with READ receive the event.
     pub acl: Arc<[AclEntry]>,

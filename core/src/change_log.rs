@@ -23,9 +23,9 @@ use crate::znode::Stat;
 
 /// The size in bytes at which a block is full.
 const BLOCK_BYTES: usize = 16 * 1024;
-/// The maximum size in bytes of node data in the change log, regardless of settings. The limit ensures that a
-/// full block, including the change that filled it, is at most [`PART_BYTES`] long and can be stored under
-/// one key.
+/// The maximum size in bytes of the node data that one change in the change log may include. No setting can
+/// raise this limit. It keeps every block of changes within [`PART_BYTES`], the largest value that is stored
+/// under a single key.
 pub(crate) const VALUE_BYTES_MAX: usize = 7 * 1024;
 /// An upper bound in bytes on the encoded size of a change, excluding its path and node data.
 const HEAD_BYTES_MAX: usize = 512;
@@ -37,8 +37,8 @@ pub(crate) struct Block {
     bytes: Vec<u8>,
     count: u32,
     last: Position,
-    /// The sum of the hashes of the block's changes. It is part of the state digest, which members compare to
-    /// detect divergence.
+    /// A checksum of the block, computed as the sum of its changes' hashes. It contributes to the digest of
+    /// the whole state, which members compare to detect divergence.
     pub hash: u128,
     /// The ACLs that the changes refer to, each with its reference count.
     acls: Vec<(AclId, u64)>,
@@ -104,7 +104,8 @@ pub(crate) struct ChangeLog {
 }
 
 impl ChangeLog {
-    /// Creates an empty log whose next block gets the number `first`.
+    /// Creates an empty log whose first block will get the number `first`. `floor` is the position of the
+    /// newest change that has already been evicted.
     pub fn starting_at(first: u64, floor: Position) -> ChangeLog {
         ChangeLog { first, floor, ..ChangeLog::default() }
     }
@@ -129,12 +130,14 @@ impl ChangeLog {
         self.blocks.get(usize::try_from(number.checked_sub(self.first)?).ok()?)
     }
 
-    /// Returns whether the next change starts a new block.
+    /// Returns whether the next change will start a new block, because the last block is full or the log is
+    /// empty.
     pub fn is_at_block_end(&self) -> bool {
         self.blocks.back().is_none_or(|block| block.bytes.len() >= BLOCK_BYTES)
     }
 
-    /// Appends an encoded change.
+    /// Appends an encoded change to the last block, or to a new block if that one is full. `hash` and
+    /// `position` are those of the change, and `acls` identifies the ACLs of the changed node and its parent.
     pub fn append(&mut self, encoded: &[u8], hash: u128, position: Position, acls: [SizedAcl; 2]) {
         let known = self.blocks.back().map_or(0, |block| block.acl_weight);
         let is_at_block_end = self.is_at_block_end();

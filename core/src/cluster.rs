@@ -1,7 +1,9 @@
-//! Replicated cluster metadata: the cluster version, the cluster's ids, and each member's boot counter.
+//! Replicated cluster metadata: the cluster version, the cluster's ids, and how often each member has
+//! started.
 //!
-//! The record is stored as a list of [`ClusterField`]s, so that a later [cluster version](crate::cluster_version) can add a new
-//! kind of entry and older records still load. The record does not exist at cluster version 1.
+//! The metadata is stored as a list of [`ClusterField`]s. A later [cluster version](crate::cluster_version)
+//! can therefore add a new kind of field, and still load what older versions stored. At cluster version 1,
+//! the metadata is not stored at all.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,10 +1,12 @@
 //! Cluster versions, and the changes in behaviour that each one enables.
 //!
-//! Members may run different releases during a rolling upgrade. The state machine therefore follows the
-//! version that the cluster has agreed on, not the newest version that this build supports. Any change to a
-//! reply, a record, a default or a command needs a new version, gated by its own method on
-//! [`ClusterVersion`]. Bug fixes are no exception: members whose states differ by one byte have different
-//! digests, and the members in the minority are stopped.
+//! Members may run different releases during a rolling upgrade, but must all apply commands identically. The
+//! state machine therefore behaves according to the version that the cluster has agreed on, not the newest
+//! version that this build supports.
+//!
+//! Any change to a reply, a stored record, a default or a command needs a new version, and a method on
+//! [`ClusterVersion`] that gates the change. This includes bug fixes: members compare hashes of their states,
+//! and a member whose state differs from the majority's by even one byte is stopped.
 //!
 //! [`Operation::Upgrade`] raises the version. It can never be lowered.
 
@@ -36,20 +38,21 @@ impl ClusterVersion {
         self.0 >= 2
     }
 
-    /// Returns whether roles are enforced, both for admin-only nodes ([`crate::roles::is_admin_only`]) and for the
-    /// paths that roles name. Since version 2.
+    /// Returns whether role-based access control is enforced: only admins may write certain nodes
+    /// ([`crate::roles::is_admin_only`]), and roles can restrict access to subtrees. Since version 2.
     pub fn supports_roles(self) -> bool {
         self.0 >= 2
     }
 
-    /// Returns whether session quotas ([`crate::tenants`]) are enforced and errors name the exceeded quota.
-    /// Since version 2.
+    /// Returns whether per-subtree limits on the number of sessions ([`crate::tenants`]) are enforced, and
+    /// whether a quota error says which quota was exceeded. Since version 2.
     pub fn supports_tenants(self) -> bool {
         self.0 >= 2
     }
 
-    /// Returns whether lock guards handle sequence numbers that have wrapped around to negative values, which
-    /// happens after 2³¹ contenders have queued for one lock. Since version 2.
+    /// Returns whether a lock guard (a transaction's precondition that a lock is still held) handles sequence
+    /// numbers that have wrapped around to negative values. This happens after 2³¹ contenders have queued for
+    /// one lock. Since version 2.
     pub fn handles_wrapped_lock_numbers(self) -> bool {
         self.0 >= 2
     }
@@ -59,9 +62,11 @@ impl ClusterVersion {
         self.0 >= 2
     }
 
-    /// Returns whether members serve instances imported from linked clusters. Since version 2. The state
-    /// machine is not affected, but all members must switch together: otherwise their hash rings would
-    /// contain different instances, and would map a key to different owners.
+    /// Returns whether members serve the service instances that are imported from other clusters. Since
+    /// version 2.
+    ///
+    /// This does not affect the state machine, but all members must enable it together. Otherwise they would
+    /// build their consistent-hash rings from different instances, and map the same key to different ones.
     pub fn supports_links(self) -> bool {
         self.0 >= 2
     }
@@ -81,8 +86,8 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
-    /// Returns whether a lock guard recognizes the contenders of all lock recipes, such as kazoo's and
-    /// Curator's. Since version 3.
+    /// Returns whether a lock guard (a transaction's precondition that a lock is still held) recognizes the
+    /// lock nodes that other client libraries create, such as kazoo and Curator. Since version 3.
     pub fn guards_all_lock_recipes(self) -> bool {
         self.0 >= 3
     }
@@ -110,26 +115,27 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
-    /// Returns whether identities with this authentication scheme can hold a role. `sasl` identities cannot
-    /// before version 3, because members that run release 0.2.0 ignore them and all members must decide
-    /// alike.
+    /// Returns whether identities with this authentication scheme can hold a role. This is false only for
+    /// `sasl` before version 3: release 0.2.0 ignores `sasl` identities in roles, and all members must make
+    /// the same authorization decisions.
     pub fn counts_holder(self, scheme: &str) -> bool {
         scheme != "sasl" || self.supports_sasl()
     }
 
-    /// Returns whether the data that is shared over a link between two clusters must be authorized by both
-    /// clusters. Since version 3.
+    /// Returns whether importing services or configuration from another cluster requires authorization by
+    /// both the exporting and the importing cluster. Since version 3.
     pub fn authorizes_links(self) -> bool {
         self.0 >= 3
     }
 
-    /// Returns whether instances may have tags and several checks, and policies may have routes. Since version 3.
+    /// Returns whether the service registry supports tags and multiple health checks on an instance, and
+    /// routes in a service's traffic policy. Since version 3.
     pub fn supports_extended_registry(self) -> bool {
         self.0 >= 3
     }
 
-    /// Returns whether apply returns the current error texts instead of those of releases 0.1.0 and 0.2.0.
-    /// Since version 3.
+    /// Returns whether the state machine uses the current wording of its error messages, rather than the
+    /// wording of releases 0.1.0 and 0.2.0. Since version 3.
     pub fn rewords_errors(self) -> bool {
         self.0 >= 3
     }
@@ -165,8 +171,9 @@ pub struct UnsupportedClusterVersion {
     pub release: String,
 }
 
-/// Appends the version prefix of a stored state's metadata. Cluster version 1 is written as just `1`. Later
-/// versions also include their number and release, so that an older build can report which release it needs.
+/// Appends the header that records which cluster version a stored state was written at. For cluster version
+/// 1, the header is just the format number 1. For later versions, it also holds the cluster version and the
+/// release that introduced it, so that an older build can report which release is needed to read the state.
 pub fn encode_version_prefix(cluster_version: ClusterVersion, out: &mut Vec<u8>) {
     if cluster_version == ClusterVersion::FIRST {
         out.extend(1_u32.to_le_bytes());

@@ -1,10 +1,10 @@
-//! Commands: the writes that log entries carry to the state machine.
+//! Commands: the writes that Raft log entries carry to the state machine.
 //!
-//! The coordinator turns a frontend's request into a [`Command`]. The leader adds an [`EntryHeader`] when it
-//! batches commands into one entry. Invariants:
-//! - apply reads only the state, the entry header and the command;
-//! - the encoding (postcard) is a stored format: enum variants are appended, never reordered
-//!   (docs/formats.md).
+//! The member that receives a write request turns it into a [`Command`]. The leader batches commands into a
+//! log entry, and adds an [`EntryHeader`]. Invariants:
+//! - The result of applying a command depends only on the state, the entry header and the command.
+//! - The postcard encoding of a command is stored on disk (docs/formats.md), so enum variants may be appended
+//!   but never reordered.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -41,11 +41,13 @@ pub struct Command {
 /// The source of a command. It determines how retries are detected and where the response goes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Origin {
-    /// A numbered write of a session. The member that the session is attached to sends the response.
+    /// A write that a client sent within a session. The member that the client is connected to sends the
+    /// response.
     Session {
         /// The session id.
         session: SessionId,
-        /// The epoch of the connection that sent the write. Apply rejects writes from an older epoch.
+        /// Identifies the connection that sent the write. The epoch increases each time the session
+        /// reconnects, and the state machine rejects writes from an earlier connection.
         epoch: AttachEpoch,
         /// The write's sequence number within the session. The state machine rejects a write that skips a
         /// number, and returns the cached reply if a number is repeated.
@@ -64,8 +66,8 @@ pub enum Origin {
         /// arrive within the deduplication window.
         request: Option<RequestId>,
     },
-    /// A command that the cluster issues itself, such as a session expiry. The operation includes the values
-    /// that the decision was based on, so that applying it a second time is a no-op.
+    /// A command that the cluster issues itself, such as a session expiry. Its operation records the state
+    /// that it expects to find, so that applying a duplicate has no effect.
     Internal,
 }
 
@@ -121,8 +123,9 @@ pub enum Operation {
     },
     /// Apply several operations atomically, under one zxid.
     Multi(Vec<MultiOperation>),
-    /// A write that was rejected before it was proposed to Raft. It is logged anyway to consume its write
-    /// number, so that the session's write numbers have no gap.
+    /// A placeholder for a write that was rejected before it was proposed to Raft. A session's writes must
+    /// reach the state machine with consecutive sequence numbers, so the placeholder is logged to use up the
+    /// rejected write's number.
     Rejected(Error),
     /// Open a session. Valid only in a command whose origin is [`Origin::Call`].
     OpenSession {
@@ -147,8 +150,8 @@ pub enum Operation {
     CloseSession {
         /// The session id.
         session: SessionId,
-        /// Why the session ends. An expiry is ignored if the session has reconnected, and so has a new epoch,
-        /// since the leader decided to expire it.
+        /// Why the session ends. If the reason is expiry, the command is ignored if the client has
+        /// reconnected since the leader decided to expire the session.
         reason: CloseReason,
     },
     /// Delete a TTL or container node, unless it has changed since the leader found it expired.
@@ -169,7 +172,8 @@ pub enum Operation {
         /// The membership as text, which becomes the data of `/zookeeper/config`.
         text: Bytes,
     },
-    /// A no-op that marks a log position at which every member reports its digest.
+    /// A no-op that makes every member record a digest (hash) of its state at the same log index. The digests
+    /// are then compared to detect divergence.
     DigestMark,
     /// Raise the [cluster version](crate::cluster_version). The encoding of this variant must never change, so that an
     /// older member can report which release it needs.
@@ -193,13 +197,15 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns the first path that a client's write modifies.
+    /// Returns the path that the operation modifies, or the first such path of a multi. Returns `None` unless
+    /// the operation is an ordinary write to nodes, such as a create or a delete.
     pub fn path(&self) -> Option<&str> {
         self.paths().next()
     }
 
-    /// Returns all paths that a client's write modifies. The paths of checks and guards are not included,
-    /// nor those of a bulk write, to which quotas and path roles do not apply.
+    /// Returns the paths that an ordinary write to nodes modifies, such as a create, a delete or a multi.
+    /// Paths that a multi only checks are omitted. A bulk write yields no paths, because it is exempt from
+    /// quotas and from the path permissions of roles.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         let (own, parts): (_, &[MultiOperation]) = match self {
             Operation::Create(Create { path, .. })
@@ -223,8 +229,8 @@ pub enum CloseReason {
     ByPassword([u8; 16]),
     /// The leader received no heartbeat for a full session timeout.
     Expired {
-        /// The session's epoch when it timed out. Apply ignores the expiry if the session has reconnected
-        /// since.
+        /// Identifies the connection that the session had when it timed out. If the session has reconnected
+        /// since, its epoch is higher and the state machine ignores the expiry.
         epoch: AttachEpoch,
     },
     /// An operator closed the session.
@@ -289,9 +295,9 @@ impl MultiOperation {
     }
 }
 
-/// The name prefix of the child nodes that contend for a lock. A sequence number follows the prefix, so
-/// sorting by name gives the queue order. While a lock node has such a child, its other children cannot hold
-/// the lock.
+/// The name prefix of a lock's contenders, which are the child nodes that clients create to queue for the
+/// lock. A sequence number follows the prefix, so sorting by name gives the queue order. Children that are
+/// not contenders are ignored when the lock's holder is determined, unless there is no contender.
 pub const CONTENDER: &str = "lock-";
 
 /// Returns whether a child of a lock node is a contender, based on its name.
@@ -323,9 +329,12 @@ pub fn queue_number(name: &str) -> Option<u32> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Guard {
     // The order of the variants is part of the stored format. Add new variants only at the end.
-    /// The lock at `path` is currently held with the fencing token `token`. That is, the first
-    /// [contender](queue_number), or the first child if there is no contender, was created by transaction
-    /// `token`. Before cluster version 3, only names that start with [`CONTENDER`] count as contenders.
+    /// The lock at `path` is currently held with the fencing token `token`, that is, the holder's node was
+    /// created by the transaction `token`.
+    ///
+    /// The holder is the first [contender](queue_number) in the lock's queue. If no child of `path` is named
+    /// like a contender, the holder is the first child in name order. Before cluster version 3, only names
+    /// that start with [`CONTENDER`] count as contenders.
     Lock {
         /// The path of the lock node, which is the parent of the contenders.
         path: String,

@@ -1,11 +1,13 @@
 //! Errors that reject a request.
 //!
-//! A rejection is a reply, and is the same on all members. Local failures, such as a broken disk or socket,
-//! are handled in the server: they stop a member or close a connection.
+//! These errors are sent to the client as replies, and all members compute the same error for the same write.
+//! Local failures, such as a broken disk or socket, are not represented here: the server handles them by
+//! stopping the member or closing the connection.
 //!
-//! Replies to writes, including [`Error::detail`], are cached in the replicated state and covered by its
-//! digest. Rewording an error that apply can return therefore requires a new [cluster version](crate::cluster_version).
-//! `state/released_errors.rs` holds the texts that older cluster versions still use.
+//! Replies to writes, including [`Error::detail`], are cached in the replicated state, which must be
+//! identical on all members. Rewording an error that the state machine can return therefore requires a new
+//! [cluster version](crate::cluster_version). `state/released_errors.rs` holds the texts that older cluster
+//! versions still use.
 
 use std::fmt;
 
@@ -65,7 +67,8 @@ pub enum ErrorKind {
     Overloaded,
     /// The request may or may not have taken effect.
     OutcomeUnknown,
-    /// The change log no longer contains the requested position. Read the current state, then watch again.
+    /// A watch cannot resume from the requested position, because the changes after it are no longer
+    /// retained. Read the current state, then watch again.
     WatchGap,
     /// This member has not yet applied all transactions that the client has seen. Retry, or try another
     /// member.

@@ -26,21 +26,23 @@ pub const USER: &str = "user";
 /// The scheme of bearer tokens.
 pub const TOKEN: &str = "token";
 /// The scheme of an internal identity that records which stored password or token a caller authenticated
-/// with, so that revocation can be detected. It cannot be used in an ACL.
+/// with. The server uses this identity to detect that the password or token was later changed or revoked. The
+/// scheme cannot be used in an ACL.
 pub const CREDENTIAL: &str = "credential";
 /// The path of the znode that has one child per user account.
 pub const USERS: &str = "/quorate/roles/.access/users";
 /// The path of the znode that has one child per bearer token.
 pub const TOKENS: &str = "/quorate/roles/.access/tokens";
-/// The start of every token. It distinguishes Quorate's tokens from those that are meant for a proxy.
+/// The prefix of every bearer token that Quorate issues. The server ignores a bearer token without this
+/// prefix, because it may be meant for a proxy in front of the server.
 pub const TOKEN_PREFIX: &str = "qt_";
 /// The maximum length of a user's or token's name, in bytes.
 const NAME_BYTES_MAX: usize = 64;
 
-/// Checks the name of a user or token.
+/// Checks that `name` is a valid name for a user or token.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`], with the rules for names.
+/// Returns [`ErrorKind::BadArguments`] if the name is invalid. The message states the naming rule.
 pub fn check_name(name: &str) -> Result<(), Error> {
     if name.starts_with(TOKEN_PREFIX) {
         let detail =
@@ -92,7 +94,8 @@ impl fmt::Debug for User {
 /// because tokens are random and cannot be guessed like passwords.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
-    /// The name in the identity `token:NAME`. Several tokens may share it.
+    /// The token's name. A caller that presents the token gets the identity `token:NAME`. Several tokens may
+    /// have the same name.
     pub name: String,
     /// When the token expires.
     pub expiry: Timestamp,

@@ -1,12 +1,17 @@
-//! An index of the roles and the access policy, rebuilt whenever one of them changes.
+//! An in-memory index for authorizing requests. It holds the roles and the access policy, and is rebuilt
+//! whenever one of them changes.
+//!
+//! A role has rules, each of which grants permissions on a subtree. Once any rule covers a path, a caller
+//! needs a role that grants access to that path. The rules are indexed in a trie of path segments:
 //!
 //! ```text
-//!   /apps ─ web ──▶ role web: cdrw     once a role names a path, that path and its subtree are
-//!         └ * ─ settings ──▶ ops: r    accessible only to callers with a role that covers them
+//!   /apps ─ web ──▶ role web: create, delete, read and write
+//!         └ * ─ settings ──▶ role ops: read
 //! ```
 //!
-//! - [`policy`]: the cluster-wide access policy; [`accounts`]: users and tokens;
-//! - [`validation`]: rejects rules and identities that cannot match.
+//! - [`policy`] defines the cluster-wide access settings, such as whether to deny access by default.
+//! - [`accounts`] defines users and tokens.
+//! - [`validation`] rejects rules that can match no node, and identities that can match no client.
 //!
 //! The policy, users and tokens are stored as znodes below [`ROOT`], inside the subtree that holds the roles.
 //! Since cluster version 2, only admins may write that subtree, and reading it requires the operator role.
@@ -31,7 +36,7 @@ pub struct Access {
     policy: Policy,
     cluster_version: ClusterVersion,
     roles: Vec<IndexedRole>,
-    /// The index in `roles` of each role's name.
+    /// Maps each role's name to the role's position in `roles`.
     by_name: BTreeMap<String, usize>,
     rules: Vec<Rule>,
     /// The ids of all `digest` identities that hold a role.
@@ -67,7 +72,8 @@ pub enum Decision<'a> {
     Superuser,
     /// This rule grants the request.
     Granted(&'a Rule),
-    /// The path is covered by this rule and therefore restricted, but no rule grants the caller's request.
+    /// The request is denied: rules cover the path, but none grants the caller the requested permission. The
+    /// value is one of the rules that cover the path.
     Restricted(&'a Rule),
     /// No rule covers the path, so the policy's default applies.
     NoRule,
@@ -139,7 +145,7 @@ impl Access {
         self.rules.push(rule);
     }
 
-    /// Returns whether both indexes were built from the same definitions.
+    /// Returns whether `self` and `other` were built from the same roles, access policy and cluster version.
     pub(crate) fn is_same(&self, other: &Access) -> bool {
         (self.policy, self.cluster_version, &self.by_name, &self.roles)
             == (other.policy, other.cluster_version, &other.by_name, &other.roles)
@@ -169,7 +175,7 @@ impl Access {
         if is_superuser(identities) { Some(Role::Admin) } else { Role::ALL.into_iter().rev().find(is_held) }
     }
 
-    /// Returns the permissions and paths of all rules of the caller's roles.
+    /// Returns what the caller's roles grant, as pairs of permissions and the path that they apply to.
     pub fn rules_of(&self, identities: &[Identity]) -> BTreeSet<(Permissions, &str)> {
         let is_held: Vec<bool> = self.roles.iter().map(|role| role.is_held_by(identities)).collect();
         let held = self.rules.iter().filter(|rule| is_held[rule.role_index]);
@@ -215,10 +221,12 @@ impl Access {
         levels.flatten().flat_map(|node| node.rules.iter().copied())
     }
 
-    /// Returns whether the caller may traverse `path` when the policy denies access by default. This holds
-    /// for `/` and for the ancestors of any subtree that the caller's roles grant access to, because clients
-    /// walk those ancestors to find or create their own nodes. Always `false` if the policy allows access by
-    /// default.
+    /// Returns whether the caller may traverse `path`, that is, see the node on the way to a subtree that the
+    /// caller has access to. Clients need this to find or create their own nodes when the policy denies
+    /// access by default.
+    ///
+    /// A caller may traverse `/` and the ancestors of any subtree that its roles grant access to. The result
+    /// is always `false` if the policy allows access by default.
     pub fn is_traversable(&self, path: &str, identities: &[Identity]) -> bool {
         if !self.policy.denies_by_default {
             return false;

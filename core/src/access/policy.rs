@@ -1,6 +1,9 @@
-//! The replicated access policy. Each member enforces the stricter of the policy and its own configuration.
+//! The access policy: cluster-wide settings that control whether administration requires a role, whether
+//! paths are accessible by default, and whether clients must use TLS. A member's own configuration may also
+//! restrict access, and the member enforces whichever is stricter.
 //!
-//! The policy is stored at [`PATH`] as lines of `key=value`. A missing key or node is the most permissive value.
+//! The policy is stored in the znode [`PATH`] as lines of `key=value`. If a key or the whole znode is
+//! missing, the most permissive value applies.
 
 use std::fmt;
 
@@ -12,7 +15,8 @@ pub const PATH: &str = "/quorate/roles/.access/policy";
 /// The access policy of a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Whether administration requires a role. See also [`Policy::requires_roles`].
+    /// Whether a client needs a role to perform administrative operations. Denying access by default has the
+    /// same effect, so call [`Policy::requires_roles`] to get the effective value.
     pub has_admin_roles: bool,
     /// Whether only admins may access a path that no rule covers.
     pub denies_by_default: bool,
@@ -39,7 +43,7 @@ impl Policy {
         self.has_admin_roles || self.denies_by_default
     }
 
-    /// Returns each key with its value.
+    /// Returns the policy's settings as key-value pairs, such as `("default_access", "deny")`.
     pub fn entries(self) -> [(&'static str, &'static str); 3] {
         let connections = match self.connections {
             Connections::Any => "any",
@@ -53,10 +57,10 @@ impl Policy {
         ]
     }
 
-    /// Sets one key.
+    /// Changes the policy setting named `key`, such as `default_access`, to `value`.
     ///
     /// # Errors
-    /// [`ErrorKind::BadArguments`] for an unknown key or value.
+    /// Returns [`ErrorKind::BadArguments`] if the key or the value is unknown.
     pub fn set(&mut self, key: &str, value: &str) -> Result<(), Error> {
         match (key, value) {
             ("admin_access", "anyone" | "roles") => self.has_admin_roles = value == "roles",

@@ -20,10 +20,12 @@ use crate::roles::{self, Line};
 use crate::state::State;
 use crate::text;
 
-/// Checks what `operation` writes to roles, users, tokens and the policy.
+/// Validates the data that `operation` writes to the znodes that store roles, users, tokens and the access
+/// policy. Writes to other znodes always pass.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] for the first problem.
+/// Returns [`ErrorKind::BadArguments`] if the data is invalid or needs a newer cluster version. The message
+/// describes the first problem found.
 pub fn check_write(state: &State, operation: &Operation) -> Result<(), Error> {
     let check = |path: &str, data: Option<&[u8]>| check_node(state, path, data.unwrap_or_default());
     match operation {
@@ -39,10 +41,11 @@ pub fn check_write(state: &State, operation: &Operation) -> Result<(), Error> {
     }
 }
 
-/// Checks that the cluster supports `feature`, which needs cluster version 3.
+/// Checks that the cluster version is at least 3. `feature` names the feature that needs this version, and is
+/// used only in the error message.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`], naming the command that upgrades the cluster.
+/// Returns [`ErrorKind::BadArguments`] if the version is older. The message says how to upgrade the cluster.
 pub fn require_support(cluster_version: ClusterVersion, feature: &str) -> Result<(), Error> {
     match cluster_version.supports_access_policy() {
         true => Ok(()),
@@ -71,10 +74,11 @@ pub fn check_holder(holder: &Identity) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks that the path of a rule can match a node.
+/// Checks that `path`, the path pattern on which a role grants permissions, can match at least one znode.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] for a misplaced `*`, or a name that no service or configuration value can have.
+/// Returns [`ErrorKind::BadArguments`] if a `*` is not at the end of a path segment, or if the path points
+/// into the service registry or the configuration store and contains a name that is not valid there.
 pub fn check_rule_path(path: &str) -> Result<(), Error> {
     let cannot_match =
         |problem: &str| bad(format!("the rule for {:?} cannot match: {problem}", excerpt(path)));

@@ -62,7 +62,7 @@ pub enum Cause {
     Upgrade,
     /// A backup has stalled, or there is none.
     Backup,
-    /// A link to another cluster does not work.
+    /// Importing services or configuration from another cluster does not work.
     Link,
     /// Every client has administrative access to the cluster.
     OpenAdministration,

@@ -1,4 +1,5 @@
-//! Findings that do not affect the quorum: resources, clocks, releases, backups, links and data consistency.
+//! Health checks for problems that do not affect the quorum: low resources, clock skew, mixed releases,
+//! stalled backups, broken links to other clusters, and members whose data differs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,9 +17,9 @@ const BACKUP_MS: i64 = 3_600_000;
 /// The percentage of its open file limit above which a member gets a warning.
 const FILES_PERCENT: u64 = 85;
 
-/// Adds the findings about one member that do not affect the quorum, such as low disk space or clock skew.
-/// `fault` is the fault already diagnosed for the member, if any, and is used only to avoid redundant
-/// findings.
+/// Checks one member for problems that do not affect the quorum, such as low disk space or clock skew, and
+/// appends them to `findings`. `fault` is the problem already diagnosed for the member, if any, and is used
+/// only to avoid reporting it twice.
 pub(super) fn of_member(
     view: &ClusterView,
     member: &MemberView,
@@ -68,7 +69,8 @@ pub(super) fn of_member(
     }
 }
 
-/// Adds the findings about the whole cluster.
+/// Checks for cluster-wide problems, such as mixed releases or stalled backups, and appends them to
+/// `findings`.
 pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
     findings.extend(different_data(view));
     findings.extend(releases(view));
@@ -109,7 +111,8 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
     }
 }
 
-/// Reports what could not be checked on a member that has no known fault.
+/// Returns a `Finding` that says which part of the member's health could not be checked and why, or `None` if
+/// the check was complete. Called only for members that have no known fault.
 fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
     let id = member.id;
     let check_directly = format!(

@@ -1,13 +1,15 @@
-//! Evaluates the health of a cluster, for `quorate cluster check`, the console, metrics and alerts.
+//! Evaluates the health of a cluster, for `quorate cluster check`, the web console, metrics and alerts.
 //!
-//! A cluster is healthy if writes commit and it can tolerate the failure of one more voter. A check that
-//! could not be completed is reported as a finding too. This module measures nothing: the caller collects a
-//! [`ClusterView`].
+//! A cluster is healthy if writes commit and it can tolerate the failure of one more voter. This module
+//! measures nothing: the caller collects the members' status in a [`ClusterView`]. The output is a list of
+//! findings, each of which describes a problem or a check that could not be completed.
 //!
-//! - [`view`]: the input; [`finding`]: the output;
-//! - [`quorum`]: the leader, and how many voters can fail;
-//! - [`faults`]: why a member does not work; [`paths`]: which member a network fault belongs to;
-//! - [`maintenance`]: resources, clocks, releases, backups, links and data.
+//! - [`view`] defines the input, and [`finding`] the output.
+//! - [`quorum`] determines the leader, and how many voters can fail.
+//! - [`faults`] diagnoses why a member does not work.
+//! - [`paths`] decides which member to blame for a network fault.
+//! - [`maintenance`] checks resources, clocks, releases, backups, links to other clusters, and data
+//!   consistency.
 
 mod faults;
 pub mod finding;
@@ -70,7 +72,7 @@ impl MemberState {
 }
 
 impl Evaluation {
-    /// Returns whether no finding is worse than a note.
+    /// Returns whether the health check found no warnings and no critical problems.
     pub fn is_healthy(&self) -> bool {
         self.findings.iter().all(|finding| finding.severity == Severity::Note)
     }
@@ -130,8 +132,8 @@ fn state(member: &MemberView, fault: Option<&Finding>) -> Option<MemberState> {
     })
 }
 
-/// Returns the evaluation for a view that was collected by a removed member. Such a member's membership is
-/// outdated, so the only finding is that the member was removed.
+/// Returns the health evaluation for the case that the member that collected `view` has been removed from the
+/// cluster. That member's list of members is outdated, so the evaluation reports only the removal.
 fn at_removed_member(view: &ClusterView) -> Evaluation {
     let id = view.reporter;
     let what = format!(

@@ -30,7 +30,8 @@ impl Faulty {
     }
 }
 
-/// Returns a finding for each running member to which a faulty path is attributed.
+/// Blames each faulty network path between two members on one of its ends. Returns a description of the fault
+/// for each blamed member, by member id.
 pub(super) fn faults(view: &ClusterView, leader: Option<u64>) -> BTreeMap<u64, Finding> {
     let faulty = faulty_paths(view);
     let rank = |id: u64| {

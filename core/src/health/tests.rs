@@ -1,4 +1,5 @@
-//! Tests that each fault of a cluster produces one finding, with the right member and cause.
+//! Tests that the health evaluation reports each fault of a cluster exactly once, with the right member and
+//! cause.
 
 use super::view::{Backup, Diagnostics, Link, Path, Peer, Report};
 use super::*;
@@ -54,7 +55,8 @@ fn kill(view: &mut ClusterView, id: u64) {
     (member.responds, member.report) = (Some(false), None);
 }
 
-/// Applies `change` to a healthy cluster and returns the findings, excluding notes.
+/// Applies `change` to a healthy cluster of `size` voters, and evaluates its health. Returns the severity,
+/// cause and member id of each warning or critical problem.
 fn found(size: u64, change: impl FnOnce(&mut ClusterView)) -> Vec<(Severity, Cause, Option<u64>)> {
     let mut view = cluster(size);
     change(&mut view);

@@ -7,19 +7,21 @@ use crate::id::Timestamp;
 /// The status of a cluster at one point in time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterView {
-    /// The cluster's time.
+    /// The current time according to the cluster's shared clock, which the leader maintains.
     pub now: Timestamp,
     /// The member that collected the view.
     pub reporter: u64,
-    /// Whether the member that collected the view is missing from the newest known membership.
+    /// Whether the member that collected this view has been removed from the cluster, according to its own
+    /// status or to the newest membership that any member reported.
     pub reporter_is_removed: bool,
     /// The members of the cluster, as known to the member that collected the view, in id order.
     pub members: Vec<MemberView>,
     /// The cluster version in force.
     pub cluster_version: u32,
-    /// The registered backups.
+    /// The backups that have reported their progress to the cluster, and that it therefore monitors.
     pub backups: Vec<Backup>,
-    /// Links to other clusters.
+    /// The status of each link, which is a connection that imports services and configuration from another
+    /// cluster.
     pub links: Vec<Link>,
     /// Each member's state digest at one common log index, by member id; `None` for a member that sent no
     /// digest. The map is empty if digests were not compared.
@@ -37,7 +39,8 @@ pub struct MemberView {
     pub peer: String,
     /// The member's client address.
     pub client: String,
-    /// How far the member's clock is ahead of the cluster's time, in milliseconds.
+    /// How far the member's wall clock is ahead of the cluster's shared clock, in milliseconds. Negative if
+    /// it is behind, and `None` if unknown.
     pub clock_ahead_ms: Option<i64>,
     /// Whether the member responded; `None` if it has not been contacted yet.
     pub responds: Option<bool>,
@@ -76,7 +79,8 @@ pub struct Report {
     pub problems: Vec<String>,
     /// When the member's certificate expires.
     pub certificate_expiry: Option<Timestamp>,
-    /// The free bytes on the member's disk, and the configured reserve in bytes.
+    /// The free space on the member's disk, and the space that the member is configured to keep free, both in
+    /// bytes.
     pub disk: Option<[u64; 2]>,
     /// The number of files that the member has open, and its open file limit.
     pub files: Option<[u64; 2]>,
@@ -84,8 +88,8 @@ pub struct Report {
     pub diagnostics: Option<Diagnostics>,
 }
 
-/// A member's measurements of its disk, its writes and its peers. Each stall duration is 0 while the activity
-/// makes progress or is idle.
+/// A member's measurements of its disk, its writes and its peers. Each `*_stalled_ms` field says how long
+/// some work has been stuck, and is 0 if that work is making progress or there is none to do.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnostics {
     /// Why the member does not serve current data; empty if it does.
@@ -131,7 +135,7 @@ pub enum Path {
     Slow,
 }
 
-/// A registered backup.
+/// The status of a backup that the cluster monitors.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backup {
     /// The name of the backup.
@@ -144,7 +148,7 @@ pub struct Backup {
     pub is_inherited: bool,
 }
 
-/// A link to another cluster.
+/// The status of a link, which is a connection that imports services and configuration from another cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Link {
     /// The other cluster's name.
