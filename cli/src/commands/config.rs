@@ -72,7 +72,7 @@ enum ConfigCommand {
     Export {
         /// Name of the configuration value.
         name: String,
-        /// Name of the importing cluster, as given by --as in its link.
+        /// Name of the importing cluster: the value that it passed to `link create --as`.
         #[arg(long, value_name = "NAME")]
         to: String,
         /// Stop exporting the value.

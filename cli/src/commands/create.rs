@@ -48,7 +48,8 @@ pub struct CreateArguments {
     acl: Vec<AclArgument>,
 }
 
-/// Returns the create mode for the flags. clap has already rejected conflicting flags.
+/// Converts the command-line flags that select the kind of node into a `CreateMode`. clap has already
+/// rejected conflicting combinations.
 pub fn mode(ephemeral: bool, sequential: bool, container: bool, ttl: Option<Duration>) -> CreateMode {
     let ttl_ms = ttl.map(|ttl| i64::try_from(ttl.as_millis()).unwrap_or(i64::MAX));
     match (ephemeral, sequential, container, ttl_ms) {

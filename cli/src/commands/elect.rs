@@ -12,8 +12,9 @@ use crate::fence::Fence;
 /// Campaign in a leader election and run a command while leader.
 ///
 /// Waits to be elected, then runs the command with the fencing token in QUORATE_FENCING_TOKEN. When the
-/// command exits, quorate resigns and returns the command's exit code. As with `lock`, the command's process
-/// group is terminated before another candidate can become leader, and the exit code is then 5.
+/// command exits, quorate resigns and returns the command's exit code. If the cluster becomes unreachable,
+/// quorate terminates the command's process group before another candidate can become leader, and exits with
+/// code 5. The same happens if the leadership is lost. See `quorate lock --help` for details.
 #[derive(Args, Debug)]
 pub struct ElectArguments {
     /// Path of the election node. Created if it does not exist.

@@ -19,8 +19,9 @@ use crate::values::read_text;
 
 /// Manage links to remote clusters for cross-cluster service failover.
 ///
-/// A link is one-way. The remote cluster controls what can be imported with `quorate service export SERVICE
-/// --to NAME`, where NAME is the value of this link's --as.
+/// A link is one-way: this cluster imports from the remote one. The remote cluster's operator chooses what
+/// can be imported, by running `quorate service export SERVICE --to NAME`. NAME is the name that this cluster
+/// gave itself with `link create --as`.
 #[derive(Args, Debug)]
 pub struct LinkArguments {
     #[command(subcommand)]
@@ -50,7 +51,7 @@ enum LinkCommand {
 
 #[derive(Args, Debug)]
 struct CreateArguments {
-    /// Local name of the remote cluster, as used in a policy's failover clusters.
+    /// Local name for the remote cluster, as used in `service policy --failover-clusters`.
     name: String,
     /// Client addresses of the remote members. Also accepted as --endpoints.
     #[arg(long, alias = "their-endpoints", value_delimiter = ',', value_name = "H:P,…", required = true)]
@@ -66,8 +67,9 @@ struct CreateArguments {
     /// as --tls-server-name.
     #[arg(long, alias = "their-tls-server-name", value_name = "NAME", default_value = "")]
     remote_tls_server_name: String,
-    /// Import only these: service:NAME, service:NAMESPACE/*, config:PREFIX, service:* or config:*. Default:
-    /// everything that the remote cluster exports, unless a role or ACL restricts it in the local cluster.
+    /// Import only these: service:NAME, service:NAMESPACE/*, config:PREFIX, service:* or config:*. By
+    /// default, the link imports everything that the remote cluster exports, except services and values that
+    /// a role or ACL protects in the local cluster.
     #[arg(long, value_delimiter = ',', value_name = "KIND:NAME,…")]
     accept: Vec<String>,
     /// Replace an existing link with the same name.

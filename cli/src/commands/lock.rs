@@ -15,11 +15,12 @@ use crate::values::parse_duration;
 
 /// Run a command while holding a lock.
 ///
-/// The command receives the fencing token in QUORATE_FENCING_TOKEN. A transaction with "guard lock PATH
-/// TOKEN" is rejected once the lock is lost. If the cluster is unreachable, the command's process group is
-/// terminated before another client can acquire the lock (SIGTERM after 60% of the session timeout, then
-/// SIGKILL) and the exit code is 5. The same happens if the lock is lost or quorate is killed. Otherwise
-/// quorate returns the command's exit code.
+/// The command receives the fencing token in QUORATE_FENCING_TOKEN. To fence a write, add the line "guard
+/// lock PATH TOKEN" to a `quorate txn` transaction, which is then rejected if the lock has been lost.
+///
+/// If the cluster is unreachable, the command's process group is terminated before another client can acquire
+/// the lock (SIGTERM after 60% of the session timeout, then SIGKILL) and the exit code is 5. The same happens
+/// if the lock is lost or quorate is killed. Otherwise quorate returns the command's exit code.
 #[derive(Args, Debug)]
 pub struct LockArguments {
     /// Path of the lock node. Created if it does not exist.

@@ -31,7 +31,8 @@ pub struct LsArguments {
     data: bool,
 }
 
-/// The JSON output. `zxid` is the zxid of the read (the first read, for a recursive list).
+/// The JSON output of `quorate ls`. `zxid` is the zxid at which the children were read. A recursive listing
+/// takes several reads, and reports the zxid of the first.
 #[derive(Debug, Serialize)]
 struct ListJson {
     path: String,

@@ -1,9 +1,10 @@
 //! Checks that a cluster's log continues the history stored in a backup, before anything is added to the
 //! backup.
 //!
-//! Comparing cluster ids is usually enough. It does not detect two clusters that have the same cluster id and
-//! no random unique id yet, or a cluster whose disks were all rolled back. The last archived entry is
-//! therefore also compared with the cluster's log.
+//! Comparing the cluster's ids with the backup's is usually enough, but misses two cases. Two clusters
+//! created by release 0.1.0 can have identical ids, and a cluster keeps its ids if all its disks are rolled
+//! back. The last log entry in the backup is therefore also compared with the same entry in the cluster's
+//! log.
 
 use std::time::Duration;
 
@@ -19,9 +20,8 @@ use super::store::{Store, StoredObject};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
-/// How long to wait for a member to catch up if its status is behind the backup. A member that has just
-/// confirmed a quorum is up to date, so this only happens if a load balancer sent the status request to a
-/// different member.
+/// How long to wait before requesting a member's status again, if its applied index is lower than the
+/// backup's last index. That can happen when a load balancer sends the status request to a lagging member.
 const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
 
 /// The last log position stored in a backup, which the cluster's log must continue.
@@ -29,8 +29,8 @@ const CATCH_UP_DELAY: Duration = Duration::from_secs(1);
 pub struct Tail {
     /// The last log index.
     index: u64,
-    /// The index and payload of the last archived entry that contains commands. The payload includes random
-    /// bytes, so a matching entry proves that the cluster has the same history.
+    /// The index and payload of the backup's last log entry that contains commands. The leader adds random
+    /// bytes to every payload, so a cluster that has an identical entry must have the same history.
     entry: Option<(u64, Bytes)>,
     /// Whether the operator has confirmed that the backup is of this cluster.
     is_adopted: bool,
@@ -58,10 +58,12 @@ impl Tail {
         }
     }
 
-    /// Checks that `member`, which has just confirmed a quorum and returned `status`, continues this history.
+    /// Checks that the log of `member` continues the history stored in the backup. The member must have just
+    /// confirmed that it has a quorum, and returned `status`.
     ///
     /// # Errors
-    /// Returns exit code 4 if it belongs to another cluster or history.
+    /// Fails with exit code 4 if the member belongs to another cluster, or if its log has diverged from the
+    /// backup.
     pub async fn check(
         &self,
         store: &Store,
@@ -122,8 +124,9 @@ impl Tail {
     }
 }
 
-/// Checks that the cluster ids in an up-to-date member's `status` match those of the backup. If the backup
-/// has a unique id, the member must report it too.
+/// Checks that the member that returned `status` belongs to the backup's cluster. The cluster ids must match.
+/// If the backup also records the cluster's second, random id (`unique_id`), the member must report the same
+/// one, so `status` must come from an up-to-date member.
 pub fn check_status(backup: &ClusterIds, status: &v1::StatusResponse) -> Outcome {
     let found = ClusterIds::new(&status.cluster_id, &status.unique_id);
     check_ids(backup, &found)?;

@@ -1,7 +1,8 @@
 //! A seeded property test that damages, removes, duplicates and reorders the files of a backup.
 //!
-//! If `verify` passes, every listed point must restore to the digest that the cluster had. Otherwise it must name
-//! the bad files and the ranges that are left. A restore must never return a wrong state.
+//! If `backup verify` accepts the result, restoring any time that it lists as restorable must yield the state
+//! that the cluster had at that time. If it rejects the result, it must name the damaged files and the time
+//! ranges that can still be restored. A restore must never return a wrong state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -27,7 +28,7 @@ use crate::partial_file::PartialFile;
 use crate::snapshot_file;
 
 const SEEDS: u64 = 100;
-/// The last log index of a history.
+/// The index of the last entry in each randomly generated log.
 const LAST: u64 = 30;
 
 /// A backup's files by name.
@@ -51,7 +52,7 @@ impl Random {
 
 /// A cluster's state after one log entry.
 struct Point {
-    /// `None` for an entry without commands.
+    /// The entry's encoded commands, or `None` if it has no commands.
     payload: Option<Bytes>,
     zxid: u64,
     time_ms: i64,
@@ -124,7 +125,9 @@ impl History {
         name
     }
 
-    /// Applies one random fault to `files`. `twin` is the backup of another cluster with the same cluster id.
+    /// Applies one random fault to the backup `files`, such as a flipped bit or a missing file. One of the
+    /// faults replaces a file with its counterpart in `twin`, the backup of another cluster that has the same
+    /// cluster id.
     fn inject(&mut self, files: &mut Files, twin: &Files, random: &mut Random) {
         let (name, other) = (random.name_in(files), random.name_in(files));
         let mut bytes = files[&name].clone();
@@ -172,7 +175,8 @@ impl History {
         Store::open(&directory.to_string_lossy()).await.expect("the backup opens").0
     }
 
-    /// Checks that every point in `ranges` restores, and that no point restores to a wrong state.
+    /// Restores the backup to each log entry, by zxid and by time. Checks that the restore succeeds for every
+    /// entry within `ranges`, and that no restore returns a wrong state.
     async fn check_restores(&self, store: &Store, ranges: &[Range], seed: u64) {
         let restore =
             async |point| rebuild(store, point, &ProgressBar::hidden()).await.map(|(replay, _)| replay.state);
@@ -188,8 +192,8 @@ impl History {
     }
 }
 
-/// Checks that `--at` accepts the start and end time of each range as they are printed, both with and without
-/// milliseconds.
+/// Checks that `backup restore --at` accepts the start and end time of each range as `backup list` prints
+/// them, both with and without milliseconds.
 async fn check_printed_times(store: &Store, ranges: &[Range], seed: u64) {
     for time in ranges.iter().flat_map(|range| [range.from_ms, range.to_ms]).map(exact_time) {
         for text in [&time[..], &time[..time.len() - ".000".len()]] {

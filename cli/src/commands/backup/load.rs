@@ -29,13 +29,14 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Returns the files that are not in `damage`.
+/// Returns the files in `stored` that `damage` does not list as damaged.
 pub fn intact(stored: &[StoredObject], damage: &[Damage]) -> Vec<StoredObject> {
     let damaged: std::collections::BTreeSet<&Object> = damage.iter().map(|damage| &damage.object).collect();
     stored.iter().filter(|stored| !damaged.contains(&stored.object)).cloned().collect()
 }
 
-/// Loads a snapshot. The outer error means that the store failed, which says nothing about the file.
+/// Loads a snapshot from the backup. The inner error means that the file is damaged. The outer error means
+/// that it could not be fetched from the store, so it may still be intact.
 pub async fn load_snapshot(store: &Store, object: &Object) -> Outcome<Result<State, Damage>> {
     let file = store.fetch(object).await?;
     Ok(match snapshot_file::read(&file.path) {
@@ -48,7 +49,8 @@ pub async fn load_snapshot(store: &Store, object: &Object) -> Outcome<Result<Sta
     })
 }
 
-/// Loads a log segment. The outer error means that the store failed, which says nothing about the file.
+/// Loads a log segment from the backup. The inner error means that the file is damaged. The outer error means
+/// that it could not be fetched from the store, so it may still be intact.
 pub async fn load_segment(store: &Store, object: &Object) -> Outcome<Result<Entries, Damage>> {
     let entries = Entries::read(&store.fetch(object).await?.path).map_err(|cause| Damage::new(object, cause));
     Ok(entries.and_then(|entries| check_segment(store, object, &entries).map(|()| entries)))

@@ -1,4 +1,5 @@
-//! The archiver's requests to a single member: its status, its log, and whether it still has a quorum.
+//! The requests that `quorate backup run` sends to a single member: fetching its status, streaming its log,
+//! and checking that it still has a quorum.
 
 use std::time::Duration;
 
@@ -12,8 +13,8 @@ use crate::api::stream_failure;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 
-/// How often the archiver checks that the member streaming the log still has a quorum. The check is needed
-/// because members of older releases keep the stream open during a network partition.
+/// How often `backup run` checks that the member streaming the log to it still has a quorum. A partitioned
+/// member of an older release keeps the stream open, so without this check the backup would silently stall.
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for the streaming member to confirm a quorum. It is longer than a leader election, so that an
 /// election does not cause a failover.

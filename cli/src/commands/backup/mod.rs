@@ -1,8 +1,12 @@
 //! `quorate backup`: continuous backup with point-in-time restore. Each subcommand has its own file.
 //!
-//! - [`objects`] defines the backup files, [`store`] stores them, and [`ranges`] derives what they can restore.
-//! - [`archiver`] implements `run`, with [`log_stream`], [`snapshots`] and [`continuity`].
-//! - [`load`] checks one file, and [`replay`] rebuilds the state at a restore point ([`restore_point`]).
+//! - [`objects`] defines the files of a backup, and [`store`] keeps them in a directory or an S3 bucket.
+//! - [`ranges`] works out which time ranges those files can restore.
+//! - [`archiver`] implements the `run` subcommand, which writes the backup. It uses [`log_stream`] to receive
+//!   the log, [`snapshots`] to add snapshots, and [`continuity`] to check that the cluster's log continues
+//!   the backup.
+//! - [`load`] reads and checks one file, and [`replay`] rebuilds the state at a given time or zxid
+//!   ([`restore_point`]).
 
 mod archiver;
 mod continuity;

@@ -1,14 +1,14 @@
 //! The files of a backup: snapshots and the log segments between them. File names describe their contents.
 //!
 //! ```text
-//! archive.json                                   the format and the cluster's ids
-//! unique-id.json                                 the same, if the cluster got its unique id later
-//! snapshot-INDEX-ZXID-TIME.qsnap                 a full state, as written by `quorate snapshot save`
-//! entries-FIRST-LAST-TIME.qlog                   log entries from FIRST to LAST
+//! archive.json                     the format version, the cluster id and the cluster's random unique id
+//! unique-id.json                   the same fields, if the unique id was assigned after the backup began
+//! snapshot-INDEX-ZXID-TIME.qsnap   a full state, as written by `quorate snapshot save`
+//! entries-FIRST-LAST-TIME.qlog     log entries from FIRST to LAST
 //! ```
 //!
-//! Names sort in log order. After a reconnect, segments may overlap; readers apply each entry once.
-//! docs/formats.md specifies the format.
+//! Names sort in log order. Segments may overlap if `backup run` had to reconnect, but readers apply each
+//! entry only once. docs/formats.md specifies the format.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -93,13 +93,14 @@ impl Object {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterIds {
     pub cluster_id: String,
-    /// Absent before cluster version 3.
+    /// A second, random id that distinguishes clusters with the same `cluster_id`. It is `None` if the
+    /// cluster has not been upgraded to cluster version 3.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unique_id: Option<String>,
 }
 
 impl ClusterIds {
-    /// Takes the ids from a response, in which an absent unique id is empty.
+    /// Creates the ids from the fields of a gRPC response. An empty `unique_id` becomes `None`.
     pub fn new(cluster_id: &str, unique_id: &str) -> ClusterIds {
         ClusterIds {
             cluster_id: cluster_id.into(),
@@ -107,7 +108,7 @@ impl ClusterIds {
         }
     }
 
-    /// Takes the ids from a state. Returns `None` at cluster version 1, which stores none.
+    /// Returns the ids stored in `record`, or `None` if it has none, as is the case at cluster version 1.
     pub fn of_record(record: &ClusterRecord) -> Option<ClusterIds> {
         let hex = |id: u128| format!("{id:032x}");
         (record.id != 0)
@@ -133,8 +134,9 @@ pub struct Archive {
 
 impl Archive {
     pub const NAME: &str = "archive.json";
-    /// The name of the file that records a unique id that the cluster received after the backup was created.
-    /// It is a separate file because `archive.json`, like all backup files, is never modified.
+    /// The name of the file that records the cluster's random `unique_id`, if an upgrade assigned that id
+    /// after the backup was created. The id cannot be added to `archive.json`, because backup files are never
+    /// modified.
     pub const UNIQUE_ID_NAME: &str = "unique-id.json";
     pub const FORMAT: u32 = 1;
 }
@@ -178,10 +180,11 @@ impl Entries {
         bytes
     }
 
-    /// Reads a segment file and verifies its checksums.
+    /// Reads a log segment from a file and verifies its checksums.
     ///
     /// # Errors
-    /// Returns what is wrong with the file, as a phrase that follows its name.
+    /// Fails if the file is unreadable, damaged or in an unsupported format. The message, such as "is
+    /// damaged: …", is meant to be appended to the file's name.
     pub fn read(path: &Path) -> Result<Entries, String> {
         let bytes = std::fs::read(path).map_err(|error| format!("cannot be read: {error}"))?;
         Entries::decode(bytes.into()).map_err(|error| match error {

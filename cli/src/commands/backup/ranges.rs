@@ -75,7 +75,8 @@ pub fn gap_after_last_range(stored: &[StoredObject]) -> Option<String> {
     gap_after(stored, ranges(stored).last()?.last)
 }
 
-/// Formats a time with its milliseconds, so that `--at` reads back exactly this time.
+/// Formats a time with millisecond precision, so that passing the text to `backup restore --at` selects
+/// exactly this time.
 pub fn exact_time(time_ms: i64) -> String {
     format!("{}.{:03}", instant(Timestamp(time_ms)), time_ms.rem_euclid(1000))
 }

@@ -28,7 +28,8 @@ pub struct Replay {
     pub index: u64,
     /// The log index of the snapshot that the replay started from.
     start: u64,
-    /// Checksums of applied entries by log index, to compare with duplicates in later segments.
+    /// The checksums of the applied entries, by log index. Log segments may overlap, and an entry that
+    /// appears again in a later segment must have the same checksum.
     seen: BTreeMap<u64, u32>,
 }
 
@@ -133,7 +134,8 @@ impl Replay {
 /// Rebuilds the state at a restore point, and warns about the damaged files that it had to skip.
 ///
 /// # Errors
-/// Returns exit code 3 if the point is outside the backup, and 1 if damage or a gap makes it unrestorable.
+/// Fails with exit code 3 if the backup does not cover the point. Fails with exit code 1 if a damaged file or
+/// a gap in the log prevents the restore.
 pub async fn state_at(
     store: &Store,
     point: RestorePoint,
@@ -248,9 +250,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Returns whether a restore of the latest point had to stop at an earlier state because of damaged
-    /// snapshots. That is the case if there are damaged files beyond the end of `replay`, and all of them are
-    /// snapshots.
+    /// Returns whether the latest state was requested, but `replay` could reach only an earlier one because
+    /// newer snapshots are damaged. Returns false if a log segment after the end of `replay` is damaged too.
     fn has_fallen_back(&self, replay: &Replay) -> bool {
         let mut later = self.damage.iter().filter(|damage| damage.object.last() > replay.index).peekable();
         self.point == RestorePoint::Newest

@@ -17,7 +17,8 @@ use crate::output::human::instant;
 use crate::partial_file::PartialFile;
 use crate::snapshot_file;
 
-/// The entries that an empty data directory may have. A failed restore leaves the lock file.
+/// The file names to ignore when checking that a data directory is empty. `LOCK` is included because a failed
+/// restore leaves that file behind.
 const IGNORED: [&str; 2] = [LOST_AND_FOUND, "LOCK"];
 
 /// Restore a backup to a point in time.
@@ -89,8 +90,9 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     restored
 }
 
-/// Creates the temporary snapshot next to the data directory, where there is likely to be space for it. Falls back
-/// to `TMPDIR`, because the parent directory may be missing, or writable only by root.
+/// Creates a temporary file for the snapshot that is restored into `data_dir`. The file is placed next to
+/// that directory, where there is likely to be enough space. If the parent directory is missing or not
+/// writable, the file is placed in `TMPDIR`.
 fn temporary_snapshot(data_dir: &std::path::Path) -> Outcome<(PathBuf, PartialFile)> {
     let create = |base: &std::path::Path| {
         let file = base.with_extension(format!("{}.qsnap", std::process::id()));

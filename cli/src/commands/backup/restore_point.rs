@@ -23,9 +23,9 @@ pub enum RestorePoint {
 }
 
 impl RestorePoint {
-    /// Adjusts a time that was given in whole seconds. If it lies outside all `ranges` but a range starts
-    /// within that second, returns the start of that range. This lets users omit the milliseconds from a time
-    /// that `backup list` has printed.
+    /// Rounds a time given in whole seconds up to the start of a restorable range, if the time lies outside
+    /// all `ranges` and one of them starts within that second. Any other restore point is returned unchanged.
+    /// This lets users omit the milliseconds from a start time that `backup list` has printed.
     pub fn within(self, ranges: &[Range]) -> RestorePoint {
         let RestorePoint::Time(time) = self else { return self };
         match ranges.iter().find(|range| time <= range.to_ms) {

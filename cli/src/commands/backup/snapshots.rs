@@ -31,8 +31,8 @@ pub async fn take(store: &Store, context: &mut Context) -> Outcome<StoredObject>
     Ok(StoredObject { object, bytes: saved.bytes })
 }
 
-/// Deletes the files that are not needed to restore any point within the last `keep`. Returns their number and
-/// total size.
+/// Deletes the backup files that are not needed to restore any time within the retention period `keep`.
+/// Returns the number of deleted files and their total size in bytes.
 pub async fn prune(store: &Store, keep: Duration) -> Outcome<(usize, u64)> {
     let stored = store.list().await?;
     let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));

@@ -1,7 +1,8 @@
-//! `quorate backup verify`: reads every file of a backup, and replays each range that `backup list` prints.
+//! `quorate backup verify`: reads every file of a backup, and replays each restorable time range.
 //!
-//! A backup is valid if no file is damaged and its newest file can be restored. A gap between two ranges is only
-//! a warning: an interrupted backup leaves one, and no later backup can close it.
+//! A backup is valid if no file is damaged and the state in its newest file can be restored. A gap between
+//! two ranges causes only a warning, because an interruption of the backup can leave a gap that can never be
+//! filled.
 
 use std::collections::BTreeSet;
 
@@ -30,8 +31,9 @@ pub struct VerifyArguments {
     /// Backup location.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     from: String,
-    /// Also check that the backup extends to the latest point that the backup with this name has reported to
-    /// the running cluster. Without this option, the loss of the newest files cannot be detected.
+    /// Name of the backup, as `cluster status` shows it. Also checks that the files reach the latest point
+    /// that the running cluster has recorded for this backup. Without this option, the loss of the newest
+    /// files cannot be detected.
     #[arg(long)]
     name: Option<String>,
 }
@@ -41,7 +43,7 @@ pub struct VerifyArguments {
 pub(super) struct Verified {
     snapshots: u64,
     entries: u64,
-    /// The number of digests that matched the cluster's.
+    /// The number of times that the digest of the replayed state matched a digest recorded from the cluster.
     digests: u64,
     gaps: usize,
     /// The ranges that were replayed.
@@ -93,7 +95,8 @@ pub async fn run(arguments: &VerifyArguments, context: &mut Context) -> Outcome 
     })
 }
 
-/// Returns the latest restorable time that the backup `name` has reported to its cluster.
+/// Asks the cluster for the latest restorable time of the backup `name`, in Unix milliseconds. The cluster
+/// knows it because `backup run` regularly reports its progress.
 async fn reported_time(context: &mut Context, store: &Store, name: &str) -> Outcome<i64> {
     let status = context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await);
     let status = status.await?.into_inner();
@@ -177,8 +180,9 @@ struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    /// Replays from the snapshot `first` to the next gap in the `later` files, and returns the last log index.
-    /// Returns `None` if damage ended the replay, which must then be repeated without the damaged file.
+    /// Loads the snapshot `first`, and replays the log segments in `later` until they end or have a gap.
+    /// Returns the last applied log index, or `None` if a damaged file ended the replay. The caller must then
+    /// try again without that file.
     async fn replay_range(&mut self, first: &StoredObject, later: &[StoredObject]) -> Outcome<Option<u64>> {
         self.bar.set_message("reading a snapshot");
         let loaded = load_snapshot(self.store, &first.object).await?;

@@ -44,8 +44,8 @@ pub async fn run(_arguments: CheckArguments, context: &mut Context) -> Outcome {
     if health.is_healthy { Ok(()) } else { Err(Failure::Silent(1)) }
 }
 
-/// Returns a finding's description. The affected member is added as a prefix unless the description already
-/// names that member.
+/// Returns the text that describes one result of the health check. If the result concerns a member that the
+/// text does not mention, the text is prefixed with that member's id.
 pub(super) fn describe(finding: &v1::Finding) -> String {
     match finding.member_id {
         Some(id) if !finding.what.contains(&format!("member {id}")) => {

@@ -19,7 +19,7 @@ const DIGEST_TIMEOUT: Duration = Duration::from_secs(130);
 /// Check that all members hold the same data, by comparing digests.
 #[derive(Args, Debug)]
 pub struct DigestArguments {
-    /// Make every member recompute its digest from its records. Reads the whole state.
+    /// Make every member recompute its digest by reading all of its data.
     #[arg(long)]
     verify: bool,
 }

@@ -1,9 +1,10 @@
-//! Collects the health evaluation for `cluster check` and `cluster status`.
+//! Determines the cluster's health for `cluster check` and `cluster status`.
 //!
-//! All endpoints are queried concurrently. The first evaluation from a member that is still in the cluster
-//! and has a quorum is used. If that evaluation lacks some members' reports, the CLI queries those members at
-//! their client addresses and evaluates the cluster again. The direct queries distinguish a partitioned
-//! member from one that is down, and also work with releases that have no `Health` RPC.
+//! The CLI calls the `Health` RPC on all endpoints concurrently, and uses the first response from a member
+//! that is still in the cluster and has a quorum. If that response lacks the status of some members, the CLI
+//! queries them at their client addresses and evaluates the cluster's health itself. These direct queries
+//! distinguish a partitioned member from one that is down, and also work with releases that have no `Health`
+//! RPC.
 
 use std::time::Duration;
 
@@ -30,7 +31,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_millis(7_500);
 /// How thoroughly the cluster is examined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Depth {
-    /// Only collect the members' reports.
+    /// Only collect each member's status.
     Reports,
     /// Also send test writes and messages, and compare the members' data.
     Probes,
@@ -50,13 +51,13 @@ type StatusResult = Result<v1::StatusResponse, NoStatus>;
 /// One member's view of the cluster.
 struct Candidate {
     health: v1::HealthResponse,
-    /// Whether `health` is this member's evaluation of the whole cluster. If false, it holds only the
-    /// member's own status.
+    /// Whether `health` came from the member's `Health` RPC, which assesses the whole cluster. If false, it
+    /// holds only the member's own status.
     is_evaluated: bool,
 }
 
-/// Collects the members' reports and returns them with an evaluation of the cluster's health. Works without a
-/// quorum.
+/// Collects each member's status, and returns the statuses with an assessment of the cluster's health. Works
+/// without a quorum.
 pub async fn examine(context: &mut Context, depth: Depth) -> Outcome<v1::HealthResponse> {
     let (api, endpoints) = (&context.api, context.api.names());
     let statuses = join_all(endpoints.iter().map(|endpoint| async { Ok(status_at(api, endpoint).await?.1) }));
@@ -152,8 +153,8 @@ async fn status_at(api: &Api, address: &str) -> Result<(AdminClient, v1::StatusR
     timeout(STATUS_TIMEOUT, request).await.unwrap_or(Err(NoStatus::TimedOut))
 }
 
-/// Queries each member directly whose report in `health` is missing or partial. Returns whether `health`
-/// gained new information.
+/// Completes `health` by requesting the status directly from each member whose status is missing or
+/// incomplete. Returns whether `health` gained new information.
 async fn add_direct_statuses(
     api: &Api,
     health: &mut v1::HealthResponse,
@@ -192,8 +193,8 @@ async fn add_direct_statuses(
     join_all(requests).await.contains(&true)
 }
 
-/// Runs the health probes from the CLI: tests a write, compares digests and lists the links. Used when the
-/// members' release has no `Health` RPC.
+/// Runs the active health checks from the CLI, for members whose release has no `Health` RPC. It tests a
+/// write, compares the members' state digests, and fetches the state of the links to remote clusters.
 async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse) {
     let request = v1::DigestRequest { verify: false };
     let compared = context.api.cluster(Call::Read, async |client| client.digest(request).await);
@@ -209,7 +210,8 @@ async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse)
     }
 }
 
-/// Returns the cluster links, or an empty list if the release has no links or the caller may not list them.
+/// Returns the health of this cluster's links to remote clusters. The list is empty if the members' release
+/// does not support links, or if the caller may not list them.
 async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
     let request = v1::ListLinksRequest { credentials: context.api.credentials() };
     let response = context.api.links(Call::Read, async |client| client.list(request.clone()).await).await;
@@ -222,9 +224,9 @@ async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
     links.into_iter().map(link).collect()
 }
 
-/// Returns a finding if `endpoint` belongs to another cluster or a removed member, or is unreachable although
-/// its member is up. The members cannot detect these problems, because they do not know the client's
-/// endpoints.
+/// Checks one of the CLI's configured endpoints. Returns a problem to report if `endpoint` belongs to another
+/// cluster or a removed member, or is unreachable although its member is up. The members cannot detect these
+/// problems, because they do not know the client's endpoints.
 fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &StatusResult) -> Option<Finding> {
     let reporter = health.status.as_ref()?;
     match status {
@@ -274,8 +276,8 @@ fn differing_ids<'a>(
         .map(|(one, other)| (one.as_str(), other.as_str()))
 }
 
-/// Adds a warning or critical finding and marks the cluster as unhealthy. Removes any finding of severity
-/// `Note` that has the same cause and member.
+/// Adds a problem of warning or critical severity to `health`, and marks the cluster as unhealthy. The
+/// problem replaces any informational note that has the same cause and concerns the same member.
 fn add_finding(health: &mut v1::HealthResponse, finding: Finding) {
     let finding = v1::Finding::from(finding);
     health.findings.retain(|known| {

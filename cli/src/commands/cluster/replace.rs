@@ -16,8 +16,9 @@ use crate::values::parse_member_id;
 
 /// How often the membership is fetched until it lists the new member.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// When an interrupted replacement is resumed, how long to wait before printing the steps to start the new
-/// member. The delay gives the leader time to reject the request first.
+/// How long a resumed `cluster replace` waits before it prints how to start the new member. That member is
+/// already in the membership, so without the delay the instructions would appear even if the leader rejects
+/// the request.
 const RESUME_DELAY: Duration = Duration::from_secs(2);
 
 /// Replace a member that has lost its disk. The replacement needs a new id: the old member's record of its
@@ -77,8 +78,8 @@ pub async fn run(arguments: ReplaceArguments, context: &mut Context) -> Outcome 
     MembershipJson { members, settings, next }.show(context)
 }
 
-/// Prints how to start the new member once the leader has accepted the request and added that member. The request
-/// itself returns only after the member has caught up.
+/// Waits until the leader has added the member `new`, and prints how to start it. This runs concurrently with
+/// the `ReplaceMember` call, which returns only after the new member has started and caught up.
 async fn print_steps_once_accepted(
     context: &mut Context,
     new: u64,

@@ -25,7 +25,8 @@ pub struct StatusArguments {}
 #[derive(Debug, Serialize)]
 struct StatusJson {
     cluster_id: String,
-    /// The random id that no other cluster has. Absent before cluster version 3.
+    /// A random id that identifies the cluster even if another has the same `cluster_id`. It is empty, and
+    /// omitted from the JSON, until the cluster is upgraded to cluster version 3.
     #[serde(skip_serializing_if = "String::is_empty")]
     unique_id: String,
     #[serde(skip)]
@@ -54,7 +55,8 @@ struct MemberStatusJson {
     state: &'static str,
     peer: String,
     client: String,
-    /// How far the member's wall clock is ahead of the cluster time, if known.
+    /// How many milliseconds the member's wall clock is ahead of the cluster's shared clock, which timestamps
+    /// writes. `None` if the offset is unknown.
     clock_ahead_ms: Option<i64>,
     #[serde(flatten)]
     own: Option<SelfReportJson>,
@@ -102,8 +104,8 @@ struct BackupJson {
     time_ms: i64,
     zxid: u64,
     place: String,
-    /// Whether this backup record was inherited through a restore, and so describes a backup of the original
-    /// cluster.
+    /// Whether this is a backup of another cluster, from which this cluster was restored. A restore carries
+    /// over the original cluster's list of backups.
     is_inherited: bool,
 }
 

@@ -1,4 +1,5 @@
-//! Gives a migration access to the cluster, through the loader that all imports use.
+//! Implements the `Cluster` trait, through which a migration from ZooKeeper reads and writes the target
+//! cluster. It wraps `Loader`, the bulk-write client that `quorate import` also uses.
 
 use std::collections::BTreeMap;
 

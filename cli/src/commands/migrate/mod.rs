@@ -34,7 +34,8 @@ pub struct MigrateArguments {
 enum MigrateCommand {
     /// Import the snapshots and transaction logs of a stopped server: the last leader, if it had followers.
     Files {
-        /// The server's dataDir, or a copy of it.
+        /// Import the snapshots and transaction logs of a stopped server. For an ensemble, use its last
+        /// leader.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
         /// The server's dataLogDir, if it has one.
@@ -47,7 +48,7 @@ enum MigrateCommand {
         #[arg(long)]
         ignore_digest: bool,
     },
-    /// Copy a running ensemble as its observer, until the cutover.
+    /// Join a running ensemble as an observer, and copy its changes until `migrate cutover` is run.
     Follow {
         /// The servers' quorum addresses, comma-separated: the host and first port of each server.N line.
         #[arg(long, required = true, value_delimiter = ',', value_name = "HOST:PORT", value_parser = address)]
@@ -60,9 +61,11 @@ enum MigrateCommand {
     Status,
     /// Complete the copy of a stopped ensemble from its files, and start serving its clients.
     ///
-    /// First rename myid to myid.retired on every server. Then stop the followers, and last the leader.
+    /// Before you run this, rename the file myid to myid.retired on every ZooKeeper server, so that none can
+    /// restart. Then stop the followers, and finally the leader.
     Cutover {
-        /// The dataDir of the last leader. Repeat it for a majority of the servers if the leader is unknown.
+        /// The dataDir of the last leader. If the leader is unknown, repeat this option to pass the dataDirs
+        /// of a majority of the servers.
         #[arg(long, required = true, value_name = "DIR")]
         data_dir: Vec<PathBuf>,
         /// The dataLogDir, if the servers have one. Pass one for each --data-dir, in the same order.

@@ -83,8 +83,9 @@ async fn digests(side: &TreeHandle, top: &str) -> Outcome<BTreeMap<String, u128>
     Ok(seen)
 }
 
-/// Passes each persistent node in the subtree at `top` to `visit`. If `needs_digests` is set, fails if the
-/// server has hidden the password digests in a node's ACL from this caller.
+/// Passes each persistent node in the subtree at `top` to `visit`. A server masks the password hashes in
+/// `digest` ACL entries for callers that lack permission to see them. If `needs_digests` is set, a masked ACL
+/// is an error, because it cannot be copied.
 pub(super) async fn read_tree(
     side: &TreeHandle,
     top: &str,

@@ -89,8 +89,9 @@ pub(super) async fn tree(
     }
 }
 
-/// Concurrently copies the changed nodes in `paths`, which must all have the same depth. If a node's event is
-/// a deletion and the source still lacks the node, the node and its descendants are removed from the target.
+/// Concurrently copies the changed nodes to the target. `paths` maps each node to its latest watch event, and
+/// all the paths must have the same depth. If the event is a deletion and the source has not recreated the
+/// node, the node and its descendants are removed from the target.
 pub(super) async fn changed(
     source: &TreeHandle,
     target: &TreeHandle,
@@ -190,10 +191,10 @@ async fn copy_node(
     }
 }
 
-/// Removes a node and its descendants, children first.
+/// Removes a node and its descendants from `target`, children first.
 ///
-/// Ephemeral nodes in the target are kept, and therefore so are their ancestors. Deleting a lock's
-/// contenders, for example, would let the lock be granted twice.
+/// Ephemeral nodes and their ancestors are kept, because live sessions depend on them. For example, deleting
+/// the ephemeral node of a lock's holder would let a second client acquire the lock.
 pub(super) async fn remove(target: &TreeHandle, top: &str, copied: &mut CopyStats) -> Outcome {
     remove_all(target, vec![top.to_owned()], copied).await
 }

@@ -16,7 +16,8 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::Output;
 
-/// Returns a loader, or the reason why this caller cannot make bulk writes to this cluster.
+/// Connects a `Loader`, the client for bulk writes. The inner error says why bulk writes are unavailable: the
+/// cluster version is too old, or the caller lacks the admin role.
 pub(super) async fn connect(context: &Context) -> Outcome<Result<Loader, Unsupported>> {
     match Loader::connect(context).await {
         Ok(loader) => Ok(Ok(loader)),
@@ -38,14 +39,15 @@ pub(super) enum Unsupported {
 /// The part of a cluster that a copy writes to.
 #[derive(Debug, Default)]
 pub(super) struct Target {
-    /// The nodes in the scope.
+    /// The cluster's existing nodes at the paths that the copy covers.
     pub nodes: Nodes,
     /// The ancestors of the copied subtrees that do not exist in the target, as pairs of the ancestor's path
     /// and the path of the subtree's root.
     pub missing: Vec<(String, String)>,
 }
 
-/// Reads the cluster's nodes in `scope`.
+/// Reads the target cluster's existing nodes at the paths that the copy covers (`scope`), and records which
+/// of their ancestors are missing.
 pub(super) async fn read_target(
     loader: &mut Loader,
     scope: &Scope,
@@ -70,7 +72,8 @@ pub(super) async fn read_target(
     Ok(target)
 }
 
-/// Returns why the cluster would reject operations of `plan`. Each error names its path.
+/// Returns an error for each operation in `plan` that the cluster would reject. Each error names the node's
+/// path.
 pub(super) fn rejections(loader: &Loader, plan: &Plan) -> Vec<Error> {
     let check = |operation: &BulkOperation| match operation {
         BulkOperation::Put { node, .. } => loader.check(node),
@@ -79,7 +82,8 @@ pub(super) fn rejections(loader: &Loader, plan: &Plan) -> Vec<Error> {
     plan.operations.iter().filter_map(|operation| check(operation).err()).collect()
 }
 
-/// Lists the nodes that cannot be copied, and fails if there are any.
+/// Prints `problems`, the reasons why some nodes cannot be copied, and fails with the first of them. Does
+/// nothing if there are none.
 pub(super) fn reject(output: &Output, problems: &[Error], hint: &str) -> Outcome {
     let Some(first) = problems.first() else { return Ok(()) };
     let details: Vec<String> = problems.iter().map(|problem| problem.detail.clone()).collect();
@@ -133,7 +137,8 @@ pub(super) fn comparison(planner: Planner<'_>, plan: &Plan, progress: &Progress<
     }
 }
 
-/// Hashes the data and ACLs of the nodes at `paths`, and optionally their own zxids, times and versions.
+/// Hashes the paths, data and ACLs of the nodes at `paths`. If `with_stats` is set, the hash also covers each
+/// node's `czxid`, `mzxid`, `ctime`, `mtime`, `version` and `aversion`.
 fn digest(nodes: &Nodes, paths: &[&String], with_stats: bool) -> String {
     let mut digest = Xxh3::new();
     let mut put = |bytes: &[u8]| {

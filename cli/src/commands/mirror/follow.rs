@@ -1,9 +1,9 @@
-//! Copies changes continuously until stopped. ACL changes trigger no watch event, so only the final
-//! comparison finds them.
+//! Implements `--follow`: watches the source tree, and copies its changes to the target until stopped. ACL
+//! changes trigger no watch event, so only the final comparison of the two trees finds them.
 //!
-//! Deletions are replicated even if they happen while disconnected: after a reconnect and at the end, every
-//! node previously seen in the source is checked again. Nodes that never existed in the source are kept,
-//! unless `delete` requests an exact copy.
+//! Deletions are copied even if they happen while the source is disconnected: after a reconnect and at the
+//! end, every node previously seen in the source is checked again. Target nodes that never existed in the
+//! source are kept, unless `--delete` is given.
 
 use std::collections::BTreeMap;
 use std::pin::pin;
@@ -42,7 +42,8 @@ pub(super) struct PendingChanges {
     pub needs_rescan: bool,
 }
 
-/// Copies changes with ordinary writes until `stop` resolves. See [`drive`].
+/// Copies the source's changes to the target until `stop` resolves, using ordinary client requests instead of
+/// bulk writes. [`drive`] implements the loop.
 pub(super) async fn run(
     source: &TreeHandle,
     target: &TreeHandle,
@@ -66,8 +67,9 @@ pub(super) async fn run(
     drive(changed, stop, bar, pass).await
 }
 
-/// Runs `pass` on each batch of changes until `stop` resolves. Then finishes the current pass and rescans the
-/// whole tree once. `pass` returns the text for the progress bar.
+/// Collects watch events from `changed` into batches, and calls `pass` to copy each batch. `pass` returns the
+/// text for the progress bar. When `stop` resolves, the current call is allowed to finish, and `pass` is
+/// called once more to rescan the whole tree.
 pub(super) async fn drive(
     mut changed: impl AsyncFnMut() -> Event,
     stop: impl Future<Output = ()>,
@@ -138,7 +140,8 @@ pub(super) async fn drive(
     pass(&due).await.map(drop)
 }
 
-/// Collects a batch of events. If work is already pending, waits only briefly for the first event.
+/// Collects a batch of watch events into `events`. If earlier changes still have to be copied (`is_due`),
+/// waits at most `RETRY_DELAY` for the first event instead of indefinitely.
 async fn gather(changed: &mut impl AsyncFnMut() -> Event, is_due: bool, events: &mut Vec<Event>) {
     let first = if is_due { timeout(RETRY_DELAY, changed()).await.ok() } else { Some(changed().await) };
     events.extend(first);
@@ -183,7 +186,8 @@ mod tests {
     use super::super::memory::MemoryTree;
     use super::*;
 
-    /// Follows `source` until `stop`. Panics if that takes longer than a minute.
+    /// Copies changes from `source` to `target` until `stop` resolves. Panics if that takes longer than a
+    /// minute.
     async fn follow(
         (source, target): (&MemoryTree, &MemoryTree),
         changed: impl AsyncFnMut() -> Event,

@@ -1,8 +1,9 @@
-//! Imports a subtree from a running ZooKeeper ensemble exactly: with its Stats, sequence counters, ACLs and
-//! quotas.
+//! Imports a subtree from a running ZooKeeper ensemble, preserving each node's `Stat`, sequence counter, ACL
+//! and quota.
 //!
-//! The source is read completely before the first write, so that whatever cannot be copied is reported first.
-//! New subtrees are marked as being imported until they are complete.
+//! The source is read completely before the first write, so that nodes that cannot be copied are reported
+//! before anything changes. The cluster blocks clients from using a new subtree until it has been copied
+//! completely.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -175,8 +176,9 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// Marks the subtrees that `plan` creates as being imported, which blocks clients from using them. If the
-    /// whole tree is imported into a cluster without user data, the root is marked instead.
+    /// Marks the subtrees that `plan` creates as being imported, which blocks clients from using them. When
+    /// `/` is imported into a cluster that has no user data yet, `/` itself is marked, which blocks the whole
+    /// tree.
     async fn mark(&mut self, target: &Target, plan: &Plan) -> Outcome {
         let is_used = |path: &String| path != "/" && is_user_path(path) && !is_within(path, "/quorate");
         let mut roots: BTreeSet<&str> = plan.new_roots.iter().map(String::as_str).collect();

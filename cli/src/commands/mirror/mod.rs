@@ -1,12 +1,15 @@
 //! `quorate import` and `quorate export`: copy a tree from or to ZooKeeper and verify the copy. `quorate
-//! backup restore --subtree` uses the same code to copy from a backup.
+//! backup restore --subtree` uses the same code to copy from a backup. There are two ways to copy:
 //!
-//! - An [`exact`] copy uses bulk writes, and keeps all metadata. [`import`](mod@import) and [`restore`] read a
-//!   [`scope`] of their source, and [`plan`] compares it with the cluster.
-//! - A [`plain`] copy uses ordinary writes, and keeps only data and ACLs. [`tree_handle`] abstracts over its two
-//!   trees, [`preflight`] checks permissions, [`copy`] writes, and [`compare`](mod@compare) verifies.
-//! - [`follow`] keeps copying while the source changes, and [`report`] prints the results.
-//! - [`system_nodes`] lists what a copy leaves out of `/zookeeper`.
+//! - An [`exact`] copy uses Quorate's bulk-write API, and keeps all node metadata. [`import`](mod@import)
+//!   reads from ZooKeeper, and [`restore`] from a backup. [`scope`] selects the nodes, and [`plan`] computes
+//!   the writes.
+//! - A [`plain`] copy uses ordinary client requests, and keeps only data and ACLs. [`tree_handle`] gives the
+//!   source and the target a common interface, [`preflight`] checks permissions, [`copy`] writes the nodes,
+//!   and [`compare`](mod@compare) verifies them.
+//!
+//! Both use [`follow`] to keep copying while the source changes, [`report`] to print the results, and
+//! [`system_nodes`] to warn about nodes under `/zookeeper` that are not copied.
 
 mod backup_tree;
 mod compare;
@@ -65,8 +68,9 @@ pub struct ImportArguments {
 enum ImportCommand {
     /// Import from a running ZooKeeper ensemble. Only differences are written, so rerun it to resume.
     ///
-    /// Keeps data, ACLs, Stats, sequence counters and quotas, and raises the zxid above ZooKeeper's. Ephemeral
-    /// nodes are left out, and containers and TTL nodes become persistent.
+    /// Keeps data, ACLs, Stats, sequence counters and quotas. The cluster's zxid is advanced past
+    /// ZooKeeper's, so that zxids keep increasing. Ephemeral nodes are left out, and containers and TTL nodes
+    /// become persistent.
     Zookeeper {
         /// ZooKeeper servers, as comma-separated HOST:PORT.
         #[arg(long, alias = "to", value_name = "HOST:PORT")]
@@ -142,8 +146,8 @@ struct Progress<'a> {
     output: Output,
     bar: &'a ProgressBar,
     copied: &'a mut CopyStats,
-    /// The sender that signals a `--follow` copy to stop copying changes. It is present only while the copy is
-    /// following its source.
+    /// The channel through which Ctrl-C tells a `--follow` copy to stop. It is `Some` only after the initial
+    /// copy, while the source's changes are being copied.
     following: &'a Cell<Option<oneshot::Sender<()>>>,
 }
 
@@ -155,7 +159,8 @@ impl Progress<'_> {
         self.bar.set_message("");
     }
 
-    /// Announces that the initial copy is complete. Returns a future that resolves at the next signal.
+    /// Tells the user that the initial copy is complete and that changes are now being copied. Returns a
+    /// future that resolves when the process is next interrupted, for example by Ctrl-C.
     fn start_following(&self) -> impl Future<Output = ()> + use<> {
         let (stop, stopped) = oneshot::channel();
         self.following.set(Some(stop));
@@ -223,8 +228,8 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
     outcome
 }
 
-/// Copies the subtree at `path` from a restored state of the cluster `origin` into the cluster, except ephemeral
-/// nodes.
+/// Copies the subtree at `path` from `state`, which was restored from a backup, into the running cluster.
+/// Ephemeral nodes are left out. `origin` identifies the cluster that the backup was taken from.
 pub async fn write_subtree(
     context: &mut Context,
     state: State,
@@ -260,8 +265,8 @@ pub async fn write_subtree(
     .await
 }
 
-/// Warns unless the endpoints belong to the cluster `origin`. Restoring into another cluster is allowed, but may
-/// be a mistake.
+/// Warns if the CLI is connected to a cluster other than `origin`, the one that the backup was taken from.
+/// Restoring into another cluster is allowed, but may be a mistake.
 async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Outcome {
     let status =
         context.api.cluster(Call::Read, async |client| client.status(v1::StatusRequest {}).await).await;

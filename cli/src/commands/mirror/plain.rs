@@ -11,14 +11,15 @@ use super::tree_handle::TreeHandle;
 use super::{CopyOptions, Progress, REPAIR_ROUNDS_MAX, compare, copy, follow, system_nodes};
 use crate::failure::Outcome;
 
-/// What ordinary writes cannot preserve.
+/// The warning that is printed when a copy cannot preserve node metadata.
 const LOST: &str = "only data and ACLs are copied. Versions, sequence counters, zxids and timestamps are \
                     reset, containers and TTL nodes become persistent, and ephemeral nodes and quotas \
                     are left out. Programs that rely on versions, sequential names or fencing tokens can \
                     lose data";
 
-/// Copies the tree, follows changes if requested, and compares the result. For a copy into a Quorate cluster,
-/// `reason` says why bulk writes could not be used. For an export to ZooKeeper, it is `None`.
+/// Copies the data and ACLs of the source tree to the target, and then compares the two trees. With
+/// `--follow`, it keeps copying changes until interrupted. `reason` says why the metadata cannot be copied
+/// into a Quorate cluster, and is `None` for an export to ZooKeeper.
 pub(super) async fn run(
     (source, target): (&TreeHandle, &TreeHandle),
     reason: Option<Unsupported>,

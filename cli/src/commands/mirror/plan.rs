@@ -13,13 +13,13 @@ use super::copy::is_user_path;
 use super::report::{Action, Change};
 use super::scope::Scope;
 
-/// Nodes by path. A parent sorts before its children.
+/// A set of nodes, keyed by path. Iteration visits each parent before its children.
 pub(super) type Nodes = BTreeMap<String, NodeImage>;
 
-/// Where the source's nodes come from.
+/// The kind of source that a copy reads its nodes from.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Origin<'a> {
-    /// An earlier state of the same cluster.
+    /// A state restored from a backup, usually of the same cluster.
     Backup,
     /// A ZooKeeper ensemble. Holds the czxids of the nodes that this command has already copied, by path.
     ZooKeeper(&'a BTreeMap<String, Zxid>),
@@ -30,7 +30,8 @@ pub(super) enum Origin<'a> {
 pub(super) struct Plan {
     /// The operations, in the order in which they must be applied.
     pub operations: Vec<BulkOperation>,
-    /// The same operations as shown to the user.
+    /// The nodes that the plan creates, changes or deletes, in the form in which they are reported to the
+    /// user.
     pub changes: Vec<Change>,
     /// The roots of the subtrees that the operations create or replace.
     pub new_roots: Vec<String>,
@@ -38,7 +39,7 @@ pub(super) struct Plan {
     /// target is in the way.
     pub blocked: Vec<String>,
     /// The paths of the nodes whose version, sequence counter or zxid will be higher in the target than in
-    /// the source after the copy.
+    /// the source after the copy. This happens because a copy never lowers these values on an existing node.
     pub raised: Vec<String>,
     /// The number of persistent nodes that only the target has, and that are kept.
     pub extra: u64,
@@ -51,10 +52,10 @@ pub(super) struct Planner<'a> {
     pub origin: Origin<'a>,
     /// Whether to delete the nodes that the source lacks.
     pub delete: bool,
-    /// The source's persistent nodes within the copied subtrees, plus any of their ancestors that are missing
-    /// in the target.
+    /// The persistent nodes to copy from the source. They include any ancestors of the copied subtrees that
+    /// the target lacks.
     pub source: &'a Nodes,
-    /// All the target's nodes in the scope.
+    /// The target's existing nodes at the paths that the copy covers.
     pub target: &'a Nodes,
 }
 
@@ -104,8 +105,8 @@ impl<'a> Planner<'a> {
         plan
     }
 
-    /// Adds the deletions to `plan`, children first. Returns two sets: the deleted paths, and the paths of
-    /// the target nodes that will still have a child that does not exist in the source.
+    /// Adds the deletions to `plan`, children first. Returns the deleted paths, and the paths of the parents
+    /// of the nodes that exist only in the target and are kept.
     async fn plan_deletes(self, plan: &mut Plan) -> (HashSet<&'a str>, HashSet<&'a str>) {
         let (mut deleted, mut with_children, mut with_extra_children) =
             (HashSet::new(), HashSet::new(), HashSet::new());
@@ -136,8 +137,9 @@ impl<'a> Planner<'a> {
         (deleted, with_extra_children)
     }
 
-    /// Returns whether the target's node `live` must be deleted. `image` is the source's node at the same
-    /// path. Only a node that the source lacks, or that has a different creation zxid there, can be obsolete.
+    /// Returns whether the copy must delete the target's node `live`. `image` is the source's node at the
+    /// same path, if there is one. A node that exists on both sides with the same creation zxid is never
+    /// deleted.
     fn is_obsolete(self, live: &NodeImage, image: Option<&NodeImage>) -> bool {
         match (self.origin, image) {
             _ if path::is_reserved(&live.path) => false,
@@ -153,20 +155,22 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Returns whether `path` belongs to the target's own configuration, which an import never removes.
+    /// Returns whether this is an import from ZooKeeper and `path` is in `/zookeeper` or `/quorate`. Those
+    /// subtrees hold the target cluster's own configuration, which `--delete` must not remove.
     fn is_protected(self, path: &str) -> bool {
         matches!(self.origin, Origin::ZooKeeper(_)) && (!is_user_path(path) || is_within(path, "/quorate"))
     }
 
     /// Returns whether creating or deleting `path` must update its parent's `Stat`, as an ordinary write
-    /// would. This is true for a restore. For an import it is true only if the parent is not copied, because
-    /// a copied parent gets its `Stat` from the source.
+    /// would. A restore from a backup always updates it. An import from ZooKeeper does so only if the parent
+    /// is not copied, because a copied parent gets its `Stat` from the source.
     fn updates_parent(self, path: &str) -> bool {
         matches!(self.origin, Origin::Backup) || !self.source.contains_key(parent(path))
     }
 
-    /// Returns the source's node `image`, with the values that the source cannot provide taken from the
-    /// target's node `live`. Examples are quota usage and, for a ZooKeeper source, the node kind.
+    /// Returns a copy of the source's node `image`, in which some values are taken from the target's node
+    /// `live`. These include quota usage, which the target computes itself, and the node kind (container or
+    /// TTL), which ZooKeeper's protocol does not reveal.
     fn completed(self, image: &NodeImage, live: &NodeImage) -> NodeImage {
         let mut image = image.clone();
         let is_usage = !is_user_path(&image.path) && image.path.ends_with("/zookeeper_stats");
@@ -201,7 +205,7 @@ mod tests {
 
     use super::*;
 
-    /// Builds nodes from their paths and czxids. Those whose name is `held` are ephemeral.
+    /// Builds test nodes from pairs of path and czxid. A node is ephemeral if its path ends in `/held`.
     fn nodes(list: &[(&str, u64)]) -> Nodes {
         let node = |(path, czxid): &(&str, u64)| {
             let kind = if path.ends_with("/held") {

@@ -66,7 +66,8 @@ impl Preflight {
         Ok(Preflight { source, target, changes })
     }
 
-    /// Returns why the cluster behind `client` would reject changes. Each error names its path.
+    /// Returns errors for the planned changes that the target cluster would reject if `client` made them.
+    /// Each error names the node's path.
     pub async fn rejections(&self, client: &Client, cluster_version: ClusterVersion) -> Outcome<Vec<Error>> {
         let identities = client.identities().await.map_err(|error| Failure::from_client(&error, ""))?;
         let rejected =
@@ -77,8 +78,8 @@ impl Preflight {
         if rejected.is_empty() && has_roles { self.probe(client).await } else { Ok(rejected) }
     }
 
-    /// Checks that the ACLs allow a caller with `identities` to make `change`. It uses the ACLs as they will
-    /// be at that point of the copy, when the parent has already been written.
+    /// Checks that the ACLs allow a caller with `identities` to make `change`. Parents are copied before
+    /// their children, so the check uses the parent's ACL from the source if the parent is copied too.
     fn check(
         &self,
         change: &Change,
@@ -110,9 +111,9 @@ impl Preflight {
         require(has_digest.then_some(node), Permissions::ADMIN, "read the node's ACL after it is copied")
     }
 
-    /// Tests the caller's permissions on the cluster without writing anything. The changes that do not depend
-    /// on earlier ones are sent in transactions that end with a guard that always fails. Returns the first
-    /// permission error of each transaction.
+    /// Asks the cluster whether the caller may make the planned changes, without writing anything. The
+    /// changes are sent in transactions that end with a failing precondition, so they never commit. Changes
+    /// that depend on earlier ones are skipped. Returns the first permission error of each transaction.
     async fn probe(&self, client: &Client) -> Outcome<Vec<Error>> {
         let is_independent = |Change { action, path }: &&Change| {
             let is_parent_kept = || {

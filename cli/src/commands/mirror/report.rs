@@ -9,7 +9,7 @@ use crate::output::Output;
 
 /// The number of items that a list on standard error shows. The others are only counted.
 const LISTED_MAX: usize = 1_000;
-/// The number of differing paths in a result.
+/// The maximum number of paths that the final report lists as differing between the source and the target.
 const DIFFERING_MAX: usize = 20;
 
 /// What a copy does to a node.
@@ -54,15 +54,17 @@ pub(super) struct Report {
     pub differing: Vec<String>,
     /// Whether the nodes' metadata (`Stat`, sequence counter and node kind) was also copied and compared.
     pub with_metadata: bool,
-    /// The number of nodes that have a higher version, counter or zxid than in the source.
+    /// The number of nodes whose version, sequence counter or zxid is higher in the target than in the
+    /// source. A copy never lowers these values on an existing node.
     pub raised: u64,
 }
 
 impl Report {
-    /// Prints the result.
+    /// Prints the result of the copy.
     ///
     /// # Errors
-    /// A conflict with `hint` if any path differs.
+    /// Fails with a conflict error if the source and the target still differ at any path. The error carries
+    /// `hint` as advice for the user.
     pub fn finish(mut self, output: &Output, hint: &str) -> Outcome {
         self.differing.truncate(DIFFERING_MAX);
         output.show(&self, |style| {

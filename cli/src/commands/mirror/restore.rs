@@ -89,7 +89,7 @@ pub(super) async fn run(
     )
 }
 
-/// Warns about the nodes in `/zookeeper` that a restore of `top` leaves out: those of users, and quotas.
+/// Warns if restoring the subtree at `top` leaves out quotas or user-created nodes under `/zookeeper`.
 async fn warn_of_system_nodes(state: &State, top: &str, progress: &Progress<'_>) {
     let children = async {
         let nodes = state.scan(SYSTEM_ROOT, None).filter(|node| path::parent(&node.path) == SYSTEM_ROOT);
@@ -102,8 +102,9 @@ async fn warn_of_system_nodes(state: &State, top: &str, progress: &Progress<'_>)
     }
 }
 
-/// Reads the cluster's nodes in `scope`. Omits each ancestor of an excluded subtree that `source` lacks,
-/// because the restore would otherwise try to delete that ancestor, which is not possible.
+/// Reads the target cluster's existing nodes at the paths that the restore covers. A node that `source` lacks
+/// is omitted if it contains a subtree that the restore must not touch (`scope.excluded`). Otherwise the
+/// restore would try to delete that node, and fail because it still has children.
 async fn read_target(
     loader: &mut Loader,
     scope: &Scope,
@@ -128,9 +129,10 @@ fn planner<'a>(
     Planner { scope, origin: Origin::Backup, delete: options.delete, source, target: &target.nodes }
 }
 
-/// Advances the versions and counters of the restored `node`, so that they do not go backwards for clients
-/// that saw the node after the restore point. `last` is the node's `Stat` at the time when the transaction
-/// `deleted` removed it. If the node did not change before that deletion, nothing is modified.
+/// Adjusts a `node` from the backup that the cluster deleted after the restore point, so that clients do not
+/// see its versions and counters go backwards when it is restored. `last` is the node's final `Stat`, and
+/// `deleted` is the zxid of the deletion. A node that did not change between the restore point and its
+/// deletion is left as it is.
 fn raise_above(node: &mut NodeImage, last: &Stat, deleted: Zxid) {
     if last.mzxid > node.mzxid {
         (node.mzxid, node.mtime) = (deleted, last.mtime);

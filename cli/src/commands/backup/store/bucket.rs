@@ -96,7 +96,8 @@ impl Bucket {
         found.map(|bytes| Some(bytes.to_vec())).map_err(|error| self.failed("read", &error))
     }
 
-    /// Lists the objects directly under the prefix. Those under a longer prefix may be another backup.
+    /// Returns the name and size of each object directly under the backup's prefix. Objects in subfolders are
+    /// skipped, because they may belong to another backup.
     pub async fn names(&self) -> Outcome<Vec<(String, u64)>> {
         let listed = self.store.list_with_delimiter(Some(&self.prefix)).await;
         let listed = listed.map_err(|error| self.failed("list", &error))?.objects.into_iter();
@@ -156,8 +157,9 @@ impl Bucket {
         }
     }
 
-    /// Downloads an object into `copy`. An interrupted download resumes for as long as each attempt makes progress;
-    /// object_store resumes only within [`RETRY_TIMEOUT`] of the start.
+    /// Downloads an object into `copy`. An interrupted download is resumed as long as each attempt makes
+    /// progress. The `object_store` crate's own retries are not enough, because they stop [`RETRY_TIMEOUT`]
+    /// after the download began.
     pub async fn download(&self, name: &str, copy: &mut PartialFile) -> Outcome {
         let mut received = 0;
         loop {

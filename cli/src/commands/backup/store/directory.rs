@@ -18,7 +18,8 @@ pub const DOWNLOAD: &str = "snapshot";
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
-    /// The writer's file lock on `archive.json`, held until the store is dropped.
+    /// The exclusive file lock on `archive.json` that keeps other processes from writing to the backup. It is
+    /// taken only for writing, and is held until the store is dropped.
     lock: Option<File>,
 }
 

@@ -18,8 +18,11 @@ pub enum Location<'a> {
 }
 
 impl Location<'_> {
+    /// Parses `s3://BUCKET/PREFIX` or the path of a local directory.
+    ///
     /// # Errors
-    /// Returns exit code 2 for an empty location, an unsupported scheme, or a remote path in the style of scp.
+    /// Fails with exit code 2 if `text` is empty, has an unsupported URL scheme, or looks like an scp-style
+    /// remote path.
     pub fn parse(text: &str) -> Outcome<Location<'_>> {
         let invalid = |problem: &str| {
             Failure::usage(format!("cannot use {text:?} as a backup location: {problem}")).with_hint(

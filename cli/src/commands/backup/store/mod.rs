@@ -21,8 +21,8 @@ use crate::partial_file::PartialFile;
 #[derive(Debug)]
 pub struct Store {
     location: Backend,
-    /// The ids of the cluster that the backup belongs to. They are mutable because the cluster may receive
-    /// its unique id while the backup is running.
+    /// The ids of the cluster that the backup belongs to. They are mutable because a cluster upgrade can add
+    /// a second, random id (`unique_id`) while the backup is running.
     cluster: RefCell<ClusterIds>,
 }
 
@@ -109,8 +109,8 @@ impl Store {
         self.cluster.borrow().clone()
     }
 
-    /// Stores the cluster's `unique_id` in the backup. Does nothing if the backup already has a unique id, or
-    /// if `unique_id` is empty.
+    /// Records `unique_id`, the random id that a cluster receives when it reaches cluster version 3, in the
+    /// backup. Does nothing if the backup already has such an id, or if `unique_id` is empty.
     pub async fn record_unique_id(&self, unique_id: &str) -> Outcome {
         let known = self.cluster();
         if unique_id.is_empty() || known.unique_id.is_some() {
