@@ -1,7 +1,7 @@
 //! Newtypes for ids and times, so that a zxid cannot be passed as a session id.
 //!
-//! Nothing here reads a clock or random numbers. Time and randomness enter the state through
-//! [`crate::command::EntryHeader`].
+//! Nothing here reads a clock or generates random numbers. The replicated state machine gets its time and
+//! randomness from each log entry's [`crate::command::EntryHeader`].
 
 use std::fmt;
 
@@ -34,8 +34,8 @@ pub struct MemberId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct AttachEpoch(pub u64);
 
-/// The sequence number of a write within its session. Numbers start at 1, have no gaps, and are independent
-/// of the wire protocol's xid.
+/// The sequence number of a write within its session. Numbers start at 1 and have no gaps. They are unrelated
+/// to the request ids (xids) of the ZooKeeper protocol.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct WriteNumber(pub u64);
 
@@ -46,7 +46,8 @@ impl WriteNumber {
     }
 }
 
-/// Milliseconds since the Unix epoch, from the leader's clock. The state's time never decreases.
+/// A time in milliseconds since the Unix epoch, taken from the leader's clock. The replicated state machine
+/// never lets its current time go backwards, even if that clock does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Timestamp(pub i64);
 
@@ -81,7 +82,8 @@ fn date(days: i64) -> (i64, i64, i64) {
     (year, month, day)
 }
 
-/// The position of an event. A transaction can have many events, each with its own ordinal.
+/// The position of a watch event in the total order of events. One transaction can cause many events, so a
+/// position consists of the transaction's zxid and the event's index within the transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position {
     /// The zxid of the transaction.

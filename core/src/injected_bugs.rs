@@ -31,7 +31,7 @@ injected_bugs! {
     ExpireByLocalClock = "expire_by_local_clock",
     /// Commands from a session's previous connections still take effect.
     OldEpochWrites = "old_epoch_writes",
-    /// A leader acknowledges heartbeats without a quorum round.
+    /// A leader acknowledges session heartbeats without confirming with a quorum that it is still the leader.
     HeartbeatWithoutQuorum = "heartbeat_without_quorum",
     /// A member whose disk was wiped rejoins and votes under its old id.
     WipedIdVotes = "wiped_id_votes",
@@ -43,11 +43,13 @@ injected_bugs! {
     /// If a leader change interrupts a membership change, the membership change is never completed, so the
     /// old voters still count towards the quorum.
     InterruptedChangeNotResumed = "interrupted_change_not_resumed",
-    /// A leader confirms its leadership with openraft's read index instead of Quorate's own quorum check.
+    /// A leader confirms its leadership with openraft's read index check, which is not sufficient for
+    /// linearizable reads, instead of with Quorate's own quorum check.
     TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
-    /// When a leader checks that it still has a quorum, it ignores members that run Quorate 0.1.0.
+    /// A leader cannot confirm its leadership if its quorum depends on members that run Quorate 0.1.0. They
+    /// do not support the confirmation request, and the leader skips the fallback for them.
     OldMembersIgnored = "old_members_ignored",
-    /// A lock guard succeeds with any fencing token.
+    /// A write that is conditional on holding a lock succeeds with any fencing token.
     GuardsIgnoreToken = "guards_ignore_token",
     /// A write takes effect even if the expected version does not match.
     VersionsIgnored = "versions_ignored",
@@ -61,9 +63,10 @@ injected_bugs! {
     CountersNotIncremented = "counters_not_incremented",
     /// A rejected write does not consume a zxid.
     RejectionsConsumeNoZxid = "rejections_consume_no_zxid",
-    /// A resumed session reports a last applied write number that is one too low.
+    /// When a client resumes its session, the server reports the sequence number of the session's last
+    /// applied write as one less than it is.
     LastWriteForgotten = "last_write_forgotten",
-    /// A session's write is applied even though the preceding write number is missing.
+    /// A write is applied even though the write before it in the same session was not.
     WriteGapsAccepted = "write_gaps_accepted",
     /// A new session's id is derived from the number of open sessions, so ids are reused.
     SessionIdsRepeat = "session_ids_repeat",
@@ -77,7 +80,7 @@ injected_bugs! {
     ReplayRepeats = "replay_repeats",
     /// A watch that is resumed misses its first event.
     ReplaySkips = "replay_skips",
-    /// A failed multi is not rolled back.
+    /// When a multi-operation transaction fails, its earlier operations are not rolled back.
     MultiNotRolledBack = "multi_not_rolled_back",
     /// A checkpoint keeps the records of deleted nodes.
     DeletedRecordsKept = "deleted_records_kept",
@@ -101,7 +104,8 @@ injected_bugs! {
     OneVoterConfirms = "one_voter_confirms",
     /// Each member applies entries with its own clock instead of the time in the entry header.
     TimeByMember = "time_by_member",
-    /// A deposed leader forwards its queued leader-only commands to the new leader, instead of dropping them.
+    /// Commands that a leader issued itself, and that are valid only in its term, are forwarded to the new
+    /// leader after a leader change. They should be dropped.
     UnfencedLeaderWrites = "unfenced_leader_writes",
     /// A peer connection that receives nothing stays open forever.
     NoPeerIdleTimeout = "no_peer_idle_timeout",

@@ -5,8 +5,9 @@
 
 use crate::error::{Error, ErrorKind};
 
-/// The maximum length of a path in bytes; a longer one is rejected with [`ErrorKind::BadArguments`]. Events
-/// and listings of ephemeral nodes carry full paths, so this limit bounds the cost of a command.
+/// The maximum length of a path in bytes. A longer path is rejected with [`ErrorKind::BadArguments`]. Watch
+/// events and lists of ephemeral nodes contain full paths, so without a limit one command could produce a
+/// very large amount of data.
 pub const PATH_BYTES_MAX: usize = 8 * 1024;
 
 /// The nodes that can be neither created nor deleted.

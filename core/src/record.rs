@@ -1,7 +1,9 @@
-//! The kinds of durable records and their keys (docs/formats.md, "Records").
+//! The key-value records in which the replicated state is stored, and the encoding of their keys
+//! (docs/formats.md, "Records").
 //!
-//! A record is a node, a session with its cached replies, a block of changes, and so on. A value above 32 KiB
-//! is split into parts, each with its own key, so that no stored value is large.
+//! A record holds, for example, a node, a session with its cached replies, or a block of the log of recent
+//! changes. A value above 32 KiB is split into parts, each with its own key, so that no stored value is
+//! large.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -15,8 +17,8 @@ use crate::tree::node::Slot;
 /// Stored values are split into parts of this many bytes.
 pub(crate) const PART_BYTES: usize = 32 * 1024;
 
-/// The maximum key length in bytes. The longest key is that of a request id's record: a tag byte, the id's
-/// issue time and nonce, and the part number.
+/// The maximum length of a record key in bytes. The longest keys belong to the records that deduplicate
+/// retried requests. They consist of a tag byte, the request's timestamp and nonce, and a part number.
 const KEY_BYTES_MAX: usize = 1 + 8 + 16 + 2;
 
 /// One stored record, or a part of one.
@@ -51,11 +53,11 @@ pub(crate) enum RecordId {
     Cluster,
 }
 
-/// The tag byte that precedes a cached reply when it is hashed for the state digest. Each reply is hashed
-/// separately from its session's record.
+/// The tag byte that is hashed in front of each reply that a session caches for retries. The state digest (a
+/// checksum of the replicated state) hashes each such reply separately from its session's record.
 pub(crate) const ELEMENT_REPLY: u8 = 0x41;
-/// The tag byte that precedes a change when it is hashed for the state digest. Each change is hashed
-/// separately, rather than as part of its block.
+/// The tag byte that is hashed in front of each entry of the log of recent changes. These entries are stored
+/// in blocks, but the state digest (a checksum of the replicated state) hashes each one separately.
 pub(crate) const ELEMENT_CHANGE: u8 = 0x42;
 
 impl RecordId {

@@ -1,7 +1,7 @@
-//! The file format for sorted records. It is used for snapshots, the sorted runs of large checkpoints, and
-//! the log entries in a backup.
+//! The format of files that contain key-value records sorted by key. It is used for snapshots, for the log
+//! entries in a backup, and for the files to which a large checkpoint spills its changes.
 //!
-//! This file only encodes and decodes slices; its callers read and write the files. [`crate::record`]
+//! This module only encodes and decodes byte slices; its callers read and write the files. [`crate::record`]
 //! describes the records.
 //!
 //! ```text
@@ -39,7 +39,7 @@ const META_LIMIT: usize = 1 << 20;
 pub enum Kind {
     /// A complete state.
     Snapshot = 1,
-    /// A sorted run of changed records, which is part of a checkpoint that is being written.
+    /// Changed records, sorted by key, that a large checkpoint has spilled to a file to be merged later.
     Run = 2,
     /// Entries of the log, in a backup.
     Entries = 3,

@@ -1,15 +1,14 @@
-//! An in-memory index of the services in the tree, updated incrementally.
+//! An in-memory index of the services that are registered in the znode tree, updated incrementally.
 //!
-//! A member keeps one catalog for all its clients, and the SDK keeps one for each service that it watches.
-//! The owner feeds in nodes and changes in order, then calls [`Catalog::settle`], which builds a new
-//! [`Service`] for each service that changed.
+//! Each cluster member keeps one catalog for all its clients, and the SDK keeps one for each service that it
+//! watches. The catalog's owner passes it the tree's nodes and changes in order, then calls
+//! [`Catalog::settle`], which builds a new [`Service`] for each service that changed.
 //!
 //! Invariants:
-//! - a service's version is the zxid of the last transaction that modified it. It is computed from the tree
-//!   alone, as the highest `mzxid` (last data change) of the service's records and `pzxid` (last child
-//!   change) of its node, its `instances`, `imports` and `exports` nodes, and each import. So all members
-//!   report the same version, whether they applied each change or just loaded the tree;
-//! - a request for an older version never gets another version's instances.
+//! - A service's version is the zxid of the last transaction that modified it: the highest `mzxid` (last data
+//!   change) or `pzxid` (last child change) among the nodes that make up the service. It depends only on the
+//!   tree, so all members report the same version, whether they applied each change or just loaded the tree.
+//! - A request for an older version returns exactly that version or fails.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -41,12 +40,14 @@ struct Tracked {
     history: VecDeque<(Arc<Service>, Zxid)>,
     /// Whether the service's node exists.
     exists: bool,
-    /// The nodes whose data cannot be decoded, each with the zxid of its last change. The key is the instance
-    /// id, or `.<link>` for an import.
+    /// The service's nodes whose data cannot be decoded, each with the zxid of its last change. The key is
+    /// the instance id. For a node with instances imported from another cluster, it is a dot and the node's
+    /// name.
     unreadable: BTreeMap<String, Zxid>,
     /// The instances imported from each linked cluster, by link name.
     imports: BTreeMap<String, ImportState>,
-    /// The decoded nodes of each import, by link name.
+    /// The decoded contents of the nodes that store the instances imported from each linked cluster, by link
+    /// name.
     import_parts: BTreeMap<String, Parts>,
     /// The names of the clusters that may import the service.
     exports: BTreeSet<String>,
@@ -73,7 +74,9 @@ struct Pending {
     policy: Option<Option<Arc<PolicyEntry>>>,
     routes: Option<Arc<[Route]>>,
     exists: Option<bool>,
-    /// The changed import nodes by name, each with whether it is marked stale; `None` for a deleted node.
+    /// The changed nodes that store instances imported from other clusters, by node name. The value is the
+    /// node's contents and whether its source cluster is marked as unreachable, or `None` if the node was
+    /// deleted or cannot be decoded.
     imports: BTreeMap<String, Option<(Import, bool)>>,
     stale: BTreeMap<String, Option<Timestamp>>,
     exports: BTreeMap<String, bool>,
@@ -159,9 +162,10 @@ impl Catalog {
         self.advance(stat.mzxid);
     }
 
-    /// Records that transaction `zxid` changed the data at `path`, so that the service's version advances.
-    /// Use it for a change notification that carries no data. Reading the node later would not reveal `zxid`,
-    /// because the node may have been changed again or deleted by then.
+    /// Advances the version of the service that `path` belongs to, because transaction `zxid` changed that
+    /// node's data. Call it for a change notification that does not include the new data. Fetching the node
+    /// afterwards is not enough to learn `zxid`, because the node may have changed again or been deleted by
+    /// then.
     pub fn touch(&mut self, path: &str, zxid: Zxid) {
         // Only the data of instances, policies and imports is part of a service.
         if let RegistryPath::Instance(name, _)
@@ -211,11 +215,12 @@ impl Catalog {
         self.services.get(name).map(|tracked| &tracked.current)
     }
 
-    /// Returns a service as of transaction `zxid`. Returns `None` only for an unknown service at zxid 0.
+    /// Returns a service as it was after transaction `zxid`. If the catalog does not contain the service, the
+    /// result is `None` for zxid 0 (before any transaction), and an error for any other zxid.
     ///
     /// # Errors
-    /// [`ErrorKind::WatchGap`] if that version is not retained. The history of a deleted service is dropped
-    /// with it.
+    /// Returns [`ErrorKind::WatchGap`] if the catalog does not retain that version. It retains no versions of
+    /// a deleted service.
     pub fn service_at(&self, name: &ServiceName, zxid: Zxid) -> Result<Option<&Arc<Service>>, Error> {
         let Some(tracked) = self.services.get(name) else {
             return match zxid {
@@ -247,7 +252,8 @@ impl Catalog {
         self.services.values().map(|tracked| &tracked.current)
     }
 
-    /// Returns all imports, ordered by service and link name.
+    /// Returns every service that is imported from a linked cluster, with the link's name and a summary of
+    /// what was imported. The result is sorted by service, then by link.
     pub fn imports(&self) -> impl Iterator<Item = (&ServiceName, &str, &ImportState)> {
         self.services.iter().flat_map(|(name, tracked)| {
             tracked.imports.iter().map(move |(link, state)| (name, link.as_str(), state))

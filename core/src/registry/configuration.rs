@@ -1,15 +1,15 @@
-//! Configuration values: named values that are stored in the tree together with their most recent revisions.
+//! Named configuration values, which are stored in the znode tree together with their most recent revisions.
 //!
 //! ```text
-//!   /quorate/config/<name>                  the current value; its version is the revision − 1
-//!   /quorate/config/<name>/<revision>       each of the last revisions, ten digits
+//!   /quorate/config/<name>                  the current value; its revision is the node's version + 1
+//!   /quorate/config/<name>/<revision>       one retained revision, named by its ten-digit number
 //! ```
 //!
 //! One transaction updates the value, adds the new revision and deletes the oldest one. It is conditional on
-//! the value's version, so one of two concurrent updates is rejected and must be retried.
+//! the version of the value's node, so one of two concurrent updates is rejected and must be retried.
 //!
-//! This module is the only one that knows the layout. It builds the transactions, and its callers submit them:
-//! [`put`] for the CLI and the console, [`mirror`] and [`remove`] for values imported from a linked cluster.
+//! Only this module knows the layout. It builds the transactions, and its callers submit them: [`put`] for
+//! the CLI and the console, [`mirror`] and [`remove`] for values imported from a linked cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,8 +30,9 @@ pub const REVISIONS: u32 = 32;
 /// The maximum size of a configuration value in bytes. The limit is low because up to [`REVISIONS`] revisions
 /// of each value are stored too.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// The maximum number of writes to a value's node in one transaction built by [`mirror`]. Each write advances
-/// the local copy by one revision, so a copy that is further behind its source needs several transactions.
+/// The maximum number of revisions by which one transaction built by [`mirror`] advances the local copy of
+/// another cluster's configuration value. Each revision takes one write. A copy that is further behind needs
+/// several transactions.
 const MIRROR_SETS_MAX: i32 = 5_000;
 
 /// Returns the path of a value's node. A name consists of DNS labels separated by dots.
@@ -57,7 +58,7 @@ pub fn parse_revision(child_name: &str) -> Option<u32> {
     child_name.parse().ok()
 }
 
-/// Returns a configuration value's current revision, given the version of the value's node.
+/// Converts the znode version of a configuration value to the value's revision number, which is one higher.
 pub fn revision_of(version: i32) -> u32 {
     (version as u32).wrapping_add(1)
 }
@@ -68,11 +69,12 @@ pub fn version_of(revision: u32) -> Option<i32> {
     revision.checked_sub(1).map(|version| i32::try_from(version).unwrap_or(i32::MAX))
 }
 
-/// Builds the transaction that sets a value, and returns it with the new revision number. `current` is the
-/// version of the value's node, if it exists. `children` names that node's children in ascending order.
+/// Builds the transaction that sets the configuration value `name`, and returns the new revision number and
+/// the transaction. `current` is the version of the value's znode, if it exists. `children` are the names of
+/// that znode's children, which store the retained revisions, in ascending order.
 ///
 /// # Errors
-/// The same as [`path()`], or [`ErrorKind::TooLarge`] if the value is too large.
+/// Fails like [`path()`] if the name is invalid, or with [`ErrorKind::TooLarge`] if the value is too large.
 pub fn put<'a>(
     name: &str,
     value: Bytes,
@@ -158,10 +160,11 @@ pub fn mirror<'a>(
     Ok(MirrorStep { operations, is_last: next == target })
 }
 
-/// Builds the transaction that deletes a value and its revisions. `current` and `children` are as for [`put`].
+/// Builds the transaction that deletes a configuration value and its revisions. As in [`put`], `current` is
+/// the version of the value's znode, if it exists, and `children` are the names of that znode's children.
 ///
 /// # Errors
-/// The same as [`path()`].
+/// Fails like [`path()`] if `name` is invalid.
 pub fn remove<'a>(
     name: &str,
     current: Option<i32>,

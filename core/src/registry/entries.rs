@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use super::service::Entry;
 
-/// A chunk with more entries is split in half.
+/// The maximum number of entries in one chunk of the instance list. A chunk that outgrows it is split in
+/// half.
 const CHUNK_ENTRIES_MAX: usize = 64;
 
 type Chunk = Arc<Vec<Arc<Entry>>>;
@@ -15,8 +16,9 @@ type Chunk = Arc<Vec<Arc<Entry>>>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
     chunks: Vec<Chunk>,
-    /// For each chunk but the first, the lowest id that belongs in it. Searching the chunks' own entries instead
-    /// would cost four cache misses per step.
+    /// The lowest id that belongs in each chunk, starting with the second chunk. Lookups binary-search this
+    /// list to find a chunk, because reading the ids from the chunks themselves would cost four cache misses
+    /// per step.
     bounds: Arc<Vec<Arc<str>>>,
 }
 

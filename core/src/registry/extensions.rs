@@ -1,13 +1,16 @@
-//! Instance attributes that were added with cluster version 3: tags, a Consul alias, a maintenance reason,
-//! [several health checks](super::health_check), and an opt-out from panic mode (in which unhealthy instances
-//! receive traffic because too few are healthy).
+//! The instance attributes that were added in cluster version 3: tags, the original names of an instance
+//! registered through Consul's API, a maintenance reason, [several health checks](super::health_check), and
+//! an opt-out from panic mode. (In panic mode, unhealthy instances receive traffic because too few are
+//! healthy.)
 //!
 //! Older SDK releases decode instance records themselves and reject any change to the record format. So these
 //! attributes are stored as metadata entries with reserved keys, which those SDKs accept and preserve. The
-//! entries count towards the metadata limits. APIs show users [`Instance::user_metadata`], which omits them.
+//! entries count towards the metadata limits. The APIs hide them from users by returning
+//! [`Instance::user_metadata`].
 //!
 //! Any client that may write an instance's node can store arbitrary text under a reserved key. The accessors
-//! treat a malformed value as absent, so that all clients still agree that the instance exists.
+//! treat a malformed value as absent instead of rejecting the record. Otherwise, newer clients would drop an
+//! instance that older clients still see.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -40,9 +43,9 @@ pub(super) const WITHHELD: &str = "quorate:withheld";
 
 const RESERVED_KEYS: [&str; 6] = [TAGS, CHECKS, ALIAS, MAINTENANCE_REASON, NO_PANIC, WITHHELD];
 
-/// The original names of an instance that was registered through Consul's API. Consul's names need not be DNS
-/// labels, so the registry stores the instance under labels that [`super::names::to_label`] and
-/// [`super::names::scoped_label`] derive from them.
+/// The original names of an instance that was registered through Consul's API. The registry requires names to
+/// be DNS labels, but Consul does not. So the instance is stored under names converted with
+/// [`super::names::to_label`] and [`super::names::scoped_label`], and this struct keeps the originals.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
@@ -83,7 +86,8 @@ impl Instance {
         self.metadata.iter().filter(|(key, _)| !is_reserved_key(key))
     }
 
-    /// Returns whether the instance uses an attribute that requires cluster version 3.
+    /// Returns whether the instance's metadata stores any of the newer attributes, such as tags or several
+    /// health checks. Only a cluster that has been upgraded to cluster version 3 accepts them.
     pub fn has_extensions(&self) -> bool {
         RESERVED_KEYS.iter().any(|key| self.metadata.contains_key(*key))
     }
@@ -119,7 +123,8 @@ impl Instance {
         reason.map_or("", String::as_str)
     }
 
-    /// Sets the mode. `reason` is stored only with [`Mode::Maintenance`].
+    /// Sets whether the instance is serving, draining or in maintenance. `reason` is the operator's
+    /// explanation for [`Mode::Maintenance`], and is ignored for the other modes.
     pub fn set_mode(&mut self, mode: Mode, reason: &str) {
         self.mode = mode;
         let has_reason = mode == Mode::Maintenance && !reason.is_empty();
@@ -157,8 +162,8 @@ impl Instance {
         self.validate_headroom()
     }
 
-    /// Checks that the metadata has enough space left for the longest possible health check results, which
-    /// the cluster later stores in it.
+    /// Checks that the instance's metadata will stay within its size limit when the cluster later adds health
+    /// check results to it, even if those results have the maximum length.
     fn validate_headroom(&self) -> Result<(), Error> {
         let mut largest = self.clone();
         let mut checks = self.checks();

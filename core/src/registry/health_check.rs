@@ -1,8 +1,9 @@
-//! The health checks of an instance: how each one probes, and its stored state.
+//! The health checks of an instance: their settings and their stored results.
 //!
-//! An instance's health is the worst state of its checks. A single check that uses only basic settings is
-//! stored in the instance's [`Check`] field, which all releases understand. Any other set of checks is stored
-//! under a reserved metadata key, as an [extension](super::extensions).
+//! An instance's health is the worst health among its checks. Checks are stored in one of two ways. If there
+//! is only one, and the simpler [`Check`] type can express it, it is stored in a field of the instance that
+//! all Quorate releases understand. Otherwise the checks are stored under a reserved metadata key, as an
+//! [extension](super::extensions).
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,8 @@ use crate::error::Error;
 
 /// The maximum number of health checks of an instance.
 pub const CHECKS_MAX: usize = 8;
-/// The id of the check that [`Instance::check`] describes.
+/// The id under which the health check in the [`Instance::check`] field is listed. That field stores no id
+/// itself.
 pub const MAIN_CHECK: &str = "main";
 /// The minimum and maximum TTL of a [`Probe::Ttl`] check, in milliseconds: up to 30 days.
 pub const TTL_MS: (u32, u32) = (100, 2_592_000_000);
@@ -71,7 +73,7 @@ pub struct CheckState {
     pub health: Health,
     /// The reason for the last change of health.
     pub reason: String,
-    /// Whether the health is the check's initial one, rather than a result.
+    /// Whether the check has produced no result yet, so that `health` is still its configured initial value.
     pub is_initial: bool,
 }
 
@@ -146,7 +148,8 @@ impl HealthCheck {
         *self == HealthCheck { state: self.state.clone(), ..other.clone() }
     }
 
-    /// Returns the equivalent [`Check`], if this check has no setting that a [`Check`] lacks.
+    /// Converts this health check to the simpler [`Check`] type, unless it uses a setting that a [`Check`]
+    /// cannot express.
     fn to_basic(&self) -> Option<Check> {
         let kind = match &self.probe {
             Probe::Tcp => CheckKind::Tcp,
@@ -195,7 +198,7 @@ impl HealthCheck {
 }
 
 impl Instance {
-    /// Returns whether the cluster determines the instance's health.
+    /// Returns whether the instance has any health checks. If so, they determine its health.
     pub fn has_checks(&self) -> bool {
         self.check.is_some() || self.metadata.contains_key(CHECKS)
     }
@@ -237,7 +240,7 @@ impl Instance {
             (worst.state.health, CheckState::new(worst.state.health, &reason).reason);
     }
 
-    /// Removes all health checks, but keeps the health.
+    /// Removes all health checks, and leaves the instance's `health` field unchanged.
     pub(super) fn drop_checks(&mut self) {
         self.check = None;
         self.set_extension(CHECKS, None);

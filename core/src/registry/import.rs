@@ -66,7 +66,8 @@ impl Imported {
     }
 }
 
-/// Returns the name of the node that stores one part of an import. Part 0 is the main node.
+/// Returns the name of a znode that stores instances imported over the cluster link `link`. A large service
+/// is spread over several numbered znodes: part 0 is named `<link>`, and the others `<link>.<part>`.
 pub fn node_name(link: &str, part: u32) -> String {
     if part == 0 { link.to_owned() } else { format!("{link}.{part}") }
 }
@@ -80,16 +81,19 @@ pub fn parse_node_name(name: &str) -> Option<(&str, u32)> {
     (check_label("link", link).is_ok() && node_name(link, part) == name).then_some((link, part))
 }
 
-/// The decoded nodes of one service's import from one link.
+/// The instances of one service that were imported from one linked cluster. They can be spread over several
+/// numbered znodes (parts), and are kept here by part number.
 #[derive(Debug, Default)]
 pub(super) struct Parts {
-    /// The exporting cluster and the service's version there, or `None` if the main node is missing.
+    /// The id of the cluster that the instances come from, and the service's version in that cluster. Both
+    /// are read from the first znode (part 0), so this is `None` if that znode is missing.
     source: Option<(u128, u64)>,
     entries: BTreeMap<u32, Vec<Arc<Entry>>>,
 }
 
 impl Parts {
-    /// Replaces one part, or removes it if `import` is `None`.
+    /// Replaces the imported instances that are stored in the znode numbered `part`, or removes them if
+    /// `import` is `None`.
     pub(super) fn set(&mut self, link: &str, part: u32, import: Option<Import>) {
         if part == 0 {
             self.source = import.as_ref().map(|import| (import.cluster, import.version));
@@ -103,12 +107,13 @@ impl Parts {
         }
     }
 
-    /// Returns whether none of the import's nodes exists.
+    /// Returns whether no znode with imported instances remains.
     pub(super) fn is_empty(&self) -> bool {
         self.entries.is_empty()
     }
 
-    /// Returns the exporting cluster and the service's version there, if the main node exists.
+    /// Returns the id of the cluster that the instances come from, and the service's version in that cluster.
+    /// Returns `None` if the first znode (part 0), which stores both, is missing.
     pub(super) fn source(&self) -> Option<(u128, u64)> {
         self.source
     }

@@ -18,11 +18,12 @@ pub const METADATA_ENTRIES_MAX: usize = 64;
 pub const METADATA_KEY_BYTES_MAX: usize = 128;
 /// The maximum total size of an instance's metadata keys and values, in bytes.
 pub const METADATA_BYTES_MAX: usize = 16 * 1024;
-/// The maximum length in bytes of a version, a status reason or an HTTP path.
+/// The maximum length in bytes of most free-text fields, such as an instance's software version, the reason
+/// for its status, or the HTTP path of a health check.
 pub const TEXT_BYTES_MAX: usize = 256;
 /// The maximum reported load, in thousandths of the instance's capacity.
 pub const LOAD_MAX: u32 = 1_000_000;
-/// The maximum drain window in milliseconds: one hour.
+/// The longest deadline, in milliseconds, that can be set for a draining instance to deregister: one hour.
 pub const DRAIN_MS_MAX: u32 = 3_600_000;
 /// The minimum and maximum interval between health checks, in milliseconds.
 pub const INTERVAL_MS: (u32, u32) = (100, 3_600_000);
@@ -50,8 +51,8 @@ pub struct Instance {
     pub metadata: BTreeMap<String, String>,
     /// The version of the instance's software. Traffic splits select instances by it.
     pub version: String,
-    /// The generation of the registration. Registering the same instance id with a higher generation
-    /// immediately replaces the existing registration.
+    /// A number, chosen by the registrant, that orders registrations of the same instance id. A registration
+    /// with a higher generation immediately replaces the existing one.
     pub generation: u64,
     /// The health, as determined by health checks or reported by the instance.
     pub health: Health,
@@ -102,8 +103,8 @@ pub enum Mode {
     /// The instance receives traffic if its health allows.
     #[default]
     Serving,
-    /// The instance receives no new requests. If it does not deregister within the window, the cluster
-    /// removes it.
+    /// The instance is shutting down and receives no new requests. If it does not deregister within
+    /// `window_ms`, the cluster removes it.
     Draining {
         /// How long the instance may drain before it is removed, in milliseconds. The time starts when the
         /// leader notices the drain. 0 means no deadline.
@@ -262,9 +263,10 @@ impl Instance {
         }
     }
 
-    /// Returns whether the instance is expected to serve traffic, even if it is currently unhealthy: it is
-    /// not draining, in maintenance or [withheld](Instance::is_withheld). Failover and panic mode depend on
-    /// the fraction of these instances that is healthy.
+    /// Returns whether the instance is expected to serve traffic, even if it is currently unhealthy. This is
+    /// true unless it is draining, in maintenance or [withheld](Instance::is_withheld) (critical, and barred
+    /// from all traffic). Only instances in rotation count when deciding whether enough of a service is
+    /// healthy.
     pub fn is_in_rotation(&self) -> bool {
         self.mode == Mode::Serving && !self.is_withheld()
     }

@@ -10,7 +10,8 @@ use crate::error::Error;
 
 /// The root of the registry's subtree.
 pub const ROOT: &str = "/quorate/registry";
-/// The parent of the links to other clusters. Only the role `admin` may write in this subtree.
+/// The znode whose children define this cluster's links to other clusters. Only the `admin` role may write in
+/// this subtree.
 pub const LINKS: &str = "/quorate/links";
 /// The default namespace.
 pub const NAMESPACE: &str = "default";
@@ -70,12 +71,13 @@ impl ServiceName {
         format!("{}/policy", self.path())
     }
 
-    /// Returns the path of the node that holds the routes of the service's policy.
+    /// Returns the path of the node that stores the service's request routing rules.
     pub fn routes_path(&self) -> String {
         format!("{}/policy/routes", self.path())
     }
 
-    /// Returns the path of the node that holds the instances imported over `link`.
+    /// Returns the path of the node that stores this service's instances imported from the linked cluster
+    /// named `link`.
     pub fn import_path(&self, link: &str) -> String {
         format!("{}/imports/{link}", self.path())
     }
@@ -91,12 +93,16 @@ impl ServiceName {
         self.parents_of("instances")
     }
 
-    /// Returns the ancestors of an import's node, like [`ServiceName::parents`].
+    /// Returns the service's `imports` node, under which instances from other clusters are stored, and its
+    /// ancestors. As in [`ServiceName::parents`], paths are outermost first, each with whether it is a
+    /// container node.
     pub fn import_parents(&self) -> Vec<(String, bool)> {
         self.parents_of("imports")
     }
 
-    /// Returns the ancestors of an export's node, like [`ServiceName::parents`].
+    /// Returns the service's `exports` node, whose children name the clusters that may import the service,
+    /// and its ancestors. As in [`ServiceName::parents`], paths are outermost first, each with whether it is
+    /// a container node.
     pub fn export_parents(&self) -> Vec<(String, bool)> {
         self.parents_of("exports")
     }
@@ -140,19 +146,21 @@ pub enum RegistryPath<'a> {
     Service(ServiceName),
     /// The parent of a service's instances.
     Instances(ServiceName),
-    /// An instance with a valid id.
+    /// The node of one instance. The string is the instance's id, which has been validated.
     Instance(ServiceName, &'a str),
     /// The node that stores a service's traffic policy.
     Policy(ServiceName),
-    /// The node that stores the routes of that policy.
+    /// The node that stores a service's request routing rules.
     Routes(ServiceName),
-    /// The parent of a service's imports, or of its exports.
+    /// A service's `imports` or `exports` node. Their children record which instances were copied from other
+    /// clusters, and which clusters may copy this service.
     Links(ServiceName),
     /// A node with instances imported from a linked cluster. The string is the [node's
     /// name](super::import::node_name): the link's name, plus a part number if the import spans several
     /// nodes.
     Import(ServiceName, &'a str),
-    /// The marker that the cluster at the other end of the named link is unreachable.
+    /// A marker node that flags a service's imported instances as stale, because the cluster that they come
+    /// from is unreachable. The string is the name of the link to that cluster.
     Stale(ServiceName, &'a str),
     /// The marker that allows the named cluster to import the service.
     Export(ServiceName, &'a str),

@@ -12,7 +12,8 @@ pub struct Locale {
     pub cluster: String,
 }
 
-/// An instance's distance from a caller, as a sort key: (cluster rank, priority, zone rank). Lower is nearer.
+/// A sort key for an instance's distance from a caller; lower is nearer. It compares the instance's cluster
+/// first, then its failover priority, then its zone.
 pub(super) type Rank = ((bool, usize), u32, usize);
 
 pub(super) fn rank(entry: &Entry, policy: &Policy, locale: &Locale) -> Rank {

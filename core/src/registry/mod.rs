@@ -1,28 +1,32 @@
-//! The service registry: namespaces, services and instances, stored in the tree.
+//! The service registry: namespaces, services and instances, stored in the znode tree.
 //!
 //! ```text
-//!   /quorate/registry/<namespace>/<service>/instances/<id>    an instance: its data is the record
+//!   /quorate/registry/<namespace>/<service>/instances/<id>    one encoded instance
 //!                                          /policy            the traffic policy; its child `routes` holds its routes
-//!                                          /imports, /exports sharing with linked clusters
+//!                                          /imports           instances copied from linked clusters
+//!                                          /exports           the clusters that may copy this service
 //! ```
 //!
-//! An instance is a znode. It is ephemeral if it belongs to a session or a lease; otherwise it is persistent,
-//! and the cluster can check its health. So registering is an ordinary write, and a dead instance is removed
-//! when its session expires.
+//! Each instance is a znode, so registering is an ordinary write. An instance that belongs to a session or a
+//! lease is ephemeral, and is removed when that expires. Any other instance is persistent, and the cluster
+//! can check its health.
 //!
-//! - [`names`]: name validation; [`layout`]: conversion between names and paths;
-//! - [`instance`], [`policy`]: the records and their validation; [`record`]: their encoding;
-//! - [`extensions`]: tags and other newer attributes; [`health_check`], [`probe`]: an instance's checks;
-//! - [`withheld`]: critical instances that panic mode must not use;
-//! - [`registration`]: the write that registers an instance;
-//! - [`service`]: a service at a version, its ring, and the difference to another version;
-//! - `entries`: the instances that the versions of a service share;
-//! - [`catalog`]: all services, kept up to date with the tree's changes;
-//! - [`import`]: instances of linked clusters; [`locality`]: how near an instance is to a caller;
-//! - [`selection`]: which instances receive a caller's traffic; [`routes`]: routing by path and header;
-//! - [`filter`]: instance filters; [`configuration`]: named values with a history.
+//! - [`names`] validates names, and [`layout`] converts between names and paths.
+//! - [`instance`] and [`policy`] define the stored types, and [`record`] encodes them.
+//! - [`extensions`] adds tags and other newer attributes to an instance.
+//! - [`health_check`] and [`probe`] define an instance's health checks.
+//! - [`withheld`] keeps traffic away from certain unhealthy instances even when too few others are healthy.
+//! - [`registration`] builds the write that registers an instance.
+//! - [`service`] is an immutable view of one version of a service, with its hash ring.
+//! - `entries` stores a service's instances so that its versions share memory.
+//! - [`catalog`] indexes all services, and follows the tree's changes.
+//! - [`import`] stores the instances copied from linked clusters.
+//! - [`locality`] ranks instances by their distance from a caller.
+//! - [`selection`] decides which instances receive a caller's traffic, and [`routes`] routes by path and
+//!   header.
+//! - [`filter`] filters instances, and [`configuration`] stores named values with a history.
 //!
-//! The server runs the health checks and manages leases.
+//! The server, not this module, runs the health checks and manages leases.
 
 pub mod catalog;
 pub mod configuration;

@@ -14,9 +14,9 @@ use crate::ring::{RingSize, Sizing};
 pub const SPLIT_MAX: usize = 32;
 /// The maximum number of zones or clusters in a failover list.
 pub const FAILOVER_MAX: usize = 32;
-/// The highest allowed value of [`Policy::ring_points_min`]. Every cluster member builds a hash ring of at
-/// least `ring_points_min` points, even for a service with one instance, so this limit bounds the cost of a
-/// small service's ring.
+/// The upper limit for the [`Policy::ring_points_min`] setting. Every cluster member builds a hash ring of at
+/// least `ring_points_min` points, even for a service with one instance. Without a limit, a small service
+/// could use a lot of memory and CPU.
 pub const RING_POINTS_MIN_MAX: u64 = 1 << 17;
 /// The maximum weight of a target in a traffic split.
 pub const SPLIT_WEIGHT_MAX: u32 = 1_000_000;
@@ -29,8 +29,9 @@ pub struct Policy {
     pub balancing: Balancing,
     /// The name of the port to call; empty means each instance's main port.
     pub port: String,
-    /// The minimum number of points in the hash ring, up to [`RING_POINTS_MIN_MAX`]. 0 derives the size from
-    /// the instances (see [`Sizing::Stable`]).
+    /// The minimum number of points in the hash ring, at most [`RING_POINTS_MIN_MAX`]. With 0 there is no
+    /// fixed minimum, and each instance gets a number of points that depends on its weight (see
+    /// [`Sizing::Stable`]).
     pub ring_points_min: u64,
     /// The maximum number of points in the hash ring.
     pub ring_points_max: u64,
@@ -63,10 +64,11 @@ pub struct Policy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Balancing {
     // The order of the variants is part of the stored format. Add new variants only at the end.
-    /// Picks the instances in rotation.
+    /// Picks each instance in turn.
     #[default]
     RoundRobin,
-    /// Picks the instances in rotation, in proportion to their weights and evenly interleaved.
+    /// Picks the instances in turn, each as often as its weight dictates. An instance's picks are spread
+    /// evenly over the cycle.
     WeightedRoundRobin,
     /// Picks an instance uniformly at random.
     Random,
@@ -131,7 +133,8 @@ pub struct Outlier {
     pub ejection_ms: u32,
     /// The maximum share of instances that may be ejected at once, in thousandths.
     pub ejected_permille_max: u32,
-    /// The time in milliseconds over which a returning instance ramps up to its full weight.
+    /// The time in milliseconds over which an instance ramps back up to its full weight after its ejection
+    /// ends.
     pub slow_start_ms: u32,
 }
 
@@ -201,7 +204,7 @@ impl Policy {
         check_range("policy.panic_permille", self.panic_permille.into(), 0, 1000)
     }
 
-    /// Returns the sizing of the service's hash ring.
+    /// Returns the rule that determines how many points the service's hash ring has.
     pub fn sizing(&self) -> Sizing {
         match self.ring_points_min {
             0 => Sizing::Stable { max: self.ring_points_max },
@@ -210,7 +213,7 @@ impl Policy {
     }
 }
 
-/// Checks the traffic split in `field`. An empty split is valid.
+/// Validates a traffic split. An empty split is valid. `field` is the name to use for it in error messages.
 pub(super) fn validate_split(field: &str, split: &[Split]) -> Result<(), Error> {
     check_count(field, split.len(), SPLIT_MAX)?;
     for part in split {

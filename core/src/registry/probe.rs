@@ -6,7 +6,8 @@ use super::instance::TEXT_BYTES_MAX;
 use super::names::{bad, check_address, check_count, check_range, check_text};
 use crate::error::{Error, ErrorKind};
 
-/// The maximum number of headers, and of status ranges, of an HTTP probe.
+/// The maximum number of request headers in an HTTP probe. The same limit applies to its list of accepted
+/// status code ranges.
 pub const LIST_ENTRIES_MAX: usize = 16;
 /// The maximum length in bytes of an HTTP probe's header value or body.
 pub const VALUE_BYTES_MAX: usize = 2048;
@@ -156,7 +157,8 @@ impl ProbeTls {
     }
 }
 
-/// Checks the length of text that may contain line breaks.
+/// Checks that `text` is at most `max` bytes long. Unlike `check_text`, it allows control characters such as
+/// line breaks.
 fn check_length(field: &str, text: &str, max: usize) -> Result<(), Error> {
     let too_large = || format!("{field} has {} bytes, but at most {max} are allowed", text.len());
     if text.len() <= max { Ok(()) } else { Err(Error::new(ErrorKind::TooLarge, too_large())) }

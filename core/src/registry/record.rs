@@ -14,8 +14,8 @@ use crate::error::{Error, ErrorKind};
 const FORMAT: u8 = 1;
 /// The maximum size in bytes of an instance or policy record. Every valid record is smaller.
 const BYTES_MAX: usize = 64 * 1024;
-/// The maximum size in bytes of an import record, which holds many instances. The limit on node size also
-/// applies.
+/// The maximum size in bytes of an encoded `Import`, which holds many instances copied from another cluster.
+/// The general limit on a znode's size applies as well.
 const IMPORT_BYTES_MAX: usize = 64 << 20;
 
 impl Instance {
@@ -55,7 +55,7 @@ impl Policy {
 }
 
 impl Import {
-    /// Encodes the import as znode data.
+    /// Encodes these imported instances as znode data.
     pub fn encode(&self) -> Bytes {
         let mut stored = self.clone();
         for imported in stored.instances.iter_mut().filter(|imported| imported.instance.is_withheld()) {

@@ -1,12 +1,12 @@
 //! Builds the write that registers an instance.
 //!
-//! A registration creates the instance's node. If the node already exists, a registration with a higher
-//! generation replaces it, a registration by the same owner updates it, and any other registration is
-//! rejected.
+//! A registration creates the instance's znode. If the znode already exists, the outcome depends on the
+//! instance's `generation`, a number that the registrant chooses. A higher generation replaces the znode. The
+//! same generation from the same owner (session) updates it. Any other registration is rejected.
 //!
-//! Each write is conditional on the existing node's czxid and version, so the loser of a race gets
-//! `GuardFailed` or `BadVersion` and retries. The version alone is not enough, because a replaced node starts
-//! at version 0 again.
+//! Each write is conditional on the existing znode's czxid and version, so the loser of a race gets
+//! `GuardFailed` or `BadVersion` and retries. The version alone is not enough, because a replaced znode
+//! starts at version 0 again.
 
 use super::layout::{RegistryPath, classify};
 use super::service::Entry;
@@ -26,11 +26,12 @@ pub fn validate(instance: &Instance) -> Result<(), Error> {
     instance.validate()
 }
 
-/// Checks that the cluster can store `instance`. `is_extended` is whether the cluster version
-/// [supports](crate::cluster_version::ClusterVersion::supports_extended_registry) extensions.
+/// Checks that the cluster supports all attributes that `instance` uses. `is_extended` is whether the
+/// cluster's version [supports](crate::cluster_version::ClusterVersion::supports_extended_registry) the newer
+/// attributes, such as tags and several health checks.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`] if the instance has extensions and the cluster does not support them.
+/// Returns [`ErrorKind::BadArguments`] if the instance uses such an attribute and `is_extended` is false.
 pub fn check_supported(instance: &Instance, is_extended: bool) -> Result<(), Error> {
     let detail = "tags, check options, several checks, maintenance reasons and turning off panic mode require \
                   cluster version 3; run: quorate cluster upgrade";
@@ -40,9 +41,11 @@ pub fn check_supported(instance: &Instance, is_extended: bool) -> Result<(), Err
     }
 }
 
-/// Carries maintenance mode over to a re-registered `instance`, so that a restart does not undo an operator's
-/// decision. The mode comes from the `existing` registration or else from `marker`, which is the data of the
-/// instance's [maintenance node](ServiceName::maintenance_path) if that node exists.
+/// Keeps an instance in maintenance mode when it registers again, so that a restart does not undo an
+/// operator's decision. A serving `instance` is put into maintenance if its `existing` registration is in
+/// that mode, or if `marker` is given. `marker` is the data of the [maintenance
+/// node](ServiceName::maintenance_path), a znode that remembers the maintenance reason after an ephemeral
+/// instance is gone.
 pub fn inherit_maintenance(instance: &mut Instance, existing: Option<&Instance>, marker: Option<&[u8]>) {
     let reason = match existing.filter(|existing| existing.mode == Mode::Maintenance) {
         Some(existing) => Some(existing.maintenance_reason()),
@@ -125,11 +128,12 @@ pub fn change(service: &ServiceName, existing: &Entry, instance: &Instance) -> R
     change_with(service, existing, instance, None)
 }
 
-/// Like [`change`], but also creates or deletes the instance's [maintenance node](ServiceName::maintenance_path)
-/// as its mode requires. `has_marker` is whether that node exists.
+/// Builds the write that changes a registered instance's mode. It updates the instance like [`change`], and
+/// also creates, updates or deletes the [maintenance node](ServiceName::maintenance_path), a znode that keeps
+/// an ephemeral instance in maintenance across restarts. `has_marker` is whether that znode exists.
 ///
 /// # Errors
-/// Any error of [`validate`].
+/// Fails if [`validate`] rejects the instance.
 pub fn change_mode(
     service: &ServiceName,
     existing: &Entry,

@@ -30,7 +30,8 @@ pub const HEADERS_MAX: usize = 8;
 /// The maximum size of a service's encoded routes, in bytes.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// Sends the requests that meet all its conditions to some releases of the service.
+/// A routing rule, which sends the requests that match its path prefix and headers to particular software
+/// versions (releases) of the service.
 ///
 /// ```
 /// use quorate_core::registry::routes::Route;
@@ -80,7 +81,8 @@ impl Route {
         self
     }
 
-    /// Adds a release that receives the requests, with a weight relative to the route's other releases.
+    /// Sends a share of the matching requests to the instances that run software version `version`. `weight`
+    /// is relative to the weights of the route's other versions.
     pub fn with_release(mut self, version: impl Into<String>, weight: u32) -> Route {
         self.split.push(Split { version: version.into(), weight });
         self
@@ -96,9 +98,9 @@ impl Route {
         path.starts_with(&self.prefix) && self.headers.iter().all(is_met)
     }
 
-    /// Returns the instances that receive this route's requests, as one pool per release (software version).
-    /// They come from the nearest failover tier that has any of the route's releases. An empty result means
-    /// that the route does not apply.
+    /// Returns the instances that receive this route's requests, grouped by software version. They are taken
+    /// from the nearest failover tier in `selection` that has an instance of any of the route's versions. If
+    /// no tier has one, the result is empty and the route does not apply.
     pub fn pools<'a>(&self, selection: &Selection<'a>) -> Vec<Pool<'a>> {
         let in_tier = |tier: &Vec<&'a Arc<Entry>>| split_pools(&self.split, tier);
         selection.tiers.iter().map(in_tier).find(|pools| !pools.is_empty()).unwrap_or_default()
@@ -177,10 +179,12 @@ pub fn decode(bytes: &[u8]) -> Result<Vec<Route>, Error> {
     Ok(routes)
 }
 
-/// Builds alternative transactions that each store an encoded policy and its routes. There are several
-/// because the policy's node and the routes' node may or may not exist yet. The caller tries them in order,
-/// and moves on to the next after `NoNode` or `NodeExists`. `version` is the policy's expected version;
-/// `None` accepts any version, and creates the policy if it is missing.
+/// Builds the transactions that can store an encoded policy and its routes. Only one of them is needed, but
+/// which one depends on whether the policy's znode and the routes' znode already exist. The caller tries them
+/// in order, moving on whenever one fails with `NoNode` or `NodeExists`.
+///
+/// `version` is the expected version of the policy's znode. `None` accepts any version, and creates the znode
+/// if it is missing.
 pub fn transactions(
     service: &ServiceName,
     policy: Bytes,

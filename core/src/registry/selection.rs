@@ -1,12 +1,15 @@
-//! Decides which instances receive a caller's traffic. The SDK and all frontends use [`Service::select`].
+//! Decides which instances receive a caller's traffic. The SDK and all frontends use [`Service::select`],
+//! which applies these rules:
 //!
-//! 1. **Health.** Passing and warning instances are available. So are critical ones in panic mode, unless they
-//!    are [withheld](super::withheld).
-//! 2. **Nearness.** Instances are grouped by [rank](super::locality). A group receives all traffic while at
-//!    least half of it is available. Otherwise it shares a failover tier with the next group.
-//! 3. **Staleness.** Instances of unreachable linked clusters never share a tier with other instances.
-//! 4. **Split.** The first tier's traffic is divided between the versions in the policy's split. A version that
-//!    is absent from that tier gets none. If all are absent, the split is ignored.
+//! 1. **Health.** Passing and warning instances are available. If too few are (panic mode), critical
+//!    instances are available too, except those that are [withheld](super::withheld) from all traffic.
+//! 2. **Nearness.** Instances are grouped by their [rank](super::locality), which is their distance from the
+//!    caller. Each group forms a failover tier if at least half of it is available. Otherwise it shares a
+//!    tier with the next group. The nearest tier receives all traffic.
+//! 3. **Staleness.** Instances imported from an unreachable cluster never share a tier with other instances.
+//! 4. **Split.** The policy's traffic split divides the nearest tier's traffic between software versions. A
+//!    version with no instance in that tier gets none. If that is true of every version, the split is
+//!    ignored.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,10 +25,11 @@ pub struct Selection<'a> {
     /// The available instances of all versions as failover tiers, nearest first. A tier is used only when all
     /// earlier tiers have failed. No tier is empty, and each is sorted by id.
     pub tiers: Vec<Vec<&'a Arc<Entry>>>,
-    /// How the traffic is divided: one pool per version of the split, or else a single pool. Empty if no instance
-    /// is available.
+    /// The instances that receive the traffic, in weighted groups. There is one group per software version if
+    /// the policy splits traffic by version, and a single group otherwise. Empty if no instance is available.
     pub pools: Vec<Pool<'a>>,
-    /// Whether the service is in panic mode.
+    /// Whether the service is in panic mode: too few instances are healthy, so unhealthy ones receive traffic
+    /// too.
     pub is_panicking: bool,
 }
 
@@ -41,22 +45,24 @@ pub struct Pool<'a> {
     pub entries: Vec<&'a Arc<Entry>>,
 }
 
-/// A group of instances that are equally near to the caller: they have the same cluster, priority and zone
-/// rank.
+/// A group of instances that are equally near to the caller, judged by their cluster, failover priority and
+/// zone.
 #[derive(Default)]
 struct Group<'a> {
     available: Vec<&'a Arc<Entry>>,
-    /// The number of available instances that are not critical.
+    /// The number of healthy instances in `available`. In panic mode, `available` also contains unhealthy
+    /// ones.
     healthy: usize,
     /// The number of instances that should be serving, available or not.
     size: usize,
 }
 
 impl Service {
-    /// Selects the instances that receive the traffic of a caller at `locale`.
+    /// Selects the instances that receive the traffic of a caller in the zone and cluster given by `locale`.
     ///
     /// `entries` are this service's instances that the caller may use, whatever their status. An instance for
-    /// which `is_reachable` returns `false` counts as failed. Instances without the policy's port are ignored.
+    /// which `is_reachable` returns `false` counts as failed. If `policy` names a port to call, instances
+    /// that have no port of that name are ignored.
     pub fn select<'a>(
         &self,
         policy: &Policy,
@@ -92,7 +98,8 @@ impl<'a> Selection<'a> {
         self.pools.iter().flat_map(|pool| pool.entries.iter().copied())
     }
 
-    /// Returns the failover tiers of one version, or of all versions for `None`. No tier is empty.
+    /// Returns the failover tiers, keeping only the instances that run software version `version`, or all
+    /// instances for `None`. Tiers that become empty are left out.
     pub fn tiers_of(&self, version: Option<&str>) -> Vec<Vec<&'a Arc<Entry>>> {
         let tiers = self.tiers.iter().map(|tier| of_version(tier, version));
         tiers.filter(|tier| !tier.is_empty()).collect()
@@ -108,8 +115,8 @@ impl<'a> Selection<'a> {
         })
     }
 
-    /// Returns each instance's share of the traffic, from 0 to 1, assuming that traffic within each pool is
-    /// divided in proportion to `weight`.
+    /// Returns each instance's share of the traffic, from 0 to 1. Each pool's traffic is divided among its
+    /// instances in proportion to the values that `weight` returns for them.
     pub fn shares(&self, weight: impl Fn(&Entry) -> u32) -> Vec<(&'a Arc<Entry>, f64)> {
         let mut shares = Vec::new();
         for pool in &self.pools {
@@ -133,7 +140,8 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// Merges groups into failover tiers.
+/// Builds the failover tiers, nearest first, from groups of instances that are equally near to the caller. A
+/// group in which less than half of the instances are available shares a tier with the next group.
 fn tiers(groups: BTreeMap<Rank, Group<'_>>) -> Vec<Vec<&Arc<Entry>>> {
     let mut healthy_farther: usize = groups.values().map(|group| group.healthy).sum();
     let (mut tiers, mut tier) = (Vec::new(), Vec::new());
@@ -156,7 +164,8 @@ fn tiers(groups: BTreeMap<Rank, Group<'_>>) -> Vec<Vec<&Arc<Entry>>> {
     tiers
 }
 
-/// Divides a tier according to the policy's split.
+/// Groups the instances in `tier` by software version, with the weights of the policy's traffic split.
+/// Returns a single pool of all the instances if the split matches none of them.
 fn pools<'a>(policy: &Policy, tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
     let mut pools = split_pools(&policy.split, tier);
     if pools.is_empty() {
@@ -165,7 +174,8 @@ fn pools<'a>(policy: &Policy, tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
     pools
 }
 
-/// Returns a pool for each version of `split` that has a weight and is present in `tier`.
+/// Groups the instances in `tier` into one weighted pool for each software version in `split`. Leaves out
+/// versions that have weight 0 or no instances.
 pub(super) fn split_pools<'a>(split: &[Split], tier: &[&'a Arc<Entry>]) -> Vec<Pool<'a>> {
     let mut pools: Vec<Pool<'a>> = Vec::new();
     for part in split.iter().filter(|part| part.weight > 0) {
@@ -194,8 +204,9 @@ mod tests {
     use super::*;
     use crate::id::{SessionId, Zxid};
 
-    /// Creates a service with one instance per word. A word is the instance's zone, followed by any of: a digit
-    /// for its version, `!` if it is critical, `-` if it has opted out of panic mode, and `?` if it is stale.
+    /// Creates a test service from a description such as `"a b2 c!"`, in which each word is one instance. The
+    /// first letter is the instance's zone, and a digit is its software version. `!` makes it critical, `-`
+    /// opts it out of panic mode, and `?` marks it as imported from an unreachable cluster.
     fn service(words: &str) -> Service {
         let entries = words.split_whitespace().enumerate().map(|(number, word)| {
             let is_stale = word.contains('?');
@@ -216,7 +227,8 @@ mod tests {
         Policy { is_zone_aware: true, failover_zones: vec!["c".into()], ..Policy::default() }
     }
 
-    /// Returns the tiers for a caller in `zone`, each as the zones of its instances.
+    /// Returns the failover tiers that a caller in `zone` gets for the test service described by `words`.
+    /// Each tier is a string with the one-letter zone of each of its instances.
     fn tiers_of(words: &str, zone: &str) -> Vec<String> {
         let (service, locale) = (service(words), Locale { zone: zone.into(), ..Locale::default() });
         let tiers = service.select(&zone_aware(), &locale, service.entries(), |_| true).tiers;

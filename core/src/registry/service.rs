@@ -66,11 +66,12 @@ pub struct Service {
     contiguous: OnceLock<Vec<Arc<Entry>>>,
     policy: Option<Arc<PolicyEntry>>,
     pub(super) routes: Arc<[Route]>,
-    /// The number of instance or import nodes whose data cannot be decoded.
+    /// The number of this service's znodes that should hold local or imported instances, but cannot be
+    /// decoded.
     unreadable: u32,
     ring: OnceLock<Arc<ServiceRing>>,
-    /// A second hash ring that also includes the draining instances. It is used to find the draining instance
-    /// that still owns a key. `None` if no instance is draining.
+    /// A lazily built second hash ring that also contains the draining instances, or `None` if no local
+    /// instance is draining. It shows which draining instance is still responsible for a key.
     owning: OnceLock<Option<Arc<Ring>>>,
     /// The ring of an earlier version, from which this version's ring is built incrementally.
     base: Option<Arc<ServiceRing>>,
@@ -83,8 +84,9 @@ pub struct ServiceRing {
     pub ring: Arc<Ring>,
     /// The instances, in the order of the ring's members.
     pub entries: Vec<Arc<Entry>>,
-    /// Whether the service is in panic mode: too few instances are usable, so the ring also includes
-    /// unhealthy instances. Instances that are draining, in maintenance or withheld are still excluded.
+    /// Whether the service is in panic mode: too few instances are healthy, so the ring includes unhealthy
+    /// ones too. It still excludes instances that are draining, are in maintenance, have never passed their
+    /// health checks, or have opted out of panic mode.
     pub is_panicking: bool,
 }
 
@@ -163,13 +165,14 @@ impl Service {
         if self.policy.is_some() { &self.routes } else { &[] }
     }
 
-    /// Returns the number of instance or import nodes whose data cannot be decoded.
+    /// Returns the number of this service's znodes that should hold local or imported instances, but cannot
+    /// be decoded.
     pub fn unreadable(&self) -> u32 {
         self.unreadable
     }
 
-    /// Returns this version's ring if it has been built, or else the earlier ring that it would be built
-    /// from.
+    /// Returns the newest hash ring that has already been built: this version's, or else an earlier
+    /// version's. The next version of the service uses it to build its own ring incrementally.
     pub(super) fn known_ring(&self) -> Option<Arc<ServiceRing>> {
         self.ring.get().or(self.base.as_ref()).cloned()
     }
@@ -196,15 +199,17 @@ impl Service {
         self.failover_limit(&self.policy()).1
     }
 
-    /// Returns the instances that may receive requests, from all clusters. Use it for a caller that cannot
-    /// reach the instances that [`Service::serving`] returns.
+    /// Returns the instances that may receive requests, in the local cluster and in all linked clusters.
+    /// Unlike [`Service::serving`], it includes farther clusters even while nearer ones are healthy, so that
+    /// a client can fall back to them if it cannot reach the nearer ones.
     pub fn candidates(&self) -> Vec<Arc<Entry>> {
         let is_panicking = self.is_panicking();
         self.entries.iter().filter(|entry| may_serve(entry, is_panicking)).cloned().collect()
     }
 
-    /// Returns the rank of the farthest cluster that receives traffic (`None` if all clusters do), and
-    /// whether the service is in panic mode.
+    /// Determines how far traffic fails over to other clusters. Returns the sort key of the farthest cluster
+    /// that receives traffic (`None` if all do), and whether the service is in panic mode, in which unhealthy
+    /// instances receive traffic too.
     fn failover_limit(&self, policy: &Policy) -> (Option<ClusterRank>, bool) {
         let permille = u64::from(policy.panic_permille);
         // For each cluster, count the usable instances, and the instances that are meant to be serving. Released
@@ -226,8 +231,8 @@ impl Service {
         (enough.map(|(rank, _)| *rank), enough.is_none() && !have_others && !clusters.is_empty())
     }
 
-    /// Returns a hash ring for a caller that can reach only `entries`: the service's own ring if it contains
-    /// all of them, or else a new ring built from `entries`.
+    /// Returns a hash ring that contains every instance in `entries`. Reuses the service's own ring, which
+    /// may contain other instances too, if it has them all. Otherwise builds a new ring from just `entries`.
     pub fn ring_among<'a>(&self, entries: impl IntoIterator<Item = &'a Arc<Entry>> + Clone) -> Arc<Ring> {
         let ring = self.ring();
         let is_member = |entry: &Arc<Entry>| {
@@ -267,8 +272,9 @@ impl Service {
         ServiceRing { ring, entries, is_panicking }
     }
 
-    /// Returns the draining instance that still owns the key hash `hash`, if any. The key's new owner must
-    /// wait until that instance has deregistered. `None` means that the new owner may take over the key.
+    /// Returns the draining instance, if any, that is still responsible for the key with this `hash`. The
+    /// hash ring already maps such a key to another instance, which must not take the key over until the
+    /// draining instance has deregistered.
     pub fn handing_over(&self, hash: u64) -> Option<&Arc<Entry>> {
         let owning = self.owning.get_or_init(|| self.build_owning()).as_ref()?;
         let owner = owning.owner(hash)?;
@@ -321,10 +327,11 @@ impl ServiceRing {
     }
 }
 
-/// The sort key of an instance's cluster: whether it is stale, then its failover position. Lower is nearer.
+/// A sort key that orders clusters for failover; lower is preferred. It consists of whether the cluster is
+/// unreachable, and its position in the policy's failover order.
 type ClusterRank = (bool, usize);
 
-/// The rank of the local cluster.
+/// The failover sort key of the local cluster, which comes before all other clusters.
 const OWN: ClusterRank = (false, 0);
 
 fn cluster(entry: &Entry, policy: &Policy) -> ClusterRank {
