@@ -1,7 +1,7 @@
 //! Group membership: each member is an ephemeral node with data, and leaves when its session ends.
 
 use bytes::Bytes;
-use quorate_core::error::ErrorKind;
+use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::path::join;
 use quorate_core::request::Consistency;
@@ -147,7 +147,14 @@ impl Membership {
     /// # Cancel safety
     /// The change is queued when the future is first polled.
     pub async fn set(&self, data: impl Into<Bytes>) -> Result<()> {
-        self.contender.client().set(self.path(), data).await.map(drop)
+        // If the group was deleted and recreated, another member may have a node with the same path.
+        let transaction = self.contender.client().transaction().guard_created(self.path(), self.token());
+        match transaction.set(self.path(), data).await {
+            Err(Error::Refused { error, zxid }) if error.kind == ErrorKind::GuardFailed => {
+                Err(Error::Refused { error: Rejection::new(ErrorKind::NoNode, self.path()), zxid })
+            }
+            result => result.map(drop),
+        }
     }
 
     /// Waits until the membership is lost, and returns the reason.

@@ -98,9 +98,9 @@ impl Queue {
 
     /// Waits until there are items, and returns the first ones.
     async fn first_items(&self) -> Result<Vec<Item>> {
-        let mut consistency = Consistency::Linearizable;
+        let (mut consistency, mut limit) = (Consistency::Linearizable, PREFETCH);
         loop {
-            let list = self.client.list(&self.path).limit(PREFETCH).with_stat().with_data();
+            let list = self.client.list(&self.path).limit(limit).with_stat().with_data();
             let (list, changed) = match list.consistency(consistency).and_watch().await {
                 Ok(found) => found,
                 Err(error) if error.kind() == ErrorKind::NoNode => {
@@ -124,6 +124,11 @@ impl Queue {
                 .collect();
             if !items.is_empty() {
                 return Ok(items);
+            }
+            if list.more {
+                // Every listed child was skipped, but items may follow them.
+                limit = limit.saturating_mul(2);
+                continue;
             }
             wait_for_event(changed).await?;
             // Only the first read must be linearizable. The watch has reported every change since then, so

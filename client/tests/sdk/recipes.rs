@@ -355,7 +355,10 @@ async fn recipes_skip_or_report_unreadable_nodes() {
     for path in ["/q", "/g", "/e", "/t"] {
         client.create(path, "").await.expect("create should succeed");
     }
-    create_unreadable(&client, "/q/item-0000000000").await;
+    // There are more unreadable items than the queue reads at once.
+    for number in 0..20 {
+        create_unreadable(&client, &format!("/q/item-{number:010}")).await;
+    }
     let queue = Queue::new(&client, "/q");
     queue.put("y").await.expect("put should succeed");
     assert_eq!(with_timeout(queue.take()).await.expect("take should succeed").data, "y");
@@ -621,6 +624,19 @@ async fn a_group_tracks_its_members() {
     while with_timeout(observer.changed()).await.expect("an update should arrive").len() != 1 {}
     second.leave().await.expect("leave should succeed");
     assert_eq!(with_timeout(observer.changed()).await.expect("an update should arrive"), []);
+}
+
+#[tokio::test]
+async fn a_removed_group_member_does_not_change_a_new_member_with_the_same_path() {
+    let fake = Fake::start().await;
+    let client = fake.client().await;
+    let group = Group::new(&client, "/g");
+    let removed = group.join("old").await.expect("join should succeed");
+    client.transaction().delete(removed.path()).delete("/g").await.expect("delete should succeed");
+    let new = group.join("new").await.expect("join should succeed");
+    assert_eq!(new.path(), removed.path());
+    assert_eq!(removed.set("old").await.map_err(|error| error.kind()), Err(ErrorKind::NoNode));
+    assert_eq!(client.get(new.path()).await.expect("read should succeed").data.as_deref(), Some(&b"new"[..]));
 }
 
 #[tokio::test]
