@@ -19,8 +19,8 @@ pub enum Observation {
         /// When the process stopped considering itself the lock holder.
         until_us: u64,
     },
-    /// A write that a probe client issues, and whose change every open stream must deliver. Writes are
-    /// numbered in invocation order.
+    /// A probe (a monitoring client) issued a write. Every watch stream that a probe has open must deliver
+    /// the resulting change. Writes are numbered in the order in which they were issued.
     Write {
         /// The member that the client first connected to.
         member: u64,
@@ -29,12 +29,13 @@ pub enum Observation {
         /// The write's sequence number.
         number: u64,
     },
-    /// The process opened a stream.
+    /// A probe (a monitoring client) opened a stream of changes, such as a watch or an xDS subscription.
     Opened {
-        /// A name for the stream, made of its kind and the member that serves it.
+        /// The stream's name, made of the API that it uses (such as `Znodes.Watch` or `xDS`) and the member
+        /// that serves it.
         stream: String,
     },
-    /// The process's stream delivered a change.
+    /// A probe (a monitoring client) received the change caused by a write on its watch stream.
     Delivered {
         /// The sequence number of the delivered write.
         number: u64,
@@ -49,7 +50,8 @@ pub enum Observation {
         /// The member that the client first connected to.
         member: u64,
     },
-    /// The health that a member reports about itself. A flag is `false` if the member did not respond.
+    /// The readiness and leadership that a member reports about itself. Each boolean field is `false` if the
+    /// member did not respond to the corresponding request.
     Member {
         /// The member's id.
         member: u64,
@@ -70,7 +72,8 @@ pub enum Observation {
         succeeded: bool,
         /// The `is_healthy` field of the command's JSON output, or `None` if it printed no JSON.
         is_healthy: Option<bool>,
-        /// The member and the cause of each warning or critical finding about a member.
+        /// The warnings and critical problems that the command reported about individual members, as (member
+        /// id, cause).
         findings: Vec<(u64, String)>,
     },
 }
@@ -84,8 +87,9 @@ pub struct Impairment {
     pub was_leader: bool,
     /// Whether the member can still serve.
     pub impact: Impact,
-    /// The time that the impaired network needs to transfer the data already in flight, in milliseconds.
-    /// Checkers add it to their time limits for this fault.
+    /// Extra time that the checkers add to their time limits for this fault, in milliseconds. The
+    /// low-bandwidth fault sends a large write, and this is how long its transfer takes. It is 0 for other
+    /// faults.
     pub in_flight_ms: u64,
 }
 
@@ -93,7 +97,8 @@ pub struct Impairment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Impact {
-    /// The member cannot serve until the fault is healed, and `cluster check` must name it.
+    /// The member cannot serve until the fault is healed, and `quorate cluster check` must report a problem
+    /// with it.
     Disabled,
     /// The member has been removed from the cluster, and must not serve.
     Removed,

@@ -58,8 +58,8 @@ pub struct LongFaults {
     /// The minimum duration of a long fault, in milliseconds. A fault is extended until the cluster has
     /// reacted or all time limits have passed.
     pub fault_ms: u64,
-    /// A single time limit in milliseconds for all checks during a fault. If `None`, [`Bounds::TARGETS`]
-    /// applies.
+    /// The time within which the cluster must react to a fault, in milliseconds. It replaces all the separate
+    /// default limits in [`Bounds::TARGETS`], which apply if this is `None`.
     pub bound_ms: Option<u64>,
 }
 
@@ -354,11 +354,12 @@ async fn inject_faults(
     Ok(last)
 }
 
-/// Keeps the current fault active until the cluster has reacted to it, or until the fault has lasted twice
-/// the longest time limit in `bounds`. Healing earlier could hide that the cluster never reacts.
+/// Waits until the cluster has reacted to the active fault, for example by failing over. Healing the fault
+/// earlier could hide that the cluster never reacts. Gives up once the fault has lasted twice the longest
+/// time limit in `bounds`.
 ///
-/// The cluster counts as having reacted once the `during_fault` checkers pass with all their time limits set
-/// to half of `lasted`, the fault's duration so far.
+/// `lasted` is the fault's duration so far. Once per second, this runs the `during_fault` checkers on the
+/// history, with half of the fault's duration as their time limit. The cluster has reacted when they pass.
 async fn wait_for_reaction(
     recorder: &Recorder,
     mut lasted: Duration,
@@ -376,7 +377,8 @@ async fn wait_for_reaction(
     Ok(())
 }
 
-/// Polls the members' digests until all agree or the retries run out, and records the last result.
+/// Polls the digests (hashes) of the members' replicated state until all agree or the retries run out, and
+/// records the last result in the history.
 async fn record_digests(cluster: &Cluster, recorder: &Recorder) {
     recorder.invoke(HARNESS_PROCESS, Operation::Digest { agree: None, members: None });
     let expected = cluster.ids().len();
@@ -416,7 +418,8 @@ async fn record_digests(cluster: &Cluster, recorder: &Recorder) {
     }
 }
 
-/// Returns the checkers for a plan: those of its workload, plus digest and availability.
+/// Returns the checkers for a plan: those of its workload, one that checks that all members end with the same
+/// state, and one that checks that the cluster recovers in time after each fault.
 ///
 /// # Errors
 /// [`RunError::Unknown`] if the workload does not exist.

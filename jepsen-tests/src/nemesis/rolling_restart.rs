@@ -48,8 +48,11 @@ impl Nemesis for RollingRestart {
     }
 }
 
-/// Performs a rolling restart of `members`, of which the first must already be stopped. Each of the others is
-/// stopped once the previous one is ready, and is passed to the callback `change` before it starts again.
+/// Restarts `members` one after the other. The first must already be stopped; each of the others is stopped
+/// once the previous one is ready.
+///
+/// `change` is called for each member that this function stops, before the member starts again. It can, for
+/// example, switch the member to another build.
 pub(super) async fn restart_sequentially(
     cluster: &mut Cluster,
     members: &[u64],

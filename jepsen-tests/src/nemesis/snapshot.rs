@@ -10,7 +10,8 @@ use quorate::Client;
 use super::Nemesis;
 use crate::cluster::{Cluster, ClusterError, admin};
 
-/// The filler data that grows the log while the member is down: (writes per round, bytes per write).
+/// The filler writes that grow the log while a member is down, as (number of writes, bytes per write). They
+/// are repeated until the other members have purged the entries that it needs.
 const BALLAST: (usize, usize) = (20, 100_000);
 /// The delay after a retryable write error.
 const RETRY_DELAY: Duration = Duration::from_millis(200);

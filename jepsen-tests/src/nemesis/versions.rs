@@ -1,8 +1,9 @@
-//! Switches members between the released build and the current one, one at a time, as in a rolling upgrade or
-//! rollback. Between faults the cluster often runs a mix of both.
+//! Switches members between a released version of the server and the current build, one at a time, as in a
+//! rolling upgrade or rollback. Between faults the cluster often runs a mix of both.
 //!
-//! All members start on the released build, so the cluster version is one that both builds support. This
-//! nemesis never raises the cluster version; [`crate::scenarios::rolling_upgrade`] tests that.
+//! All members start on the release, so the cluster version (the feature level that all members agree on) is
+//! one that both builds support. This nemesis never raises it; [`crate::scenarios::rolling_upgrade`] tests
+//! that.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

@@ -199,7 +199,8 @@ fn line(points: impl Iterator<Item = (usize, f64)>, colour: &str) -> String {
     text + "'/>"
 }
 
-/// Renders a chart as SVG, on top of its axes, tick marks and shaded fault windows.
+/// Returns a complete SVG image: the plot `chart`, drawn over a time axis, grid lines and a shaded area for
+/// each fault. `marks` lists the horizontal grid lines as (fraction of the plot's height, label).
 fn frame(history: &History, chart: &str, marks: &[(f64, String)]) -> String {
     let length = length(history);
     let mut svg = format!("<svg viewBox='0 0 {WIDTH} {}' width='100%' role=img>", HEIGHT + 8.0);

@@ -20,7 +20,8 @@ const LABEL_MAX: usize = 44;
 /// The number of intervals between tick marks on the time axis.
 const MARKS: u32 = 6;
 
-/// Renders the operations of the `shown` entries as SVG, and highlights those of the `hit` entries.
+/// Renders a timeline of operations as SVG. `shown` and `hit` are indexes into `history`: the operations in
+/// `shown` are drawn, and those also in `hit` are highlighted.
 pub fn svg(history: &History, shown: &[usize], hit: &[usize]) -> String {
     let has = |pair: &Pair<'_>, entries: &[usize]| {
         entries.iter().any(|entry| *entry == pair.begin || Some(*entry) == pair.end)

@@ -1,6 +1,7 @@
-//! Sends a member malformed, oversized and too deeply nested requests, and opens many idle connections. The
-//! member must reject requests that it can decode with a typed error, close the connection otherwise, and
-//! free the memory.
+//! Sends a member malformed, oversized and too deeply nested requests, and opens many idle connections.
+//!
+//! If the member can decode a bad request, it must respond with the matching error kind. Otherwise it must
+//! close the connection. In both cases it must free the memory afterwards.
 
 use std::time::Duration;
 

@@ -16,8 +16,9 @@ const LAGGING_MEMBER: u64 = 3;
 const VALUE: usize = 20_000;
 /// The number of values written during the pause. Their total size far exceeds the retained log.
 const VALUES: usize = 600;
-/// Filler writes during the pause, as (bytes per write, number of writes). Their total size exceeds what the
-/// HTTP/2 windows and kernel buffers between the leader and the paused member can hold.
+/// Filler writes made while a member is paused, as (bytes per write, number of writes). They overflow the
+/// HTTP/2 windows and kernel buffers between the leader and that member, which therefore cannot catch up from
+/// buffered log entries when it resumes.
 const BULK: (usize, usize) = (500_000, 80);
 /// The number of writes that a client of the paused member has in flight during the pause.
 const PENDING: u64 = 50;

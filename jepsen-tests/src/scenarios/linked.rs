@@ -31,9 +31,11 @@ const ONE_WAY_DELAY_MS: u64 = 40;
 const SERVICE: &str = "status";
 /// The interval between calls.
 const CALL_INTERVAL: Duration = Duration::from_millis(20);
-/// The earliest and the latest time after a link is cut at which the service instances imported over it may
-/// be marked stale. The nominal timeout is 10 s. Marking can be earlier because the timeout starts at the
-/// last message before the cut, and later because marking needs a replicated write.
+/// The earliest and the latest time, after two clusters are partitioned, at which one may mark its copies of
+/// the other's service instances as stale.
+///
+/// The nominal timeout is 10 s. It can fire earlier because it counts from the last message before the
+/// partition, and take effect later because it needs a replicated write.
 const STALE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(13));
 
 /// Runs the scenario with `cuts` partitions. Every tenth partition lasts until the imported instances are
@@ -292,7 +294,7 @@ async fn served_by(caller: &Caller, expected_site: usize) -> Result<(), Failure>
     with_timeout(&format!("calls to be served by cluster {}", SITES[expected_site]), until).await
 }
 
-/// The outcomes of the requests that [`Caller`] has sent.
+/// The outcomes of the requests that [`Caller`], a background client, has sent to the service under test.
 #[derive(Clone, Debug, Default)]
 struct Calls {
     /// The number of calls served by each member.

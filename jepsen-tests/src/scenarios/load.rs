@@ -1,5 +1,5 @@
-//! A constant load of sequential creates. Each is recorded in a history, so that lost and duplicated writes
-//! are detected.
+//! A constant write load that creates sequential znodes. Each create is recorded in a history, so that a
+//! checker can detect lost and duplicated writes.
 //!
 //! Each writer has its own client and one create in flight. The SDK handles retries. A create with an unknown
 //! outcome is recorded as indeterminate.

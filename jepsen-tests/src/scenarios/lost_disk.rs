@@ -1,5 +1,6 @@
-//! Deletes a member's data directory. The member must fail to start and print the remedy. `quorate cluster
-//! replace` then adds the host under a new id, and the old id can no longer vote.
+//! Deletes a member's data directory. The member must then fail to start, and tell the operator to run
+//! `quorate cluster replace`. That command adds the host under a new member id, and the old id can no longer
+//! vote.
 
 use std::time::Duration;
 

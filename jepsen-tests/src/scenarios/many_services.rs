@@ -26,8 +26,8 @@ const MAX_CONCURRENT_REGISTRATIONS: usize = 1280;
 const MAX_CONCURRENT_REQUESTS: usize = 256;
 /// The number of health changes whose propagation latency is measured.
 const HEALTH_CHANGES: usize = 4;
-/// The pause between health changes. Health writes are rate-limited to one per second, so a shorter pause
-/// would inflate the measured latency.
+/// The pause between two changes of an instance's health. The server writes an instance's health at most once
+/// per second, so after a shorter pause the measured latency would include that wait.
 const HEALTH_INTERVAL: Duration = Duration::from_millis(1100);
 /// The namespace of all services in this scenario.
 const NAMESPACE: &str = "many";
@@ -43,8 +43,8 @@ pub struct Size {
     pub followers: usize,
     /// The number of subscribers to a single service in the fan-out measurements.
     pub subscribers: usize,
-    /// How many times an instance's weight is changed to measure how fast subscribers see the change. The
-    /// fan-out measurement, in which many subscribers watch one service, makes a fifth as many changes.
+    /// The number of instance weight changes used to measure how fast subscribers see an update. A second
+    /// measurement, in which many subscribers watch one service, makes a fifth as many changes.
     pub changes: usize,
 }
 
@@ -210,8 +210,8 @@ async fn weight_change(
     Ok(times?)
 }
 
-/// Reports the health of the first service's first instance, as a sidecar agent would. Returns how long each
-/// subscriber took to see the change.
+/// Reports a new `health` for one service instance, as a sidecar agent would. Returns how long each of the
+/// service's `subscribers` took to see the change.
 async fn health_change(
     channel: Channel,
     size: Size,
@@ -261,7 +261,8 @@ async fn propagation_times(
     join_all(waiting).await.into_iter().collect()
 }
 
-/// A service's version, and the registration zxid and last change zxid of each instance.
+/// A summary of a service, used to detect changes: its version, and a map from each instance's id to the
+/// zxids at which the instance was registered and last changed.
 type ServiceSummary = (u64, BTreeMap<String, (u64, u64)>);
 
 fn summarize(service: &Service) -> ServiceSummary {
@@ -272,7 +273,7 @@ fn summarize(service: &Service) -> ServiceSummary {
     (service.version().0, instances.collect())
 }
 
-/// Reads every service from the tree.
+/// Reads every service through the SDK's `registry` client, and returns a summary of each by service name.
 async fn read_all_services(
     registry: &Registry,
     size: Size,

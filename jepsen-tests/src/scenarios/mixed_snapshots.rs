@@ -1,5 +1,5 @@
-//! In a mixed-version cluster, a lagging member installs a snapshot from a leader of the other version. First
-//! a member on the current build receives a snapshot from the released build, then the reverse.
+//! Tests snapshot transfer between a released version of the server and the current build. First a lagging
+//! member on the current build installs a snapshot from a leader on the release, then the reverse.
 
 use super::{Failure, Measured, STEP_TIMEOUT, ensure};
 use crate::cluster::{Build, Cluster, Options, Release};

@@ -1,4 +1,5 @@
-//! Checks for false positives: a healthy cluster holds no election and disconnects no client.
+//! Checks that failure detection raises no false alarms: a healthy cluster must hold no election and
+//! disconnect no client.
 //!
 //! [`Monitor`] detects elections and disconnects. [`run`] uses the monitor on a cluster with high latency,
 //! and [`overload`](super::overload) uses it under load.

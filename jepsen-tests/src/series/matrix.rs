@@ -17,8 +17,8 @@ use crate::workloads::{Protocol, Workload};
 use crate::{nemesis, workloads};
 
 const RESULTS_FILE: &str = "results.jsonl";
-/// The workload that checks for lost or duplicated writes during long faults (those that outlast a session
-/// timeout).
+/// The name of the workload that the matrix runs under long faults (those that outlast a session timeout) to
+/// check that no write is lost or duplicated.
 const SAFETY_WORKLOAD: &str = "exactly-once";
 
 /// The command-line arguments of `matrix`.
@@ -208,9 +208,13 @@ fn now() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
 }
 
-/// Returns whether the matrix includes this combination of workload and nemesis. A nemesis with long faults
-/// is combined only with the `probes` workload and [`SAFETY_WORKLOAD`]. A nemesis that runs released builds
-/// is not combined with workloads that link clusters, because release 0.1.0 does not support links.
+/// Returns whether the matrix includes this combination of workload and nemesis. All are included, except:
+///
+/// - The `probes` workload, which monitors the cluster during a fault, runs only without faults or under long
+///   faults (those that outlast a session timeout).
+/// - The only other workload that runs under long faults is [`SAFETY_WORKLOAD`].
+/// - Workloads that link two clusters do not run under a nemesis that uses released builds, because release
+///   0.1.0 cannot link clusters.
 fn is_paired(workload: &dyn Workload, nemesis: &dyn Nemesis) -> bool {
     if workload.checks_during_faults() {
         return nemesis.is_long() || nemesis.name() == "none";

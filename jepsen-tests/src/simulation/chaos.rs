@@ -44,10 +44,11 @@ enum Action {
     HealInbound(Node, Node),
 }
 
-/// The number of writes that the delayed-responses fault starts on the leader while the leader cannot receive
-/// messages from its followers.
+/// The number of writes that `delay_responses` starts on the leader. That fault holds back all messages from
+/// the followers to the leader, including their acknowledgements of these writes.
 const DELAYED_WRITES: u32 = 8;
-/// The first of the process ids under which [`Chaos::read_registers`] records its reads in the history.
+/// The base of the Jepsen process ids (logical client ids) for the reads that the fault injector itself
+/// issues in [`Chaos::read_registers`] and records in the history.
 const FIRST_READER: Process = 10_000;
 /// The interval between attempts to replace a member that lost its disk.
 const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -69,7 +70,8 @@ pub struct Spare {
 struct Replacement {
     /// The index of the host that lost its disk.
     lost: usize,
-    /// The index of the replacement host. Set once the old member has failed to start on its empty disk.
+    /// The index of the replacement host. `None` until that host is created, which happens once the old
+    /// member has detected the loss of its disk.
     by: Option<usize>,
     /// Whether the membership change has reported success.
     is_done: Arc<AtomicBool>,
@@ -286,11 +288,11 @@ impl Chaos {
         }
     }
 
-    /// Destroys the disk of one member.
+    /// Wipes the disk of a random member, and schedules the member's replacement.
     ///
-    /// Only one disk is lost at a time, because some committed entries may have a single copy until the
-    /// member is replaced. At least one of the cluster's initial members always keeps its disk. Only those
-    /// members can determine whether a peer with an empty disk has lost its data or has never started.
+    /// Does nothing while an earlier replacement is pending, because some committed entries may then have
+    /// only one copy. Also spares the last initial member that still has its disk: only initial members can
+    /// tell whether a peer with an empty disk has lost its data or has never started.
     fn lose_disk(&mut self) {
         let lost = self.random_host();
         let all_started = self.hosts.iter().all(|host| host.is_open() || host.is_lost());
@@ -498,7 +500,8 @@ impl Chaos {
         self.schedule_after(heals, Action::Heal);
     }
 
-    /// Reads all registers through one member, and records the reads in the history under a new process id.
+    /// Starts linearizable reads, through member `one`, of all the znodes that the workload uses as
+    /// compare-and-set registers. The reads are recorded in the history as those of a new client.
     fn read_registers(&mut self, one: Node) {
         let Some(coordinator) = self.coordinator(one) else { return };
         self.count += 1;
@@ -510,7 +513,8 @@ impl Chaos {
     }
 
     /// Isolates the leader from its peers, but not from its clients, for longer than a session timeout. The
-    /// majority may then expire those clients' sessions, so the old leader must not keep confirming them.
+    /// majority may then expire those clients' sessions, so the old leader must stop acknowledging their
+    /// heartbeats.
     fn isolate_leader_for_long(&mut self) {
         self.record_fault("long leader isolation");
         let leader = self.leader();

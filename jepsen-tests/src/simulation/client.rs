@@ -41,7 +41,7 @@ pub enum NoReply {
 
 /// A request submitted to the client task.
 pub enum Request {
-    /// A numbered write.
+    /// A write. The client gives it a sequence number, so that it is applied only once even if it is resent.
     Write(Operation, oneshot::Sender<Result<WriteReply, NoReply>>),
     /// A read at the given consistency level.
     Read(ReadRequest, Consistency, oneshot::Sender<Result<ReadReply, NoReply>>),
@@ -105,9 +105,8 @@ pub struct Client {
     writes: VecDeque<PendingWrite>,
     reads: BTreeMap<u64, PendingRead>,
     xid: u64,
-    /// The sequence number of the session's last write that was applied before the current connection was
-    /// opened. For writes up to this number, the server resends its stored reply instead of applying them
-    /// again.
+    /// The sequence number of the last write that the server had applied when this connection was opened.
+    /// Replies to writes up to this number are replays of stored replies, so they may carry an old zxid.
     repeats_up_to: WriteNumber,
     heartbeats: BTreeMap<u64, Instant>,
     sequence: u64,
@@ -154,8 +153,8 @@ impl Client {
         (client, ClientHandle { requests })
     }
 
-    /// Runs until all handles are dropped, all requests have completed and the watch has received every
-    /// event.
+    /// Runs the client, reconnecting as needed. Returns once all its handles are dropped, all requests have
+    /// completed, and its watch, if it has one, has received every event.
     pub async fn run(mut self) {
         loop {
             let member = self.random.choice(self.shared.network.members()).unwrap_or_default();
@@ -430,8 +429,8 @@ impl Client {
     }
 }
 
-/// Returns true if `error` means that the member did not execute a read. The zxid in such a reply is
-/// meaningless.
+/// Returns true if `error`, taken from the reply to a read, means that the member did not execute the read.
+/// The zxid in that reply is then meaningless.
 fn is_unserved(error: &Option<&Error>) -> bool {
     error.is_some_and(|error| error.kind.is_retryable() || error.kind == ErrorKind::OutcomeUnknown)
 }

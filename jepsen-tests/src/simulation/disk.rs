@@ -1,8 +1,8 @@
 //! A simulated member's disk. Its synced contents survive a crash; the rest may not.
 //!
-//! The production code for the log, snapshots and the bootstrap file runs on [`MemoryFiles`], and the
-//! checkpoint code on [`MemoryCheckpoints`]. A crashed process can no longer access either. A [`Tripwire`]
-//! can crash the process at any disk operation.
+//! The server's real storage code runs on in-memory backends: [`MemoryCheckpoints`] for checkpoints, and
+//! [`MemoryFiles`] for all other files, such as the log and snapshots. A crashed process can no longer access
+//! either. A [`Tripwire`] crashes the process at a chosen disk operation.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -107,10 +107,11 @@ impl Tripwire {
 }
 
 impl DiskContents {
-    /// Returns a `Disk` through which one run of a process accesses these contents until it crashes.
+    /// Returns the `Disk` that a newly started process uses to access these contents. All access fails once
+    /// that process has crashed.
     ///
-    /// Each batch of log writes takes a random time of at most `slowest`. One batch in thirty takes ten times
-    /// as long.
+    /// Each batch of log writes takes a random time of at most `slowest`. For one batch in thirty, that time
+    /// is multiplied by ten.
     pub fn mount(
         &self,
         wire: &Arc<Tripwire>,

@@ -281,7 +281,8 @@ impl Host {
         self.with_components(|components| components.local.progress_now().index).unwrap_or(0)
     }
 
-    /// Returns true if the incrementally updated digest equals the digest recomputed from all records.
+    /// Returns true if the digest (hash) of the member's state, which is updated with each change, equals a
+    /// digest recomputed from scratch. Also returns true if the member is not running.
     pub fn is_digest_consistent(&self) -> bool {
         self.with_components(|components| {
             components.local.with_state(|state| state.recompute_digest() == state.digest())

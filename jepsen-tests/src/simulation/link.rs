@@ -1,9 +1,8 @@
-//! A client's connection to a member. It takes the role of the gRPC frontend between the simulated network
-//! and the coordinator.
+//! A simulated connection from a client to a member. It replaces the gRPC frontend: it passes messages
+//! between the simulated network and the server's session layer (`Coordinator`), without HTTP.
 //!
-//! Requests enter the session's inbox in the order sent, and replies and events leave its outbox in batches,
-//! without HTTP. The member detects a disconnected client only after a delay, so an old and a new connection
-//! can briefly coexist.
+//! Requests reach the session in the order sent. Replies and events leave it in batches. The member detects a
+//! disconnected client only after a delay, so an old and a new connection can briefly coexist.
 
 use std::time::Duration;
 
@@ -21,7 +20,8 @@ use super::network::Network;
 
 /// The maximum number of messages in flight in one direction.
 const MAX_IN_FLIGHT: usize = 256;
-/// The maximum number of messages taken from the outbox at once, as in the gRPC frontend.
+/// The maximum number of replies and events that a member takes from a session's outgoing queue in one batch,
+/// as in the real gRPC frontend.
 const FRAME_MESSAGES: usize = 256;
 /// How long a client waits for a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

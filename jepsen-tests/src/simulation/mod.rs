@@ -1,5 +1,9 @@
-//! Deterministic simulation: a whole cluster of the real server in one thread, with simulated time, network
-//! and disks, from one seed.
+//! Deterministic simulation: runs a whole cluster of the real server in one thread, with simulated time,
+//! network and disks. One seed determines every random choice: the configuration, client operations, faults,
+//! delays, hash map order and election timeouts.
+//!
+//! Simulated clients call the server's own session, Raft and storage code. Invariants are checked on every
+//! applied log entry and every response, and checkers verify the history of operations at the end.
 //!
 //! ```text
 //!   seed ─▶ setup, clients, faults, delays, hash maps, elections: every random choice
@@ -11,12 +15,12 @@
 //!   inspector (every apply), clients (every response) ─▶ invariants;  history ─▶ checkers;  trace ─▶ hash
 //! ```
 //!
-//! - [`runner`]: many seeds, each in its own process; [`one`]: one seed, in this process;
-//! - [`incarnation`], [`host`], [`disk`], [`clock`]: hosts; [`network`], [`socket`], [`transport`], [`link`]:
-//!   connections;
+//! - [`runner`]: runs many seeds, each in its own process; [`one`]: runs one seed in this process;
+//! - [`incarnation`], [`host`], [`disk`], [`clock`]: simulated processes and machines;
+//! - [`network`], [`socket`], [`transport`], [`link`]: simulated connections;
 //! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic; [`chaos`]: faults;
-//! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events;
-//! - [`injected_bugs`]: injected bugs, which test the simulation itself.
+//! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events, for comparing two runs;
+//! - [`injected_bugs`]: deliberate server bugs, which the simulation must detect.
 //!
 //! Time is tokio's paused clock, which advances to the next timer when no task can run. [`simulated_entropy`]
 //! supplies all random bytes of the process. HTTP/2, sled and threads are not simulated: the rest of this

@@ -19,7 +19,8 @@ use super::incarnation::{Incarnation, Node};
 use super::socket::Connections;
 use super::trace::Trace;
 
-/// How long a connection survives on a cut link. This models keep-alives every 2 s with a 2 s timeout.
+/// How long a connection survives a network partition before it times out. This models keep-alive pings that
+/// are sent every 2 s and time out after 2 s.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The connection was reset. The message may or may not have arrived.

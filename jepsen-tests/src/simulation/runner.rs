@@ -42,7 +42,7 @@ pub struct Batch {
     pub twice: bool,
     /// Stop at the first failing seed.
     pub fail_fast: bool,
-    /// The injected bug to enable.
+    /// The name of a deliberate server bug to enable, to test that the simulation detects it.
     pub bug: Option<&'static str>,
 }
 

@@ -1,15 +1,16 @@
-//! Agreement: all members have the same state at the same log index, before and after crashes.
+//! The agreement invariant: all members have the same state at the same log index, before and after crashes.
 //!
-//! The state digest covers the tree, sessions, reply tables, change log and settings, so it reveals any
-//! difference between two logs up to an index. A member that applies entries again after a crash must get the
-//! same digests.
+//! States are compared by their digest, a hash of all replicated state: znodes, sessions, stored replies,
+//! recent changes and settings. Members that applied different logs therefore have different digests. A
+//! member that applies entries again after a crash must get the same digests as before.
 
 use std::collections::BTreeMap;
 
 use quorate_core::id::{MemberId, Zxid};
 use quorate_core::state::Digest;
 
-/// The first digest that any member reported for each log index.
+/// Checks that all members have the same state at each log index. Stores the first state digest (hash)
+/// reported for each index, and compares later reports with it.
 #[derive(Debug, Default)]
 pub struct Agreement {
     at: BTreeMap<u64, (Digest, Zxid, MemberId)>,

@@ -16,7 +16,8 @@ pub struct ExactlyOnce {
 }
 
 impl ExactlyOnce {
-    /// Checks the next applied command. Must be called in log order.
+    /// Records a command that the state machine has applied. Fails if it shows that a session's write took
+    /// effect twice, out of order, or from a connection that has been replaced. Must be called in log order.
     pub fn applied(&mut self, command: &Command, applied: &Applied) -> Result<(), String> {
         let outcome = match (&command.origin, &applied.outcome) {
             (Origin::Session { session, epoch, number, .. }, CommandOutcome::Reply(_)) => {

@@ -1,7 +1,7 @@
-//! Freshness: the order of transactions agrees with real time.
+//! The freshness invariant: the order of transactions agrees with real time.
 //!
-//! A request sent after any client has seen zxid N is served from N or later: a write gets a greater zxid,
-//! and a linearizable read sees at least N.
+//! Once any client has seen zxid N, every write sent afterwards gets a zxid greater than N, and every
+//! linearizable read sent afterwards sees at least N.
 
 /// Tracks the highest zxid returned to any client.
 #[derive(Clone, Copy, Debug, Default)]
@@ -25,7 +25,8 @@ impl Freshness {
         Err(format!("a write was given zxid {zxid} though {floor} had been acknowledged before it was sent"))
     }
 
-    /// Records the response to a linearizable read. Fails if `zxid` is below `floor`.
+    /// Records the response to a linearizable read. Fails if its `zxid` is below `floor`, the highest zxid
+    /// that any client had seen when the read was sent.
     pub fn read(&mut self, floor: u64, zxid: u64) -> Result<(), String> {
         self.highest_zxid = self.highest_zxid.max(zxid);
         if zxid >= floor {

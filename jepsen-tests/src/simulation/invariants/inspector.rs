@@ -90,13 +90,15 @@ impl Inspector {
         self.invariants().freshness.floor()
     }
 
-    /// Records a write response and checks the freshness invariant.
+    /// Records the response to a write. Reports a violation unless its `zxid` is above `floor`, the highest
+    /// zxid that any client had seen when the write was sent.
     pub fn wrote(&self, floor: u64, zxid: u64) {
         let outcome = self.invariants().freshness.wrote(floor, zxid);
         self.violations.check("freshness", outcome);
     }
 
-    /// Records the response to a linearizable read and checks the freshness invariant.
+    /// Records the response to a linearizable read. Reports a violation if its `zxid` is below `floor`, the
+    /// highest zxid that any client had seen when the read was sent.
     pub fn read(&self, floor: u64, zxid: u64) {
         let outcome = self.invariants().freshness.read(floor, zxid);
         self.violations.check("freshness", outcome);

@@ -1,9 +1,9 @@
-//! A session's view of the state is monotonic:
+//! Checks that a client's view of the state never goes back in time:
 //!
 //! - the zxids in a client's replies never decrease, across all its connections and sessions;
-//! - each write gets exactly one reply, in the order of the write numbers;
-//! - once a watch is registered, an event arrives before any message that reflects its transaction, and
-//!   events arrive in the order of their positions.
+//! - each write gets exactly one reply, in the order of the writes' sequence numbers;
+//! - once a watch is registered, the event for a change arrives before any reply that includes that change;
+//! - watch events arrive ordered by zxid, and then by their index within the transaction.
 
 use quorate_core::id::{Position, WriteNumber, Zxid};
 
@@ -12,9 +12,9 @@ use quorate_core::id::{Position, WriteNumber, Zxid};
 pub struct SessionView {
     seen: Zxid,
     acknowledged: WriteNumber,
-    /// The highest zxid that the client has seen in a reply. Any watch event that arrives later must have a
-    /// higher zxid, because events must precede the replies that reflect them. `None` until the client's
-    /// watch is registered on this connection.
+    /// The highest zxid that the client has seen in a reply, or `None` while it has no watch registered on
+    /// this connection. Later watch events must have a higher zxid, because the event for a change must
+    /// arrive before any reply that includes the change.
     exposed: Option<Zxid>,
     event: Option<Position>,
 }
@@ -68,12 +68,14 @@ impl SessionView {
         if is_repeat && zxid < self.seen { Ok(()) } else { self.sees(zxid) }
     }
 
-    /// Records that the watch is registered on this connection.
+    /// Records that the client has registered its watch on the current connection. From now on, the event for
+    /// a change must arrive before any reply that includes the change.
     pub fn watches(&mut self) {
         self.exposed = Some(self.seen);
     }
 
-    /// Records a watch event. Fails if the event is late or out of order.
+    /// Records a watch event. Fails if events arrive out of order, or if an earlier reply already had this
+    /// event's zxid or a higher one.
     pub fn event(&mut self, position: Position) -> Result<(), String> {
         if let Some(exposed) = self.exposed
             && position.zxid <= exposed
@@ -91,7 +93,8 @@ impl SessionView {
         Ok(())
     }
 
-    /// Resets the event order after the server has reported a watch gap.
+    /// Forgets the last watch event, so that the next one is not compared with it. Called when the server
+    /// reports that the watch has missed events.
     pub fn event_gap(&mut self) {
         self.event = None;
     }
