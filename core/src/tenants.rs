@@ -68,8 +68,8 @@ impl fmt::Display for Limits {
     }
 }
 
-/// Finds the nearest entry of `tenants`, at `path` or one of its ancestors, for which `has` returns a value.
-/// Returns the entry's path and that value.
+/// Looks up `path` and then its ancestors in `tenants`, a map that is keyed by subtree path. Returns the
+/// first key for whose value `has` returns `Some`, together with that result.
 pub fn deepest<'a, V, T>(
     tenants: &'a BTreeMap<String, V>,
     path: &str,
@@ -101,7 +101,7 @@ pub fn is_exempt_at_root(path: &str, identities: &[Identity]) -> bool {
         || identities.iter().any(|identity| identity.scheme == Identity::SUPER)
 }
 
-/// Returns the `QuotaExceeded` error for a tenant's limit on the given `resource`.
+/// Returns the `QuotaExceeded` error for the subtree at `path`, whose quota limits `resource` to `max`.
 pub fn exceeded(path: &str, max: u64, resource: &str) -> Error {
     let path = crate::path::excerpt(path);
     Error::new(ErrorKind::QuotaExceeded, format!("the quota of {path} allows {max} {resource}"))

@@ -348,7 +348,8 @@ proptest! {
         prop_assert_eq!(other.digest(), other.recompute_digest());
     }
 
-    /// Simulates a checkpoint: the frozen view is drained in small chunks while commands keep being applied.
+    /// Simulates a checkpoint, which reads a point-in-time view of the state in small chunks while commands
+    /// keep being applied. The stored result must equal the state at the moment when the view was created.
     #[test]
     fn a_frozen_view_is_the_state_when_it_was_frozen(
         steps in steps(LENGTH),
@@ -385,7 +386,8 @@ proptest! {
     }
 }
 
-/// Writes one chunk of the frozen view to `stored`. Returns true once the view is exhausted.
+/// Copies the next chunk of records from the state's point-in-time view to `stored`, as a checkpoint does.
+/// Returns true once no records remain.
 fn store(state: &mut State, bytes: usize, stored: &mut Records) -> bool {
     let chunk = state.frozen_chunk(bytes);
     for write in &chunk {

@@ -146,7 +146,8 @@ impl Harness {
         }
     }
 
-    /// Copies a newly opened session's password into the model, which needs it to resolve later steps.
+    /// If `outcome` reports a newly opened session, copies its password into the reference model. The model
+    /// cannot predict passwords, and the test takes them from the model when it builds later commands.
     fn copy_password(&mut self, outcome: &quorate_core::state::CommandOutcome) {
         use quorate_core::reply::{WriteReply, WriteResult};
         if let quorate_core::state::CommandOutcome::Reply(WriteReply {
@@ -159,8 +160,9 @@ impl Harness {
         }
     }
 
-    /// Empties the real state's change log, which takes two transactions. The reference model has no change
-    /// log, so it applies two no-op transactions to keep its zxid equal to the real state's.
+    /// Empties the state's log of recent changes by setting its size limit to 0 and then raising it again,
+    /// which takes two transactions. The reference model has no such log, so it applies two no-op
+    /// transactions to keep its zxid equal to the real state's.
     fn clear_change_log(&mut self) {
         let header = quorate_core::command::EntryHeader::default();
         let set = |setting| Command {
@@ -311,7 +313,7 @@ fn deliver(
     watch.has_fired = watch.kind.is_one_shot();
 }
 
-/// Asserts that an event matches its change, whether the event is live or replayed.
+/// Asserts that a watch event, live or replayed, and its `acl` agree with the `change` that caused the event.
 fn check_event(event: &WatchEvent, acl: &std::sync::Arc<[AclEntry]>, change: &Change) {
     let body = &event.body;
     assert_eq!(body.position, change.position);

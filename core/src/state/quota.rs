@@ -19,9 +19,10 @@ use crate::tree::node::Slot;
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";
 
-/// Limits how many nodes one transaction may traverse. Creating a `zookeeper_stats` node counts all nodes in
-/// the quota's subtree. Once a transaction has counted this many nodes, creating another stats node in it
-/// fails with [`ErrorKind::TooLarge`]. The first stats node may count a subtree of any size.
+/// Limits how many nodes one transaction may traverse to initialise new quotas. Creating a `zookeeper_stats`
+/// node, which holds a quota's usage, traverses the quota's whole subtree. That creation fails with
+/// [`ErrorKind::TooLarge`] if the transaction has already traversed this many nodes. A single traversal is
+/// never cut short, so it may cover a subtree of any size.
 const COUNTED_MAX: u64 = 100_000;
 
 /// The fixed number of bytes that each ACL entry adds to quota usage, on top of the length of its scheme and
@@ -122,8 +123,9 @@ impl State {
         }
     }
 
-    /// Rejects the creation of a `zookeeper_stats` node if the transaction has already traversed
-    /// [`COUNTED_MAX`] nodes to initialise other stats nodes.
+    /// Rejects the creation of a `zookeeper_stats` node, which holds a quota's usage, if the transaction has
+    /// already traversed [`COUNTED_MAX`] nodes. Initialising such a node traverses the quota's whole subtree,
+    /// so this check bounds the work of one transaction.
     pub(super) fn check_quota_fill(&self, transaction: &Transaction<'_>, path: &str) -> Result<(), Error> {
         if transaction.counted >= COUNTED_MAX && stats_subtree(path).is_some() {
             let detail = "the transaction counts too many nodes for new quotas; create this zookeeper_stats \
@@ -133,8 +135,8 @@ impl State {
         Ok(())
     }
 
-    /// Initialises a newly created stats node with its subtree's current usage. Returns false if `path` is
-    /// not a stats node.
+    /// Initialises a newly created `zookeeper_stats` node, which holds a quota's usage, with the current node
+    /// and byte counts of the quota's subtree. Returns false if `path` is not such a node.
     pub(super) fn fill_quota_stats(
         &mut self,
         transaction: &mut Transaction<'_>,

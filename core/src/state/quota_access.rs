@@ -13,13 +13,13 @@ use crate::tenants::deepest;
 use crate::watches::ancestors;
 
 impl State {
-    /// Checks the ACLs and roles of the current state against a write.
+    /// Checks whether the current ACLs and roles allow a caller with `identities` to perform `operation`.
     ///
-    /// A node that does not exist yet may be created by a write that is still in flight. It counts as
-    /// writable if the caller may create nodes below its nearest existing ancestor.
+    /// The target node may be missing only because the write that creates it is still in flight. A missing
+    /// node therefore counts as writable if the caller may create nodes below its nearest existing ancestor.
     ///
     /// # Errors
-    /// The error that the write would get now, which is usually `NoAuth`.
+    /// Returns the error that the write would get if it were applied now, which is usually `NoAuth`.
     pub fn authorize_write(&self, operation: &Operation, identities: &[Identity]) -> Result<(), Error> {
         let check = |path: &str, permission| self.authorize_path(path, permission, identities);
         match operation {

@@ -1,4 +1,4 @@
-//! Encodes the state as records (docs/formats.md, "Records").
+//! Encodes the replicated state as the key-value records in which it is stored (docs/formats.md, "Records").
 
 use bytes::Bytes;
 
@@ -15,9 +15,11 @@ pub(super) const RECORDS_VERSION: u8 = 1;
 
 const META_BYTES: usize = 1 + 6 * 8 + 4;
 
-/// Appends the value of a node's record. Returns false, appending nothing, if the slot is vacant. The fields
-/// have fixed widths, which are faster to encode than varints. Speed matters because every write encodes
-/// nodes several times to update the digest.
+/// Encodes the node in `slot` as the value of its storage record, and appends it to `out`. Returns false,
+/// appending nothing, if the slot is vacant.
+///
+/// The fields have fixed widths, which are faster to encode than varints. Speed matters because every write
+/// encodes nodes several times to update the state's checksum.
 pub(super) fn encode_node(tree: &Tree, slot: Slot, out: &mut Vec<u8>) -> bool {
     let Some(node) = tree.get(slot) else { return false };
     let (kind, extra) = node.kind_fields();
@@ -64,7 +66,8 @@ pub(super) fn encode_settings(settings: &Settings, out: &mut Vec<u8>) {
     out.extend(postcard::to_stdvec(settings).expect("settings are always serializable"));
 }
 
-/// Returns the cluster record's contribution to the digest.
+/// Hashes the storage record that holds the cluster's metadata, given its encoded `value`. The state digest
+/// (a checksum of the replicated state) is the sum of such hashes.
 pub(super) fn cluster_element(value: &[u8]) -> u128 {
     let mut element = Vec::with_capacity(1 + value.len());
     RecordId::Cluster.put_prefix(&mut element);
@@ -77,7 +80,8 @@ pub(super) fn encode_acl(list: &[AclEntry]) -> Vec<u8> {
     postcard::to_stdvec(list).expect("an ACL is always serializable")
 }
 
-/// Returns the number of parts in an ACL's record.
+/// Returns the number of key-value pairs that store this ACL. Storage splits large values into 32 KiB parts,
+/// each with its own key.
 pub(super) fn acl_parts(list: &[AclEntry]) -> u16 {
     part_count(encode_acl(list).len())
 }
@@ -131,7 +135,8 @@ impl State {
         self.recompute_digest_with(self.tree.occupied(), |number| self.recompute_block_hash(number))
     }
 
-    /// Sums the hashes of the changes in a block of the change log. Returns 0 if the block has been evicted.
+    /// Sums the hashes of the changes in block `number` of the change log, which stores recent node changes
+    /// in numbered blocks. Returns 0 if the block has been evicted.
     pub(super) fn recompute_block_hash(&self, number: u64) -> u128 {
         let mut scratch = vec![ELEMENT_CHANGE];
         let changes = self.changes.block(number).into_iter().flat_map(|block| block.encodings());
@@ -142,8 +147,9 @@ impl State {
         })
     }
 
-    /// Sums the hashes of `nodes` and of all records that are not nodes. `block_hash` returns the hash of a block
-    /// of the change log.
+    /// Computes the state digest (a checksum of the replicated state), but includes only the given `nodes` of
+    /// the tree. The log of recent changes is stored in numbered blocks, and `block_hash` must return the
+    /// hash of each. These parameters let a caller hash the nodes and blocks incrementally beforehand.
     pub(super) fn recompute_digest_with(
         &self,
         nodes: impl Iterator<Item = Slot>,
@@ -181,7 +187,8 @@ impl State {
         Digest(digest)
     }
 
-    /// Appends the meta record's value.
+    /// Appends the value of the meta record to `out`. This storage record holds the format version and the
+    /// state's counters, such as the last zxid and the last session id.
     pub(super) fn encode_meta(&self, out: &mut Vec<u8>) {
         let mut head = [0; META_BYTES];
         let mut fields = FieldWriter { head: &mut head, at: 0 };
@@ -196,7 +203,8 @@ impl State {
         out.extend_from_slice(&head);
     }
 
-    /// Returns an ACL's contribution to the digest.
+    /// Hashes the storage record of the ACL `id`. The state digest (a checksum of the replicated state) is
+    /// the sum of such hashes.
     pub(super) fn acl_element(&self, id: crate::acl_table::AclId) -> u128 {
         let mut element = Vec::new();
         RecordId::Acl(id).put_prefix(&mut element);

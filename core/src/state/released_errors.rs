@@ -1,18 +1,18 @@
-//! The error texts of cluster versions 1 and 2.
+//! Preserves the error texts of cluster versions 1 and 2, some of which version 3 reworded.
 //!
-//! Replies are cached in the replicated state, so members of all releases must produce the same error text at
-//! the same cluster version. The code that rejects a command uses the current text. Before cluster version 3,
-//! apply replaces it with the released text from [`REWORDED`].
+//! Replies are cached in the replicated state, so members that run different releases must produce the same
+//! error text at the same cluster version. The code that rejects a command always uses the new text. While
+//! the cluster version is below 3, the state machine then replaces it with the old text from [`REWORDED`].
 
 use super::State;
 use crate::error::Error;
 use crate::error::ErrorKind::{self, BadArguments, InvalidAcl, OutcomeUnknown, SessionExpired, TooLarge};
 
-/// The errors that cluster version 3 reworded: the kind, the end of the current text, and the end of the
-/// released text. Whatever precedes the end, such as a path, is the same in both texts.
+/// The error texts that cluster version 3 reworded. Each row holds the error kind, the suffix of the new
+/// text, and the suffix of the old text. Whatever precedes the suffix, such as a path, is the same in both.
 ///
-/// Every error of these kinds that apply produces must end in fixed text. Otherwise a client's input could
-/// match a row.
+/// Rows are matched by suffix, so the state machine's errors of these kinds must never end in text that a
+/// client supplied. Such text could match a row by accident.
 const REWORDED: &[(ErrorKind, &str, &str)] = &[
     (BadArguments, "has an empty name between two slashes", "has an empty name"),
     (BadArguments, "has a \".\" or \"..\" segment; relative paths are not allowed", "is relative"),
@@ -57,7 +57,8 @@ const REWORDED: &[(ErrorKind, &str, &str)] = &[
 ];
 
 impl State {
-    /// Gives an error that apply has produced its released text, if the cluster version is below 3.
+    /// Replaces the text of `error` with the wording that earlier releases used, if the cluster version is
+    /// below 3. Replies are cached in the replicated state, so all members must produce the same text.
     pub(super) fn restore_released_text(&self, error: &mut Error) {
         if self.cluster_version().rewords_errors() {
             return;
@@ -124,7 +125,9 @@ mod tests {
         error_text(&mut state, command)
     }
 
-    /// The three `TooLarge` rows need large trees, and are checked by the tests of their limits.
+    /// Checks that errors keep the wording of earlier releases while the cluster version is below 3. The
+    /// three reworded `TooLarge` errors need large trees, so the tests of those size limits check them
+    /// instead.
     #[test]
     fn errors_keep_their_released_text_until_cluster_version_3() {
         let (session, member) = (SessionId(1), MemberId(1));

@@ -1,5 +1,6 @@
-//! Tests deduplication by request id: a write applies once within the window, and is rejected without side
-//! effects outside the window or when the table is full.
+//! Tests the deduplication of retried writes by request id. A write is applied at most once. It is rejected
+//! without side effects if its id was issued outside the deduplication time window, or if the table of recent
+//! ids is full.
 
 use std::collections::BTreeMap;
 

@@ -85,7 +85,9 @@ impl State {
         CachedRequest { reply: encoded.into(), owner, mark: self.journal.mark }
     }
 
-    /// Replaces a large cached reply with a short error that reports the outcome to a retrying client.
+    /// Frees space in the deduplication table by replacing the cached reply to request `id` with a short
+    /// error. If the write succeeded, a retry gets `OutcomeUnknown` with a text that says so. If it failed, a
+    /// retry gets the original error without its detail text.
     fn drop_reply(&mut self, id: &RequestId) {
         let Some(old) = self.requests.get(id) else { return };
         let WriteReply { zxid, result } = decode_reply(&old.reply);

@@ -15,9 +15,9 @@ use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::request_table::RequestTable;
 
 /// The factor that converts the time of a restore, in milliseconds since the Unix epoch, into the restored
-/// cluster's first zxid. No cluster sustains a million writes per second, so each restore starts above all
-/// zxids used after earlier restores. The zxid stays below 2⁵³, the limit for exact integers in JSON parsers,
-/// until the year 2248.
+/// cluster's first zxid. This value grows by about a million per second, faster than any cluster consumes
+/// zxids, so a restored cluster never reuses the zxids of one that was restored earlier. It stays below 2⁵³,
+/// the limit for exact integers in JSON parsers, until the year 2248.
 const ZXIDS_PER_MS: u64 = 1 << 10;
 /// The upper bound on the time, in milliseconds, from which a restored cluster's first zxid is computed. It
 /// keeps a clock that is far in the future from exhausting the zxids.
@@ -31,12 +31,13 @@ const ZXID_JUMP: u64 = 1 << 40;
 const ANCESTORS_MAX: usize = 32;
 
 impl State {
-    /// Returns the initial state of the new cluster `id`: the snapshot's tree, ACLs and settings, without
-    /// sessions or other client state. `old` is the id of the source cluster. It is used only for snapshots
-    /// of cluster version 1, which do not contain the id. `now` is the time of the restore.
+    /// Converts this state, loaded from a snapshot, into the initial state of the new cluster `id`. Keeps the
+    /// tree, ACLs and settings, and drops sessions and other client state. `now` is the time of the restore.
+    /// `old` is the id of the snapshot's cluster, and is used only if the snapshot does not record that id,
+    /// as in cluster version 1.
     ///
     /// # Errors
-    /// [`LoadError`] only if the state is internally inconsistent.
+    /// Returns [`LoadError`] only if the state is internally inconsistent.
     pub fn into_restored(mut self, id: u128, old: u128, now: Timestamp) -> Result<State, LoadError> {
         let header = EntryHeader { time: self.time, entropy: [0; 16] };
         let sessions: Vec<SessionId> = self.sessions().map(|session| session.session).collect();

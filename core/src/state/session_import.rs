@@ -1,7 +1,9 @@
-//! Applies the [bulk operations](crate::bulk) that copy another system's sessions.
+//! Applies the [bulk operations](crate::bulk) that import client sessions from another system, such as
+//! ZooKeeper, during a migration.
 //!
-//! An imported session keeps its id and password, so its client resumes it like any other session. Unlike the
-//! ids that the cluster allocates, an imported id can be of any size, and can be used again after a deletion.
+//! An imported session keeps its id and password, so its client resumes it like any other session. The
+//! cluster allocates its own session ids in increasing order and never reuses them. An imported id, in
+//! contrast, can have any nonzero value, and can be imported again after its session is deleted.
 
 use super::State;
 use crate::id::{MemberId, SessionId};
@@ -12,7 +14,9 @@ use crate::sessions::Session;
 const NO_MEMBER: MemberId = MemberId(0);
 
 impl State {
-    /// Creates or replaces an imported session. Returns false, without changing anything, on a conflict.
+    /// Creates a session that is imported from another system, or updates its password and timeout. Returns
+    /// false, without changing anything, if `may_import_session` forbids it, for example because a client has
+    /// already connected to the session.
     pub(super) fn put_session(&mut self, id: SessionId, password: [u8; 16], timeout_ms: u32) -> bool {
         if !self.may_import_session(id) {
             return false;
@@ -27,7 +31,8 @@ impl State {
         true
     }
 
-    /// Deletes an imported session if it exists. Returns false, without changing anything, on a conflict.
+    /// Deletes a session that was imported from another system, if it exists. Returns false, without changing
+    /// anything, if the session owns ephemeral nodes or `may_import_session` forbids the deletion.
     pub(super) fn delete_session(&mut self, id: SessionId) -> bool {
         let owns_nodes = self.sessions.get(&id).is_some_and(|session| !session.ephemerals.is_empty());
         if owns_nodes || !self.may_import_session(id) {
@@ -37,8 +42,9 @@ impl State {
         true
     }
 
-    /// Returns whether a bulk write may create, replace or delete this session. That requires that the whole
-    /// tree is being imported, and that no client has ever attached to the session.
+    /// Returns whether an import of data from another system may create, replace or delete session `id`. The
+    /// cluster version must support this, and an import of the whole tree must be in progress. The id must
+    /// not be 0, and no client may have connected to the session on this cluster.
     fn may_import_session(&self, id: SessionId) -> bool {
         self.cluster_version().supports_session_import()
             && self.is_importing_all()
@@ -69,7 +75,8 @@ mod tests {
         apply(state, Operation::Bulk(BulkWrite { operations: vec![operation], ..BulkWrite::default() }));
     }
 
-    /// Returns a state in which the whole tree is being imported.
+    /// Returns a state in which an import of the whole tree has begun, as in a migration from another system.
+    /// Sessions can be imported only during such an import.
     fn importing() -> State {
         let mut state = State::new();
         apply(&mut state, Operation::Upgrade { cluster_version: 3, release: String::new(), cluster: 7 });
@@ -77,8 +84,9 @@ mod tests {
         state
     }
 
-    /// Takes a checkpoint into `stored`, and runs `change` between freezing the state and writing the
-    /// records. Returns whether `stored` matches the state as it was before `change`.
+    /// Simulates a checkpoint that writes the state's records to the map `stored`. Runs `change` after the
+    /// checkpoint has started, but before it writes any record. Returns whether `stored` ends up equal to the
+    /// state as it was before `change`.
     fn is_checkpoint_exact(
         state: &mut State,
         stored: &mut BTreeMap<Bytes, Bytes>,

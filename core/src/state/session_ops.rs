@@ -34,8 +34,8 @@ impl State {
         }
     }
 
-    /// Returns the session's cached replies with write numbers greater than `after`, for a connection that
-    /// has just attached.
+    /// Returns the cached replies to the session's writes whose sequence numbers are greater than `after`. A
+    /// client that has just reconnected may have missed these replies.
     pub fn replies_after(&self, id: SessionId, after: WriteNumber) -> Vec<(WriteNumber, WriteReply)> {
         let session = self.sessions.get(&id);
         let replies = session.into_iter().flat_map(|session| session.replies_after(after));

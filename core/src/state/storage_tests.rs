@@ -1,4 +1,5 @@
-//! Randomised tests of what storage relies on: the digest, reloading from records, and the frozen view.
+//! Randomised tests of the features of the state that storage relies on: its checksum, reloading it from
+//! stored records, and the point-in-time view that a checkpoint writes to disk.
 
 use std::collections::BTreeMap;
 

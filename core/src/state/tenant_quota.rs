@@ -77,8 +77,9 @@ impl State {
         Ok(())
     }
 
-    /// Returns how many nested quotas apply to a node, counting outwards from the innermost: one before
-    /// cluster version 3, and all of them (`usize::MAX`) from then on.
+    /// Returns how many quotas apply to a node that is inside several nested subtrees with quotas. Before
+    /// cluster version 3 this is 1, and only the innermost quota applies. Since then all of them apply, and
+    /// the result is `usize::MAX`.
     pub fn quota_levels(&self) -> usize {
         if self.cluster_version().nests_quotas() { usize::MAX } else { 1 }
     }

@@ -41,8 +41,9 @@ pub(super) struct Transaction<'a> {
     /// The undo log. Only a multi has one.
     pub undo: Option<Vec<Undo>>,
     pub ended_session: Option<SessionId>,
-    /// The number of nodes that the transaction has traversed, to compute the initial usage of new quotas and
-    /// to find the holders of locks.
+    /// The number of nodes that the transaction has traversed so far, which is used to bound its work. Nodes
+    /// are traversed to compute a new quota's initial usage, and to check which client holds a distributed
+    /// lock.
     pub counted: u64,
 }
 

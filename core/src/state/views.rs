@@ -35,9 +35,11 @@ pub enum CommandOutcome {
     Reply(WriteReply),
     /// The write number or request id was seen before. Holds the cached reply.
     Repeat(WriteReply),
-    /// The write is a retry whose reply was already acknowledged and dropped.
+    /// The write is a retry of one that was already executed. The client has acknowledged the original reply,
+    /// so that reply is no longer cached.
     Forgotten,
-    /// An earlier write is missing, so the command had no effect. Resend from `expected`.
+    /// The write arrived before an earlier write of the same session, so it had no effect. The session's
+    /// writes must be resent, starting at sequence number `expected`.
     Gap {
         /// The session's next write number.
         expected: WriteNumber,

@@ -1,7 +1,8 @@
-//! The children of a node in name order: sorted lists of slots.
+//! Stores each node's children in name order, as a list of slots (indexes into the slab of all nodes).
 //!
-//! A parent holds a four-byte handle: no child, a single child (which needs no allocation), or the number of
-//! a list. A small list is one sorted vector. Large lists are in many_children.rs.
+//! A parent refers to its children with a four-byte handle. The handle encodes one of three cases: no
+//! children, the slot of an only child (which needs no allocation), or the index of a list. A small list is
+//! one sorted vector. Large lists are implemented in many_children.rs.
 
 use super::many_children::{ManyChildren, ManyWalk};
 use super::node::Slot;

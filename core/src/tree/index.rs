@@ -15,8 +15,8 @@ use super::slab::Slab;
 /// The number of bucket heads per allocation: the table grows by 16 KiB at a time.
 const BLOCK: usize = 4096;
 const MASK_FIRST: u32 = 15;
-/// The number of buckets that are prefetched into the CPU cache at once, before linear hashing splits them.
-/// Each round of splits starts with a bucket count that is a multiple of this number.
+/// The number of buckets that are prefetched into the CPU cache at once, just before linear hashing splits
+/// them. It equals the table's initial bucket count, so a batch never extends past the last bucket to split.
 const PREFETCH_BUCKETS: usize = MASK_FIRST as usize + 1;
 
 /// A hash table from (parent, name) to slot.
@@ -71,8 +71,9 @@ impl NameIndex {
         is_new
     }
 
-    /// Returns the first slot in the bucket for (`parent`, `name`), and the one-byte hash tag that a matching
-    /// node has.
+    /// Hashes (`parent`, `name`), and returns the slot of the first node in that hash bucket, and the top
+    /// byte of the hash. Each node stores this byte as its `tag`, so a lookup can skip nodes with another
+    /// tag.
     pub fn bucket_of(&self, parent: Slot, name: &[u8]) -> (Slot, u8) {
         let hash = self.hash(parent, name);
         (*self.head(self.bucket(hash)), tag(hash))
@@ -146,8 +147,9 @@ impl NameIndex {
         }
     }
 
-    /// Loads the nodes and names of the next buckets into the CPU cache, interleaving the loads as
-    /// [`super::prefetch`] does.
+    /// Loads the nodes and names in `PREFETCH_BUCKETS` buckets, starting at bucket `first`, into the CPU
+    /// cache. Like [`super::prefetch`], it walks all their chains in lockstep, so that the cache misses
+    /// overlap.
     fn prefetch_from(&self, slab: &Slab, first: u32) {
         let mut chains: [Slot; PREFETCH_BUCKETS] =
             std::array::from_fn(|ahead| *self.head(first + ahead as u32));
@@ -186,7 +188,8 @@ impl NameIndex {
     }
 }
 
-/// Returns the tag stored in a node: the top byte of the hash, which is not used to select the bucket.
+/// Returns the top byte of `hash`, which plays no part in selecting the bucket. Each node stores this byte,
+/// so that a lookup can skip most other nodes in a bucket without comparing names.
 fn tag(hash: u64) -> u8 {
     (hash >> 56) as u8
 }

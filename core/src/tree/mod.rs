@@ -1,9 +1,11 @@
 //! The tree of znodes: stores nodes, looks them up, and links parents to children.
 //!
 //! Permissions, versions and events are handled by [`crate::state`]. Invariants:
-//! - a new node gets the lowest vacant [`node::Slot`];
-//! - every node except the root is in its parent's sorted children and in the name index;
-//! - data above [`node::INLINE_DATA_MAX`] is in `large`; smaller data is stored beside the name.
+//! - nodes are stored in a slab, and a new node gets the lowest vacant index ([`node::Slot`]);
+//! - every node except the root is in its parent's sorted list of children, and in a hash table that is keyed
+//!   by parent and name;
+//! - node data of up to [`node::INLINE_DATA_MAX`] bytes shares an allocation with the node's name, and larger
+//!   data is stored in `Tree::large`.
 
 mod children;
 mod index;

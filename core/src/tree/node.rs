@@ -18,15 +18,16 @@ pub(crate) const INLINE_DATA_MAX: usize = 1024;
 /// The size in bytes of the fixed part of a node's record.
 pub(crate) const NODE_HEAD_BYTES: usize = 2 * 4 + 6 * 8 + 3 * 4 + 2 + 2;
 
-/// The dirty mark of a record: whether a checkpoint must write the record, and in which generation it was
-/// modified. Each freeze of the state starts a new generation.
+/// Whether a storage record is dirty, which means that a checkpoint must write it to disk. The start of each
+/// checkpoint switches new modifications between `Even` and `Odd`. This distinguishes the records that the
+/// running checkpoint must write from those that were modified after it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// Unchanged since a checkpoint wrote it.
     Clean,
-    /// Modified in an even-numbered generation. Each freeze of the state starts a new generation.
+    /// Dirty, and last modified in an even-numbered interval between the starts of two checkpoints.
     Even,
-    /// Modified in an odd-numbered generation. Each freeze of the state starts a new generation.
+    /// Dirty, and last modified in an odd-numbered interval between the starts of two checkpoints.
     Odd,
 }
 
@@ -52,10 +53,11 @@ pub(crate) enum DataStorage {
     Large = 2,
 }
 
-/// One entry of the node slab: either a znode or a vacant slot. A vacant slot keeps its change-tracking flags
-/// (dirty and touched), because a deletion must be tracked too.
+/// One entry of the slab that stores all nodes: either a znode or a vacant slot. Its flags record whether it
+/// has changed since the last checkpoint, and in the current transaction. A vacant slot keeps these flags,
+/// because a deletion is a change too.
 ///
-/// 96 bytes, plus one allocation for name and data.
+/// An entry takes 96 bytes, plus one allocation for the name and data.
 #[derive(Debug)]
 pub(crate) struct Node {
     pub czxid: Zxid,
@@ -113,7 +115,8 @@ impl Node {
         self.flags & DATA_MASK == VACANT
     }
 
-    /// Turns this slot into a znode with null data. Preserves the dirty and touched flags.
+    /// Turns this slab entry into a znode with null data. Preserves the flags that record whether the entry
+    /// has changed since the last checkpoint, and in the current transaction.
     pub fn occupy(&mut self, name: &str, kind: Kind) {
         self.occupy_with(name, kind, None);
     }
@@ -143,13 +146,15 @@ impl Node {
         self.flags = (self.flags & !KIND_MASK) | bits;
     }
 
-    /// Moves the node out and leaves the slot vacant. Preserves the slot's dirty and touched flags.
+    /// Moves the node out and leaves this slab entry vacant. Preserves the flags that record whether the
+    /// entry has changed since the last checkpoint, and in the current transaction.
     pub fn take(&mut self) -> Node {
         let flags = (self.flags & (MARK_MASK | TOUCHED)) | VACANT;
         std::mem::replace(self, Node { flags, ..Node::vacant() })
     }
 
-    /// Moves a removed node back into this vacant slot. Preserves the slot's dirty and touched flags.
+    /// Moves a removed node back into this vacant slab entry. Preserves the flags that record whether the
+    /// entry has changed since the last checkpoint, and in the current transaction.
     pub fn put_back(&mut self, node: Node) {
         let marks = self.flags & (MARK_MASK | TOUCHED);
         *self = node;
@@ -241,7 +246,8 @@ impl Node {
         self.flags = (self.flags & !DATA_MASK) | bits;
     }
 
-    /// Returns the node's dirty mark.
+    /// Returns whether the node is clean or dirty. A dirty node has changes that a checkpoint must write to
+    /// disk.
     pub fn mark(&self) -> Mark {
         match self.flags & MARK_MASK {
             MARK_EVEN => Mark::Even,
@@ -250,7 +256,7 @@ impl Node {
         }
     }
 
-    /// Sets the node's dirty mark.
+    /// Marks the node as clean or dirty. A dirty node has changes that a checkpoint must write to disk.
     pub fn set_mark(&mut self, mark: Mark) {
         let bits = match mark {
             Mark::Clean => 0,

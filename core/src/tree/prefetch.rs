@@ -46,9 +46,10 @@ impl Tree {
         }
     }
 
-    /// Advances all lookups by one path segment. Each loop loads the memory that the next loop needs. The
-    /// iterations of a loop are independent, so their cache misses overlap. Names are not compared, because a
-    /// wrong match only prefetches the wrong node.
+    /// Advances each path lookup in `walkers` by one segment, and loads the nodes that it reaches into the
+    /// CPU cache. Each step is done for all lookups before the next step begins, so that their cache misses
+    /// overlap. Only a byte of each name's hash is compared, because a false match merely prefetches the
+    /// wrong node.
     fn descend(&self, walkers: &mut [Walker<'_>]) {
         for walker in &mut *walkers {
             let (name, rest) = walker.rest.split_once('/').unwrap_or((walker.rest, ""));

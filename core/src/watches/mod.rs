@@ -1,17 +1,18 @@
 //! The watches of this member's clients.
 //!
-//! Watches are not replicated. Each belongs to one connection ([`WatcherId`]) and ends with it. After each
-//! apply the member passes every [`crate::change::Change`] to [`Watches::match_change`] (trigger.rs), before it
-//! responds to the writer. Each event comes with an ACL; the member checks READ when it delivers the event.
-//! For a client that reconnects, [`Watches::replay`] (replay.rs) finds the missed events.
+//! Watches are not replicated. Each belongs to one connection ([`WatcherId`]) and ends with it. After the
+//! member applies a write, and before it responds to the writer, it passes every resulting
+//! [`crate::change::Change`] to [`Watches::match_change`] (trigger.rs). Each event comes with an ACL, and the
+//! member delivers the event only if that ACL grants the client READ permission. For a client that
+//! reconnects, [`Watches::replay`] (replay.rs) finds the missed events.
 //!
-//! Invariants:
-//! - `paths` and `watchers` hold the same watches, by path and by connection, and no empty entries;
-//! - data and exists watches share one list, so a change fires one event for both: a [`WatchKind::Exists`]
-//!   watch is stored as `Data`;
-//! - the order of the hash maps is never visible: events are ordered by watcher, and listings are sorted.
+//! Invariants of `Watches`:
+//! - its two indexes, `paths` (by path) and `watchers` (by connection), hold the same watches and have no
+//!   empty entries;
+//! - a [`WatchKind::Exists`] watch is stored as a `Data` watch, so a change fires one event for both kinds;
+//! - the order of the hash maps is never visible: events are ordered by connection, and listings are sorted.
 //!
-//! [`Watches::count_of`] lets the owner of a connection limit its watches.
+//! The code that serves a connection can use [`Watches::count_of`] to limit the connection's watches.
 
 mod listing;
 mod memory;
@@ -60,7 +61,7 @@ pub const WATCHES_MAX: usize = 100_000;
 /// The capacity up to which the watch indexes' hash maps are never shrunk.
 const SHRINK_CAPACITY_MIN: usize = 1024;
 
-/// A watch, as stored in the index by connection.
+/// One watch of a connection, as stored in `Watches::watchers`, which maps each connection to its watches.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 struct Watch {
     path: Arc<str>,
@@ -78,7 +79,8 @@ struct PathWatches {
 /// The watches of one kind on one path, each with whether its events include the node's data.
 type List = BTreeMap<(WatcherId, WatchId), bool>;
 
-/// The watch kinds that are stored in separate lists.
+/// The watch kinds for which each watched path keeps a separate list of watches. `Exists` is absent, because
+/// exists watches are stored as data watches.
 const LISTS: [WatchKind; 4] =
     [WatchKind::Data, WatchKind::Child, WatchKind::Persistent, WatchKind::Recursive];
 
@@ -271,7 +273,8 @@ impl PathWatches {
     }
 }
 
-/// Returns the index of a kind's list in [`LISTS`].
+/// Returns the index of `kind` in [`LISTS`], which selects the list of a path's watches of that kind. Exists
+/// watches share the list of data watches.
 fn list_index(kind: WatchKind) -> usize {
     match kind {
         WatchKind::Data | WatchKind::Exists => 0,

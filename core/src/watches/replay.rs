@@ -14,12 +14,13 @@ use crate::request::{WatchId, WatchKind};
 use crate::znode::Stat;
 
 impl Watches {
-    /// Returns the events that this watch would have received for `change`: currently at most one. A one-shot
-    /// watch ends with its first event, so the caller must then stop replaying and not register it.
+    /// Returns the events (currently at most one) that the given watch would have received for a past
+    /// `change`. A one-shot watch ends with its first event, so the caller must then stop replaying changes
+    /// and must not register the watch.
     ///
-    /// Each event carries the position of its change. A client neither misses nor repeats events if it tracks
-    /// a resume position *for each watch*. That is the position of the watch's last event, or a later
-    /// position that the member has reported.
+    /// Each event carries its position in the total order of changes. To neither miss nor repeat events after
+    /// a reconnect, a client must track a position to resume from *for each watch*. That is the position of
+    /// the watch's last event, or a later position that the member has reported.
     pub fn replay(
         id: WatchId,
         path: &str,

@@ -1,11 +1,14 @@
-//! Turns one change into events for the connections with matching watches, and removes the one-shot watches
-//! that fired.
+//! Turns a change of a node into events for the connections with matching watches, and removes the one-shot
+//! watches that fired.
+//!
+//! The table shows the events for each change, and the kinds of watches that each event fires. Recursive
+//! watches also fire if they are on an ancestor of the node.
 //!
 //! ```text
-//! change        event on the node                                            event on the parent
-//! created       NodeCreated      data, persistent, recursive (from here up)  NodeChildrenChanged  child, persistent
-//! deleted       NodeDeleted      the same and child                          NodeChildrenChanged  child, persistent
-//! data changed  NodeDataChanged  data, persistent, recursive (from here up)  -
+//! change        event on the node  watches fired                       event on the parent  watches fired
+//! created       NodeCreated        data, persistent, recursive         NodeChildrenChanged  child, persistent
+//! deleted       NodeDeleted        data, child, persistent, recursive  NodeChildrenChanged  child, persistent
+//! data changed  NodeDataChanged    data, persistent, recursive         none
 //! ```
 //!
 //! As in ZooKeeper, the event on the node precedes the event on the parent. A connection gets each event
@@ -23,8 +26,9 @@ use crate::path;
 use crate::request::{WatchId, WatchKind};
 use crate::znode::Stat;
 
-/// A callback that receives an event once, with all watches that it matched and the ACL that must grant READ to
-/// each recipient. [`events_by_watcher`] splits it into the events of the connections.
+/// A callback that is called once per watch event. It receives the event, all watches that the event matched,
+/// and the ACL that must grant a client READ permission before the event is delivered to it. The callback can
+/// use [`events_by_watcher`] to build one event per connection.
 pub type OnMatch<'a> = dyn FnMut(Arc<EventBody>, &[MatchedWatch], &Arc<[AclEntry]>) + 'a;
 
 /// A watch that matched an event.
@@ -96,7 +100,9 @@ impl Watches {
     }
 }
 
-/// Returns one event for each connection among the `matched` watches of [`Watches::match_change`].
+/// Groups the `matched` watches by connection, and returns one event with the given `body` for each
+/// connection. `matched` must be sorted by connection, as [`Watches::match_change`] passes it to its
+/// callback.
 pub fn events_by_watcher(
     body: &Arc<EventBody>,
     matched: &[MatchedWatch],
@@ -165,7 +171,7 @@ fn matched_watch((&(watcher, id), &with_value): (&(WatcherId, WatchId), &bool)) 
     MatchedWatch { watcher, id, with_value }
 }
 
-/// Removes the one-shot watches that have fired from the index by connection.
+/// Removes the `fired` one-shot watches on `path` from `watchers`, which maps each connection to its watches.
 fn consume(
     watchers: &mut HashMap<WatcherId, HashSet<Watch>>,
     path: &Arc<str>,

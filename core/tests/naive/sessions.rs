@@ -1,4 +1,5 @@
-//! The model of command execution: checks a command's session and write number, and deduplicates retries.
+//! The reference model of command execution. It checks a command's session and its sequence number within
+//! that session, and deduplicates retries.
 
 use quorate_core::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use quorate_core::error::Error;
@@ -105,8 +106,8 @@ impl Model {
         Executed { reply, changes: transaction.changes, ended }
     }
 
-    /// Executes an operation that consumes no zxid, such as an attach or an outdated expiry. Returns `None`
-    /// if the operation needs a transaction.
+    /// Executes an operation that consumes no zxid, such as reconnecting to a session, or expiring a session
+    /// that has already ended. Returns `None` if the operation needs a transaction.
     fn without_transaction(&mut self, operation: &Operation) -> Option<Result<WriteResult, Rejection>> {
         let is_idle = match operation {
             Operation::Attach { session, password, member, timeout_ms } => {
