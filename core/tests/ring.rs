@@ -129,8 +129,8 @@ fn adding_or_removing_a_member_moves_only_its_keys() {
     }
 }
 
-/// Shows the problem that [`Sizing::Stable`] avoids: with a fixed minimum size, removing one member changes
-/// the points of all others.
+/// Shows the problem that [`Sizing::Stable`] avoids. If the hash ring has a fixed minimum size, removing one
+/// member changes how many ring positions the others get, so keys move between the remaining members.
 #[test]
 fn a_fixed_minimum_moves_keys_between_remaining_members() {
     let hashes = hashes(20_000);

@@ -1,4 +1,5 @@
-//! Fuzz targets for network input from clients, other members and linked clusters.
+//! Fuzz targets for the parsers of network input, which comes from clients, from other members, and from
+//! remote Quorate clusters.
 
 use bytes::Bytes;
 use quorate_consensus::handshake;

@@ -16,8 +16,9 @@ use quorate_storage::{boot_counter_file, bootstrap_file};
 
 const INCARNATION_FILE: &str = "quorate founding 1\ncluster 1f\nid 1\nmember true\nbirth 2a\nfounder 1 2a\n";
 const BOOT_COUNTER_FILE: &str = "quorate starts 1\nlatest 3 000000000000002a\n";
-/// The smallest valid checkpoint metadata, without its checksum. It has cluster version 1, all counters zero
-/// and all lists empty.
+/// The smallest valid encoding of a checkpoint's metadata, without the checksum. The first byte sets the
+/// cluster version (the version of the state machine's formats) to 1. The rest are zero counters and empty
+/// lists.
 const META: [u8; 27] = {
     let mut meta = [0; 27];
     meta[0] = 1;
@@ -71,7 +72,8 @@ pub fn batch() -> Bytes {
     batch.finish()
 }
 
-/// Parses the input as state records, as each of a member's metadata files, and as backed-up log entries.
+/// Feeds the input to the parsers of several on-disk formats: the key-value records of a checkpoint, a
+/// member's metadata files (such as `MANIFEST`), and a backup file of log entries.
 pub fn state(data: &[u8]) {
     load(data);
     is_meta(data);
@@ -89,9 +91,11 @@ pub fn states() -> Vec<Vec<u8>> {
     vec![records(), entries(), META.into(), manifest, INCARNATION_FILE.into(), BOOT_COUNTER_FILE.into()]
 }
 
-/// Builds a state from the records of a checkpoint or snapshot, or returns `None` if they are invalid. Znode
-/// and ACL records are keyed by a slot number. Slots above 65,535 are rejected here, because loading takes
-/// time and memory proportional to the highest slot.
+/// Loads the replicated state from the key-value records of a checkpoint or snapshot. Returns `None` if the
+/// records are invalid.
+///
+/// The key of a znode or ACL record is its index in an in-memory table. Indexes above 65,535 also give
+/// `None`, because the time and memory needed for loading grow with the highest index.
 fn load(data: &[u8]) -> Option<State> {
     let mut loader = StateLoader::new();
     for record in record_file::records(data) {

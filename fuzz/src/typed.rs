@@ -10,7 +10,8 @@ const TRANSACTIONS: [&str; 2] = [
     "create /a -s --ttl 30s --acl ip:10.0.0.0/8:rw\ncheck /a --version -1\n",
 ];
 
-/// Parses the input as a transaction file in any text encoding, and as various flag values.
+/// Feeds the input to the parser of `quorate txn` files, after decoding it from any supported text encoding.
+/// Also feeds it to the parsers of several command-line values, such as backup names.
 pub fn transaction(data: &[u8]) {
     let text =
         quorate_core::text::decode(data).unwrap_or_else(|_| String::from_utf8_lossy(data).into_owned());

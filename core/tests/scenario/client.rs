@@ -12,15 +12,16 @@ use quorate_core::watches::WatcherId;
 pub struct Client {
     pub session: SessionId,
     pub password: [u8; 16],
-    /// The epoch of the session's latest attachment.
+    /// How many times the session has been attached to a connection. Commands carry this epoch, so that the
+    /// server can reject those from an earlier connection.
     pub epoch: AttachEpoch,
     /// The current connection. `None` after a disconnect, or once the session has moved or ended.
     pub connection: Option<Connection>,
-    /// The last write number that the session has used.
+    /// The sequence number of the session's latest write.
     pub last_number: WriteNumber,
-    /// The highest write number for which the client has received a reply.
+    /// The highest sequence number among the writes for which the client has received a reply.
     pub last_replied: WriteNumber,
-    /// All writes sent so far, kept for `resend`.
+    /// All writes sent so far, by sequence number. The script command `resend` sends one of them again.
     pub sent: BTreeMap<WriteNumber, Operation>,
 }
 

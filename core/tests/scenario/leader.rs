@@ -13,9 +13,13 @@ use super::words::Words;
 use super::world::{World, outcome};
 
 impl World {
-    /// Runs an internal operation of the leader: `leader expire-session s1`, `leader expire /a`, `leader set
-    /// name=value`, `leader publish text`, `leader mark`, `leader upgrade version=2 cluster=7` or `leader
-    /// started member=1 number=3`.
+    /// Runs a script command that applies one of the leader's internal operations:
+    ///
+    /// - `leader expire-session s1` expires a session, and `leader expire /a` a TTL or container node;
+    /// - `leader set name=value` changes a setting, and `leader publish text` publishes the membership;
+    /// - `leader mark` applies the no-op at which members hash their state;
+    /// - `leader upgrade version=2 cluster=7` raises the cluster version;
+    /// - `leader started member=1 number=3` records a member's boot counter.
     pub fn leader(&mut self, words: &mut Words) {
         let operation = match words.next().as_str() {
             "expire-session" => {
@@ -59,8 +63,8 @@ impl World {
         self.close_ended_session(applied.ended_session);
     }
 
-    /// Records the current zxids of a TTL or container node for a later `leader expire`, as the leader's
-    /// expiry scan does.
+    /// Runs the script command `scan`, which records the czxid, mzxid and pzxid of a TTL or container node. A
+    /// later `leader expire` command deletes the node only if these are unchanged.
     pub fn scan(&mut self, path: &str) {
         let node = self.state.expirable_nodes().find(|node| node.path == path);
         let node = node.unwrap_or_else(|| panic!("{path} is neither a TTL nor a container node"));

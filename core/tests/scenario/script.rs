@@ -1,5 +1,5 @@
-//! The script file format: comments and blocks. A block is commands, `---`, and the expected output up to the
-//! next empty line.
+//! Parses and runs scenario script files. A file consists of comments and blocks. Each block has one or more
+//! commands, a `---` line, and then the expected output, which ends at the next empty line.
 
 use std::fmt::Write as _;
 
@@ -53,7 +53,8 @@ impl Script {
         Ok(Script { blocks, tail: input })
     }
 
-    /// Returns the headings of docs/semantics.md that the script's first comment cites.
+    /// Returns the sections of the specification, docs/semantics.md, that this script tests. The script lists
+    /// their headings in its opening comment, as in `# docs/semantics.md: Sequential names`.
     pub fn headings(&self) -> Vec<String> {
         let comments = self.blocks.first().map_or(&[][..], |block| &block.input);
         comments
@@ -64,7 +65,8 @@ impl Script {
             .collect()
     }
 
-    /// Runs the commands in `world`, and returns a copy of the script with the actual output.
+    /// Runs the script's commands against the state and clients in `world`. Returns a copy of the script in
+    /// which the actual output replaces the expected output.
     pub fn play(&self, world: &mut World) -> Script {
         let mut played = self.clone();
         for block in &mut played.blocks {

@@ -66,8 +66,8 @@ fn attachment(attached: &Attachment) -> String {
     format!("session={session} epoch={} timeout={timeout_ms} last-write={}", epoch.0, last_applied.0)
 }
 
-/// Formats an error: its kind, its ZooKeeper code, and the failing operation's index in a multi. The detail
-/// text is omitted because it is not part of the API contract.
+/// Formats an error as its kind and its ZooKeeper error code. For a failed `multi`, appends the index of the
+/// operation that failed. The human-readable message is omitted, because it is not part of the API contract.
 pub fn error_code(error: &Error) -> String {
     let mut text = format!("{:?} {}", error.kind, error.kind.zookeeper_code());
     if let Some(index) = error.operation {
@@ -197,8 +197,8 @@ fn acl(list: &[AclEntry]) -> String {
     list.iter().map(show).collect::<Vec<_>>().join(",")
 }
 
-/// Formats an event: its kind, path and position, the watch ids (unless the only id is the default, 0), and
-/// the value if the watch requested it.
+/// Formats a watch event as `KIND PATH at ZXID.ORDINAL`. Appends the ids of the triggered watches, unless
+/// only the default watch 0 was triggered. Also appends the node's data if the watch requested it.
 pub fn event(event: &WatchEvent) -> String {
     let body = &event.body;
     let mut text =

@@ -28,8 +28,9 @@ pub struct World {
     pub state: State,
     pub watches: Watches,
     pub clients: BTreeMap<String, Client>,
-    /// The TTL and container nodes that the script command `scan` has recorded, by path. A later `leader
-    /// expire` command uses the recorded zxids, even if the node has changed since.
+    /// Copies of the metadata of TTL and container nodes, by path, taken by the script command `scan`. The
+    /// command `leader expire` uses the copy, so a script can test a node that changes between scan and
+    /// expiry.
     pub scanned: BTreeMap<String, ExpirableNode>,
     /// The leader's clock, in milliseconds.
     pub clock: i64,
@@ -133,8 +134,8 @@ impl World {
         applied
     }
 
-    /// Disconnects all clients of the session `ended`, if it is set. Call this after printing the reply to
-    /// the command that ended the session.
+    /// Disconnects all clients of a session that a command has just ended. Does nothing if `ended` is `None`.
+    /// Call this after printing the reply to that command.
     pub fn close_ended_session(&mut self, ended: Option<SessionId>) {
         let Some(session) = ended else { return };
         let names: Vec<String> = self

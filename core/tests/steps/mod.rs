@@ -51,9 +51,9 @@ pub enum Action {
 #[derive(Clone, Copy, Debug)]
 pub enum Numbering {
     Next,
-    /// An already used write number: the next expected number minus this offset.
+    /// Reuses the sequence number of an earlier write: the next expected number minus this offset.
     Repeat(u8),
-    /// A write number that leaves a gap: the next expected number plus this offset.
+    /// Skips sequence numbers: the write gets the next expected number plus this offset.
     Gap(u8),
 }
 
@@ -241,9 +241,11 @@ pub fn identities(caller: u8) -> Vec<Identity> {
     }
 }
 
-/// Converts a random step into a command and its log entry header, and advances `clock`. The step's indexes
-/// select sessions and nodes of `model`, the reference model of the state. Returns `None` if there is no
-/// suitable session or node.
+/// Converts a randomly generated test step into a state machine command and its log entry header, and
+/// advances `clock`. `count` makes the header's entropy differ from step to step.
+///
+/// A step refers to sessions and nodes by index, and these are looked up in the reference model `model`.
+/// Returns `None` if the model has no suitable session or node.
 pub fn resolve(step: &Step, clock: &mut i64, count: u64, model: &Model) -> Option<(EntryHeader, Command)> {
     *clock = (*clock + step.tick).max(1);
     let mut entropy = [0; 16];

@@ -77,8 +77,9 @@ impl Analysis<'_> {
         self.anomalies.push(Anomaly::new(what, entries.into_iter().collect::<Vec<_>>()));
     }
 
-    /// Returns the longest observed version of each list, including acknowledged appends. Reports an anomaly
-    /// for two reads of which neither is a prefix of the other.
+    /// Returns the longest version of each list that any transaction saw. A transaction's version is the list
+    /// that it read, followed by the element that it appended, if any. Reports an anomaly if two versions
+    /// diverge, that is, if neither is a prefix of the other.
     fn lists(&mut self) -> BTreeMap<u32, Vec<u64>> {
         let mut longest: BTreeMap<u32, (Vec<u64>, usize)> = BTreeMap::new();
         let transactions = self.transactions;

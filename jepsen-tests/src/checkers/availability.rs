@@ -1,11 +1,12 @@
-//! Checks that after each fault an operation succeeds again in time.
+//! Checks that the cluster recovers: after a fault is healed, some operation must succeed within a time
+//! limit.
 //!
-//! Reports how long no operation succeeded after each fault began, and after it was healed. Only the time
-//! between healing and the next fault can make a run invalid. During a fault, operations may legitimately
-//! fail: there may be no majority, or a dead client's session may still hold a lock.
+//! Failures during a fault are allowed, because there may be no majority, or a dead client's session may
+//! still hold a lock. The summary reports the time to the next success, both from the start of a fault and
+//! from its healing.
 //!
-//! Measurement ends when the workers are stopped. The verdict is unknown if a run of a minute or more ends
-//! less than [`Availability::recovery_max`] after its last fault.
+//! Measurement ends when the workload stops. If a test run lasts a minute or more, but ends less than
+//! [`Availability::recovery_max`] after its last fault, the verdict is unknown.
 
 use std::time::Duration;
 
@@ -24,7 +25,8 @@ pub struct Availability {
 }
 
 /// Returns the (invocation, completion) times of successful operations in microseconds, sorted by invocation.
-/// Abandoning a session is excluded, because a client can do that without the cluster.
+/// Omits operations in which a client drops its session without closing it: they succeed even if the cluster
+/// is down.
 fn successes(history: &History) -> Vec<(u64, u64)> {
     let mut successes: Vec<(u64, u64)> = history
         .pairs()

@@ -116,8 +116,8 @@ impl InvokedIncrements {
         }
     }
 
-    /// Returns an upper bound on the number of increments applied when the counter reached `value`: those
-    /// that returned at most `value`, plus those whose result is unknown.
+    /// Returns how many increments can have been applied, at most, by the time the counter reached `value`.
+    /// Counts the increments that returned `value` or less, and all those whose outcome is unknown.
     fn up_to(&self, value: u64) -> u64 {
         (self.others + self.returned.partition_point(|other| *other <= value)) as u64
     }

@@ -37,9 +37,12 @@ impl Graph {
         }
     }
 
-    /// Finds dependency cycles, and returns the anomaly name and the transactions of each strongly connected
-    /// component. Adds edge kinds one at a time (ww, wr, rw, real time) and stops as soon as there is a
-    /// cycle. `times` holds each transaction's invocation and completion index in the history.
+    /// Finds dependency cycles. For each strongly connected component, returns the name of the anomaly (such
+    /// as G0) and the indexes of the transactions involved.
+    ///
+    /// The search starts with write-write edges only, then adds write-read, read-write and real-time edges in
+    /// turn. It stops at the first stage that has a cycle. `times` holds the history indexes at which each
+    /// transaction was invoked and completed.
     pub(super) fn cycles(mut self, times: &[(usize, Option<usize>)]) -> Vec<(&'static str, Vec<usize>)> {
         let kinds: [(&'static str, &[Edge]); 3] = [
             ("G0", &[Edge::WriteWrite]),

@@ -1,4 +1,5 @@
-//! Finds retries that took effect twice, on nodes that only one client touches.
+//! Checks that a retried write never takes effect twice. Each node is written by only one client, so that
+//! client's results must obey these rules:
 //!
 //! - a create of a new name is never rejected with `NodeExists`, and succeeds only if the node does not
 //!   exist; a set or delete succeeds only if the node exists;

@@ -6,7 +6,8 @@ use super::observed::RunningMax;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// Checks that observed leader tokens never decrease.
+/// Checks that clients that observe a leader election never see an older leader after a newer one. Leaders
+/// are ordered by their fencing tokens.
 #[derive(Clone, Copy, Debug)]
 pub struct Leadership;
 

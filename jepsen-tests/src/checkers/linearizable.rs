@@ -151,7 +151,8 @@ fn call(pair: &Pair<'_>) -> Option<(u32, Call)> {
 
 enum Search {
     Linearizable,
-    /// No linearization exists. Holds the history indexes around the farthest point that the search reached.
+    /// No linearization exists. For the error report, holds the history indexes of the operations that were
+    /// in flight, or had just completed, at the farthest point that the search reached.
     Stuck(Vec<usize>),
     TooLong,
 }

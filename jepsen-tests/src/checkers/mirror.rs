@@ -10,7 +10,8 @@ use std::collections::BTreeSet;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 
-/// Checks that imported instances follow the linked cluster's states in order.
+/// Checks the cluster's copy of a remote cluster's service instances. Reads of the copy must return instance
+/// lists that the remote cluster really had, in the order in which it had them.
 #[derive(Clone, Copy, Debug)]
 pub struct Mirror;
 

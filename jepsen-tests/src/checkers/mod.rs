@@ -1,20 +1,21 @@
-//! Checkers. Each verifies one property of a history and has its own file.
+//! Checkers for the history of operations that a test run records. Each verifies one property.
 //!
-//! - [`linearizable`]: each register behaves as one copy;
+//! - [`linearizable`]: each register behaves as if there were a single copy;
 //! - [`set`]: no acknowledged element is lost;
-//! - [`sequence`]: sequential numbers are unique and grow, and no create is lost or repeated;
+//! - [`sequence`]: sequential nodes get unique, increasing numbers, and no create is lost or repeated;
 //! - [`fencing`]: no former holder of a lock can write;
 //! - [`watch`]: no event is lost, repeated or out of order;
-//! - [`append`]: transactions on lists are strictly serializable; [`cycles`]: finds cycles among them;
-//! - [`bank`]: the total never changes;
+//! - [`append`]: transactions on lists are strictly serializable; [`cycles`] finds their dependency cycles;
+//! - [`bank`]: the sum of all account balances never changes;
 //! - [`counter`]: each increment counts once;
 //! - [`exactly_once`]: no retry takes effect twice;
 //! - [`session_order`]: a session's requests keep their order, and its reads are monotonic;
 //! - [`ephemeral`]: ephemeral nodes live as long as their sessions;
-//! - [`leadership`]: observed leaders never go backwards; [`registry`]: service followers converge;
-//! - [`digest`]: the members have equal contents at the end;
+//! - [`leadership`]: no client sees an older leader after a newer one;
+//! - [`registry`]: all subscribers of a service end up with the same instances;
+//! - [`digest`]: all members hold the same data at the end;
 //! - [`availability`]: the cluster works again after each fault;
-//! - [`during_fault`]: locks, streams, writes and health reports while a fault lasts.
+//! - [`during_fault`]: locks, subscriptions, writes and health reports behave correctly while a fault lasts.
 //!
 //! A checker with too little data returns [`Verdict::Unknown`]. An operation of unknown outcome may or may
 //! not have been applied: a history is rejected only if it is invalid in both cases.

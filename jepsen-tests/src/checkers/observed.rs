@@ -29,7 +29,7 @@ impl RunningMax {
     }
 }
 
-/// Sets `known` to the history index `index`, unless it already holds an earlier index.
+/// Keeps the minimum of two history indexes: stores `index` in `known` if `known` is `None` or greater.
 pub(super) fn note_earliest(known: &mut Option<usize>, index: usize) {
     *known = Some(known.map_or(index, |before| before.min(index)));
 }

@@ -1,9 +1,11 @@
-//! Checks that clients that subscribe to a service's instances ("followers") converge. Once changes stop,
-//! every follower has the same instance list as the cluster, and its hash ring maps each key to the same
-//! instance. Persistent instances are present, and deregistered ones are absent.
+//! Checks that the clients that subscribe to a service's instances converge. Once changes stop, all
+//! subscribers must have the cluster's instance list, and their hash rings must map each key to the same
+//! instance. The list must contain the persistent instance, which belongs to no session, and no deregistered
+//! one.
 //!
-//! A `Follow` history entry without a ring hash records the list that was read directly from the cluster.
-//! With fewer than two followers the verdict is unknown.
+//! Each subscriber records its list and a hash of its ring in a `Follow` history entry. A `Follow` entry
+//! without a hash holds the expected list, read directly from the cluster. With fewer than two subscribers,
+//! the verdict is unknown.
 
 use std::collections::BTreeMap;
 

@@ -1,12 +1,13 @@
 //! Checks session guarantees: requests are applied in the order sent, a read sees the session's own writes,
 //! and no response is older than an earlier one.
 //!
-//! The guarantees also hold from one session of a client to its next. Opening a session is itself a
-//! transaction, so the member that opened it has applied all earlier writes. A read must return the client's
-//! last acknowledged write, unless a write of unknown outcome was applied after that.
+//! A read must return the client's last acknowledged write, unless a write of unknown outcome was applied
+//! later. This holds even after the client opens a new session. Opening a session is itself a transaction, so
+//! the member that serves the new session has already applied all earlier writes.
 //!
-//! Clients send their requests in pipelined batches. In an acknowledged batch, every write must have a
-//! response. A read may lack one, if the connection was lost and later writes of the batch were applied.
+//! Clients send their requests in pipelined batches. If a batch is recorded as successful, each of its writes
+//! must have a response. A read may have none: this happens if the connection is lost after later writes of
+//! the batch were applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,12 +1,14 @@
-//! Checks that a watcher receives every change exactly once and in order.
+//! Checks that a watcher receives every change exactly once and in order. The workload numbers the changes of
+//! each node, and each event carries the number of its change.
 //!
-//! - positions (zxid, ordinal) increase from event to event;
-//! - every change acknowledged after the watch started has an event with its number;
+//! - a watcher's events are in ascending order of zxid, and of their ordinal within a zxid;
+//! - every change acknowledged after the watch started produces an event;
 //! - every event belongs to a change that was invoked and not rejected;
 //! - all watchers see a change at the same zxid;
 //! - if one watcher saw a change, every watcher with later events saw it too. So a change of unknown outcome
 //!   is delivered to all watchers or to none;
-//! - a watcher that is notified of a gap (missed events) is checked only from the gap's zxid on.
+//! - if the server tells a watcher that it missed events, the watcher is expected to have only the changes
+//!   after the zxid in that notification.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,8 +19,8 @@ use crate::history::{History, Kind, Operation, Process};
 #[derive(Clone, Copy, Debug)]
 pub struct Watch;
 
-/// The changes of watched nodes. Maps (zxid, node index) to (the change's sequence number, the index of the
-/// history entry that reports the change).
+/// A set of changes to watched nodes. The key is the change's zxid and the node's index. The value is the
+/// number that the workload gave the change, and the index of the history entry that reports it.
 type Events = BTreeMap<(u64, u32), (u64, usize)>;
 
 /// The events that one watcher received.

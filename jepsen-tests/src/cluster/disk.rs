@@ -1,9 +1,8 @@
 //! Mounts a small tmpfs on each member's data directory, so that a test can fill it without filling the
-//! host's disk.
+//! host's disk. A tmpfs cannot reproduce a power failure; the deterministic simulation covers that.
 //!
-//! A tmpfs cannot reproduce a power failure; the deterministic simulation covers that. Each mount is named
-//! after the block of TCP ports that its test cluster has reserved, so that a later run can find the mounts
-//! that a killed run left behind.
+//! Each test cluster locks a range of TCP ports while it runs, and its mounts are named after that range. A
+//! mount whose range is unlocked was therefore left behind by a killed test, and a later test removes it.
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -9,7 +9,7 @@ pub enum ClusterError {
     /// The binaries could be neither found nor built.
     #[error("cannot find or build the binaries: {0}")]
     Binaries(String),
-    /// The binaries of the release to upgrade from were not found.
+    /// An upgrade test needs the binaries of an earlier release, and they were not found.
     #[error("released binaries not found ({0}); specify their directory with --released or QUORATE_RELEASED")]
     NoReleased(String),
     /// No block of ports could be reserved.

@@ -44,13 +44,15 @@ struct Settings {
 }
 
 impl Faults {
-    /// Returns whether the shim library was built.
+    /// Returns whether clock and fsync faults can be injected. This requires the `LD_PRELOAD` library
+    /// shim/faults.c, which is built only if a C compiler is available.
     pub fn are_possible() -> bool {
         !LIBRARY.is_empty()
     }
 
-    /// Makes only the first fsync of `command` fail with EIO, as the kernel reports lost writes only once.
-    /// Writes the shim library into `dir`.
+    /// Configures `command` so that its first fsync fails with EIO and later ones succeed. This mimics the
+    /// kernel, which reports a lost write only once. The fault is injected by an `LD_PRELOAD` library, which
+    /// this function writes into `dir`.
     ///
     /// # Errors
     /// [`ClusterError::Files`] if the library cannot be written.
@@ -85,7 +87,7 @@ impl Faults {
     /// Sets the offset of the member's wall clock in seconds. The offset may be negative.
     ///
     /// # Errors
-    /// [`ClusterError::Files`] if the control page cannot be written.
+    /// [`ClusterError::Files`] if the member's fault settings file cannot be written.
     pub fn jump(&mut self, seconds: i64) -> Result<(), ClusterError> {
         self.settings.wall_ahead_ns = seconds * 1_000_000_000;
         self.write()
@@ -94,7 +96,7 @@ impl Faults {
     /// Makes the member's wall and monotonic clocks run `ppm` parts per million faster from now on.
     ///
     /// # Errors
-    /// [`ClusterError::Files`] if the control page cannot be written.
+    /// [`ClusterError::Files`] if the member's fault settings file cannot be written.
     pub fn drift(&mut self, ppm: i64) -> Result<(), ClusterError> {
         let now = clock_gettime(ClockId::Monotonic);
         let now = now.tv_sec * 1_000_000_000 + i64::from(now.tv_nsec as i32);
@@ -109,7 +111,7 @@ impl Faults {
     /// Adds `delay` to every fsync of the member.
     ///
     /// # Errors
-    /// [`ClusterError::Files`] if the control page cannot be written.
+    /// [`ClusterError::Files`] if the member's fault settings file cannot be written.
     pub fn slow_sync(&mut self, delay: Duration) -> Result<(), ClusterError> {
         self.settings.sync_delay_us = delay.as_micros() as i64;
         self.write()
@@ -118,7 +120,7 @@ impl Faults {
     /// Sets whether every fsync of the member fails with EIO.
     ///
     /// # Errors
-    /// [`ClusterError::Files`] if the control page cannot be written.
+    /// [`ClusterError::Files`] if the member's fault settings file cannot be written.
     pub fn fail_sync(&mut self, fails: bool) -> Result<(), ClusterError> {
         self.settings.sync_errno = if fails { rustix::io::Errno::IO.raw_os_error().into() } else { 0 };
         self.write()
@@ -127,16 +129,17 @@ impl Faults {
     /// Blocks every fsync of the member if `hangs` is true. Otherwise lets blocked fsyncs continue.
     ///
     /// # Errors
-    /// [`ClusterError::Files`] if the control page cannot be written.
+    /// [`ClusterError::Files`] if the member's fault settings file cannot be written.
     pub fn hang_sync(&mut self, hangs: bool) -> Result<(), ClusterError> {
         self.settings.sync_hangs = hangs.into();
         self.write()
     }
 
-    /// Clears all clock and fsync faults. The drift accumulated so far remains.
+    /// Clears all clock and fsync faults. The member's clocks return to their normal rate, but keep the drift
+    /// accumulated so far.
     ///
     /// # Errors
-    /// [`ClusterError::Files`] if the control page cannot be written.
+    /// [`ClusterError::Files`] if the member's fault settings file cannot be written.
     pub fn clear_faults(&mut self) -> Result<(), ClusterError> {
         self.jump(0)?;
         self.drift(0)?;

@@ -52,9 +52,9 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Starts the shell process that cleans up after the harness exits. If `dir` is given, the cleanup also
-    /// kills any member whose data is in `dir`, even one that was never registered with `add`. It then
-    /// deletes `dir` if `removes` is set.
+    /// Starts a shell process that waits for the test harness to exit, and then kills the processes
+    /// registered with `Guard::add`. If `dir` is given, the shell also kills any unregistered member whose
+    /// data is in `dir`. If `removes` is true, it finally deletes `dir`.
     pub(crate) fn start(dir: Option<&Path>, removes: bool) -> Result<Guard, ClusterError> {
         let dir = dir.map(Path::as_os_str).unwrap_or_default();
         let mut shell = Command::new("/bin/sh")

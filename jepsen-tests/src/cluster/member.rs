@@ -28,7 +28,8 @@ pub struct Member {
     pub log: PathBuf,
     /// Whether the member joined a running cluster instead of being an initial member.
     pub join: bool,
-    /// The build that the member runs, or will run on its next start.
+    /// Which server binary the member runs, or will run on its next start: this checkout's or a published
+    /// release's.
     pub build: Build,
     /// The addresses on which the member listens for gRPC clients, peers and ZooKeeper clients, in that
     /// order. They differ from the advertised addresses if the member is behind a fault injection proxy.

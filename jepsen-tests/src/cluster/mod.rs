@@ -1,16 +1,16 @@
 //! A test cluster of real processes: starts members, injects and heals faults, and cleans up.
 //!
-//! - [`Cluster`]: the fixture for tests and nemeses; its `Drop` kills what it started. processes.rs starts
-//!   and kills members, operator.rs changes the membership through the CLI, waiting.rs waits for cluster
-//!   states, and partial.rs injects partial failures;
-//! - [`Member`]: one process and its files;
-//! - [`Binaries`]: the binaries of this checkout; [`Released`]: those of a release; [`PortBlock`]: reserved
-//!   ports;
-//! - guard.rs: cleans up if the harness itself is killed;
-//! - [`Network`]: a virtual network with fault injection; [`Faults`]: clock and fsync faults;
-//! - [`admin`]: status requests to members.
+//! - [`Cluster`] is the fixture that tests and fault injectors use. Dropping it kills its members;
+//! - processes.rs starts and kills members, and operator.rs changes the membership through the CLI;
+//! - waiting.rs waits for the cluster to reach a state, and partial.rs injects faults such as a hung fsync;
+//! - [`Member`] is one server process and its files;
+//! - [`Binaries`] locates this checkout's binaries, and [`Released`] those of a published release;
+//! - [`PortBlock`] reserves a range of TCP ports;
+//! - guard.rs cleans up if the test process itself is killed;
+//! - [`Network`] is a virtual network with fault injection, and [`Faults`] injects clock and fsync faults;
+//! - [`admin`] sends status requests to members.
 //!
-//! workloads/ and nemesis/ decide what happens to the cluster.
+//! The client operations of a test are defined in workloads/, and its faults in nemesis/.
 
 pub mod admin;
 mod binaries;
@@ -67,7 +67,8 @@ pub struct Cluster {
     site: u64,
     binaries: Binaries,
     dir: PathBuf,
-    /// The number of members that have been assigned ports. Each takes one slot of four ports in `ports`.
+    /// How many groups of four ports (gRPC, peer, HTTP and ZooKeeper) have been assigned to members from the
+    /// cluster's reserved port range.
     slots: u16,
     /// The highest member id assigned so far.
     highest: u64,
@@ -226,11 +227,11 @@ impl Cluster {
         self.flags[index + 1] = value.to_string();
     }
 
-    /// Assigns new loopback ports to the stopped members in `ids`. Each member learns the new addresses when
-    /// it next starts; running members are not notified.
+    /// Moves the stopped members in `ids` to new loopback ports. Any member started afterwards gets the new
+    /// addresses on its command line. Members that are already running are not notified.
     ///
     /// # Panics
-    /// If one of these members is running.
+    /// If a member in `ids` is running.
     pub fn relocate(&mut self, ids: &[u64]) {
         for id in ids {
             self.slots += 1;
@@ -249,7 +250,7 @@ impl Cluster {
     /// starts it.
     ///
     /// # Errors
-    /// Fails if the namespace, disk or control page cannot be created.
+    /// Fails if the member's network namespace, tmpfs mount or fault settings file cannot be created.
     pub fn add_slot(&mut self, id: u64, join: bool) -> Result<&Member, ClusterError> {
         // A member in its own namespace has its own IP address and uses the default ports. On loopback, each
         // member takes a slot of the port block.
@@ -319,7 +320,8 @@ impl Cluster {
     /// Returns the handle for injecting clock and fsync faults into a member.
     ///
     /// # Errors
-    /// [`ClusterError::Unsupported`] if the members run without the fault shim.
+    /// [`ClusterError::Unsupported`] if the members run without the `LD_PRELOAD` library that injects these
+    /// faults.
     pub fn faults(&mut self, id: u64) -> Result<&mut Faults, ClusterError> {
         let faults = self.member_mut(id).faults.as_mut();
         faults.ok_or_else(|| ClusterError::Unsupported("the members run without the fault shim".into()))
@@ -328,7 +330,7 @@ impl Cluster {
     /// Clears all network faults, and the clock and fsync faults of these members.
     ///
     /// # Errors
-    /// [`ClusterError::Files`] if a control page cannot be written.
+    /// [`ClusterError::Files`] if a member's fault settings file cannot be written.
     pub fn clear_faults(&mut self, members: &[u64]) -> Result<(), ClusterError> {
         if let Some(network) = &self.network {
             network.clear_faults();

@@ -67,8 +67,9 @@ impl Expectation {
         }
     }
 
-    /// Returns the time at which a health report was requested, and whether the report meets this
-    /// expectation. Returns `None` if the expectation does not apply to the report.
+    /// Tests one health check result, `observation`, against this expectation. Returns the time at which the
+    /// health check began, in microseconds, and whether the expectation was met. Returns `None` if the
+    /// observation is irrelevant to this expectation.
     fn test(self, window: &Window, observation: &Observation) -> Option<(u64, bool)> {
         let victim = window.impairment.member;
         match observation {
@@ -101,8 +102,9 @@ impl Expectation {
         }
     }
 
-    /// Returns how many microseconds after the start of the fault the health reports began to meet this
-    /// expectation for good. Returns `None` if they did not meet it by the end of the fault.
+    /// Returns the time, in microseconds since the start of the fault, from which all health reports met this
+    /// expectation until the fault ended. Returns `None` if the expectation was still unmet when the fault
+    /// ended.
     fn met_after_us(self, history: &History, window: &Window) -> Option<u64> {
         // Some expectations are already true when the fault begins. They count as met at time 0, unless a
         // report contradicts them.
@@ -171,7 +173,7 @@ impl Checker for Health {
     }
 }
 
-/// Returns the last finding of `cluster check` about the faulty member during the fault.
+/// Returns the last problem that `quorate cluster check` reported for the faulty member during the fault.
 fn last_finding<'a>(history: &'a History, window: &Window) -> Option<&'a str> {
     let during = observations(history).filter(|(_, entry, _)| window.contains(entry.time_us));
     let texts = during.filter_map(|(_, _, observation)| match observation {

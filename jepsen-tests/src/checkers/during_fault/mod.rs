@@ -1,11 +1,13 @@
 //! Checkers for what clients and operators see while a fault lasts.
 //!
 //! - [`MutualExclusion`]: no two clients act as the holder of a lock at the same time;
-//! - [`Staleness`]: every stream delivers an acknowledged change, or ends, within a bound;
+//! - [`Staleness`]: every subscription, such as a watch, delivers each acknowledged write in time or is
+//!   closed;
 //! - [`MajorityAvailability`]: writes resume while a connected, working majority exists;
-//! - [`Health`]: health reports match what the harness did to the cluster.
+//! - [`Health`]: health reports match the fault that the test injected.
 //!
-//! They read the [`Observation`]s of the `probes` workload, and report the times that they measured.
+//! Their input comes from the `probes` workload, whose long-lived clients on every member record what they
+//! see as [`Observation`]s. The checkers also report the reaction times that they measured.
 
 mod health;
 mod majority_availability;
@@ -28,8 +30,9 @@ use crate::observation::{Impairment, Observation};
 /// How long the cluster may take to react to a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bounds {
-    /// The time after a fault begins within which writes must resume, each open stream must deliver pending
-    /// changes or end, and the faulty member must report itself unready.
+    /// The time limit for failover, counted from the start of a fault. Within it, writes must resume and the
+    /// faulty member must report itself unready. Each subscription, such as a watch, must also deliver its
+    /// pending changes or be closed.
     pub failover: Duration,
     /// The time limit for `cluster check` to name the faulty member.
     pub report: Duration,
@@ -57,10 +60,10 @@ pub fn bounded(bounds: Bounds) -> Vec<Box<dyn Checker>> {
     ]
 }
 
-/// The time span of a fault whose effect on a member is recorded as an [`Impairment`]. A fault that is never
-/// healed lasts until the end of the history.
+/// The period during which an injected fault affects one member, with an [`Impairment`] that says which
+/// member and how. If the fault is never healed, the period lasts until the end of the history.
 struct Window {
-    /// The history index of the fault's `Impair` entry.
+    /// The index of the history entry that records which member the fault affects.
     index: usize,
     /// A description such as "cut-off of leader 1".
     name: String,
@@ -94,8 +97,9 @@ impl Window {
         (self.begin_us..=self.end_us).contains(&time_us)
     }
 
-    /// Returns the time limit for reacting to this fault, in microseconds: `bound`, plus the time needed to
-    /// transfer the data that was in flight.
+    /// Returns the time that the cluster has to react to this fault, in microseconds. This is normally
+    /// `bound`. If the fault limits the bandwidth, it also includes the time needed to send the data already
+    /// in flight.
     fn limit_us(&self, bound: Duration) -> u64 {
         bound.as_micros() as u64 + self.impairment.in_flight_ms * 1000
     }

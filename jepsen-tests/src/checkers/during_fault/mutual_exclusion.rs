@@ -7,7 +7,8 @@ use crate::checkers::{Anomaly, Checker, Verdict};
 use crate::history::History;
 use crate::observation::Observation;
 
-/// Rejects overlapping [`Observation::Held`] intervals of one lock.
+/// Checks that no two clients held the same lock at overlapping times. Each client records the interval in
+/// which it believed that it held a lock as an [`Observation::Held`].
 #[derive(Clone, Copy, Debug)]
 pub struct MutualExclusion;
 

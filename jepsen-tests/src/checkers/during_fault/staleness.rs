@@ -1,7 +1,8 @@
-//! Checks that every stream delivers each acknowledged change, or ends, within a bound.
+//! Checks that no subscription (a watch or an xDS stream, for example) stays open while it serves stale data.
+//! Within a time limit, each stream must either deliver an acknowledged write or be closed.
 //!
-//! A stream must deliver the changes that were invoked after it was opened. Delivering a later change also
-//! covers earlier ones, because some streams carry only the latest state.
+//! This applies only to writes invoked after the stream was opened. Delivering a later write also counts for
+//! all earlier ones, because some streams carry only the latest state.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,10 +12,12 @@ use crate::checkers::{Anomaly, Checker, Verdict};
 use crate::history::{History, Kind, Operation};
 use crate::observation::Observation;
 
-/// Checks that every stream delivers each change, or ends, within `bound` after the change was acknowledged.
+/// Checks that every subscription, such as a watch stream, either delivers a write or is closed within
+/// `bound` after the write was acknowledged.
 #[derive(Clone, Copy, Debug)]
 pub struct Staleness {
-    /// The maximum time after a write is acknowledged until a stream must deliver the change or end.
+    /// How long after a write is acknowledged a subscription, such as a watch, may stay open without
+    /// delivering it.
     pub bound: Duration,
 }
 
@@ -23,8 +26,8 @@ struct Stream<'a> {
     index: usize,
     opened_us: u64,
     closed_us: u64,
-    /// The changes that the stream delivered, as (change number, delivery time in microseconds). Both values
-    /// increase along the vector.
+    /// The writes that the stream delivered to its client, as (the write's sequence number, delivery time in
+    /// microseconds). Both values are in ascending order.
     deliveries: Vec<(u64, u64)>,
 }
 

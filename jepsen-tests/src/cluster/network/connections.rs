@@ -1,8 +1,9 @@
 //! Tracks the TCP connections between members, so that a test can drop one of them while all others work.
 //!
-//! The switch and the proxies both report to a [`Connections`] table. The first eight bytes of a peer
-//! connection identify its [`ConnectionKind`]. The kind is unknown for connections that use TLS or involve a
-//! member of release 0.1.0.
+//! Both backends of the virtual network (the software switch and the TCP proxies) record the connections that
+//! they carry in a [`Connections`] table. The first eight bytes of a connection identify its
+//! [`ConnectionKind`]. The kind is unknown if the connection uses TLS, or if either member runs release
+//! 0.1.0.
 
 use std::collections::HashMap;
 
@@ -20,8 +21,9 @@ pub enum ConnectionKind {
 }
 
 impl ConnectionKind {
-    /// Parses the eight-byte preamble of a peer connection: `quorate` and a letter for the kind. The letter's
-    /// case only encodes the frame format version, so it is ignored.
+    /// Parses the first eight bytes of a connection between members: `quorate`, followed by a letter that
+    /// identifies the kind. The letter may be upper or lower case, depending on the version of the frame
+    /// format.
     fn parse(payload: &[u8]) -> Option<ConnectionKind> {
         match payload.strip_prefix(b"quorate")?.first()?.to_ascii_lowercase() {
             b'c' => Some(ConnectionKind::Calls),
@@ -76,8 +78,8 @@ impl Connections {
         self.open.remove(&id);
     }
 
-    /// Records payload sent by the host that opened the connection, and drops the connection if a [`Trigger`]
-    /// matches.
+    /// Counts the bytes that the connecting side of a connection has sent. Marks the connection as dropped if
+    /// it now meets the condition of a scheduled fault (a [`Trigger`]).
     pub(super) fn record(&mut self, id: ConnectionId, payload: &[u8]) {
         let Some(connection) = self.open.get_mut(&id).filter(|open| !open.is_dropped) else { return };
         if connection.sent == 0 {
@@ -106,7 +108,8 @@ impl Connections {
         self.firewalled = Some(host);
     }
 
-    /// Drops the open connections of a kind on a route, and returns their number.
+    /// Drops the open connections of this kind from host `route.0` to host `route.1`. Returns how many it
+    /// dropped.
     pub(super) fn drop_open(&mut self, route: (u8, u8), kind: ConnectionKind) -> usize {
         let mut count = 0;
         for (id, connection) in &mut self.open {
@@ -127,7 +130,8 @@ impl Connections {
         self.dropped_total
     }
 
-    /// Lets dropped connections carry data again, and cancels pending triggers.
+    /// Clears all connection faults: lets dropped connections carry data again, cancels scheduled drops, and
+    /// removes the simulated firewall.
     pub(super) fn heal(&mut self) {
         self.triggers.clear();
         self.firewalled = None;

@@ -37,7 +37,8 @@ use switch::Switch;
 /// The environment variable that selects the network backend. The value `proxies` selects TCP proxies. If it
 /// is unset, network namespaces are used where available.
 pub const BACKEND_VARIABLE: &str = "QUORATE_JEPSEN_NETWORK";
-/// The harness's host number on the virtual network. A member's host number is normally its member id.
+/// The host number of the test process on the virtual network. A host number determines a host's IP and MAC
+/// addresses. A member's host number is normally its member id.
 pub const HARNESS: u8 = 126;
 /// The number of IP addresses in each test cluster's subnet, including the harness's address.
 const ADDRESSES: u32 = 128;
@@ -147,14 +148,15 @@ impl Network {
         }
     }
 
-    /// Records a member's process id, which the proxies use to identify its connections.
+    /// Records a member's process id. If the network is simulated with TCP proxies, they use it to find out
+    /// which member opened a connection. Otherwise this does nothing.
     pub(super) fn set_pid(&self, id: u64, pid: u32) {
         if let Backend::Proxies(proxies) = &self.backend {
             proxies.set_pid(self.host(id), pid);
         }
     }
 
-    /// Gives member `new` the host number, and thus the address, of member `old`, which it replaces.
+    /// Records that member `new` replaces member `old`, and takes over its address on the virtual network.
     pub(super) fn replaced(&mut self, old: u64, new: u64) {
         let host = self.host(old);
         self.moved.insert(new, host);
@@ -219,7 +221,8 @@ impl Network {
         }
     }
 
-    /// Returns a member's host number.
+    /// Returns the number that identifies a member's host on the virtual network. This is the member id,
+    /// unless the member has replaced another one and taken over its host.
     fn host(&self, id: u64) -> u8 {
         let own = || u8::try_from(id).ok().filter(|host| (1..HARNESS).contains(host));
         self.moved.get(&id).copied().or_else(own).expect("the member id is a valid host number")

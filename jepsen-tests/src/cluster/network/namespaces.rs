@@ -13,7 +13,8 @@ use super::super::ports;
 
 const PREFIX: &str = "quorate-jepsen-";
 
-/// Returns the name of the namespace for a port block and host number.
+/// Returns the name of a host's network namespace. `block` is the first TCP port that the test cluster has
+/// reserved, which keeps the names of concurrent clusters distinct.
 pub(super) fn name(block: u16, host: u8) -> String {
     format!("{PREFIX}{block}-{host}")
 }

@@ -56,7 +56,8 @@ const REORDER_DELAY: Duration = Duration::from_millis(30);
 #[derive(Debug, Default)]
 struct Shared {
     routes: Mutex<HashMap<(u8, u8), NetworkConditions>>,
-    /// The process id of each host's member, used to identify the source of a connection.
+    /// The process id of the member that runs on each simulated host. Used to find out which member opened a
+    /// connection.
     processes: Mutex<HashMap<u8, u32>>,
     connections: Mutex<Connections>,
     uplinks: Mutex<Uplinks>,
@@ -157,8 +158,8 @@ impl Shared {
         delay
     }
 
-    /// Returns the host that opened this connection. Defaults to the harness if no member process holds the
-    /// socket.
+    /// Returns the number of the simulated host whose member process opened the TCP connection from `from` to
+    /// `to`. If no member owns the socket, returns `HARNESS`, the number of the test process.
     fn owner(&self, from: SocketAddr, to: SocketAddr) -> u8 {
         let Some(socket) = inode(from, to).map(|inode| format!("socket:[{inode}]")) else { return HARNESS };
         let holds = |pid: u32| {
@@ -312,8 +313,9 @@ mod tests {
 
     use super::*;
 
-    /// Starts an echo server as host 1 and returns its proxy's address. Registers the test process as host 2,
-    /// so that the test's connections count as coming from that member.
+    /// Starts an echo server that stands in for member 1, and returns the address of the proxy in front of
+    /// it. Registers the test process as member 2, so that the proxy applies the faults between these two
+    /// members to the test's connections.
     fn start_echo_server(proxies: &Proxies) -> SocketAddr {
         let listener = Bound::bind((MEMBER_IP, 0)).expect("bind an ephemeral port");
         let port = listener.local_addr().expect("the listener is bound").port();
