@@ -1,8 +1,9 @@
-//! Writes a history in Jepsen's format (EDN), so that other checkers can read it.
+//! Writes a test's history of operations in Jepsen's format (EDN), so that external checkers can read it.
 //!
-//! Each line is a map: `:type`, `:f`, `:process`, `:time` in nanoseconds, `:value`. Transactions on lists
-//! have Elle's form: `[[:r 1 [5]] [:append 1 6]]`. All others are maps of the operation's fields. Unknown
-//! outcomes are `:info`.
+//! Each line is a map with the keys `:type`, `:f`, `:process`, `:time` (in nanoseconds) and `:value`. For a
+//! transaction on lists, `:value` has the form that Jepsen's Elle checker expects: `[[:r 1 [5]] [:append 1
+//! 6]]`. For any other operation, it is a map of the operation's fields. An operation with an unknown outcome
+//! has the type `:info`.
 
 use std::fmt::Write as _;
 use std::fs::File;

@@ -94,12 +94,13 @@ pub enum Operation {
         /// The element. Each element is added only once.
         element: u64,
     },
-    /// Reads the set or, in the exactly-once workload, lists the nodes that exist.
+    /// Reads all elements of the set that `Add` operations fill. The exactly-once workload uses this
+    /// operation to list which of its nodes exist.
     ReadSet {
         /// The result: the elements read.
         elements: Option<Vec<u64>>,
     },
-    /// Acquires the lock, or wins the election.
+    /// Acquires a distributed lock or, in the election workload, becomes the elected leader.
     Acquire {
         /// The result: the fencing token.
         token: Option<u64>,
@@ -125,7 +126,7 @@ pub enum Operation {
     },
     /// A watcher starts watching.
     Watch {
-        /// The zxid after which the watcher must receive every change.
+        /// The zxid at which the watch starts. The watcher must receive every later change.
         since: Option<u64>,
     },
     /// A watcher received an event.
@@ -137,7 +138,8 @@ pub enum Operation {
         /// The event's index within its transaction.
         ordinal: u32,
     },
-    /// A watcher was notified that it missed events. It resumes after the entry's zxid.
+    /// A watcher was notified that it missed events. It resumes watching after the zxid that is recorded in
+    /// this history entry.
     Gap,
     /// A watcher has caught up: it has received the event for the workload's last change.
     Caught,
@@ -226,12 +228,13 @@ pub enum Operation {
         /// The instance's number.
         instance: u64,
     },
-    /// Reports a client's view of a service's instances.
+    /// Reads the instances of a service, either from a subscribed client's local copy or directly from the
+    /// cluster.
     Follow {
         /// The result: the numbers of the instances.
         instances: Option<Vec<u64>>,
-        /// The result: a hash of the client's consistent-hash ring, which maps keys to instances. `None` if
-        /// the instances were read directly from the cluster.
+        /// A hash of the consistent-hash ring that the subscribed client uses to map keys to instances. It is
+        /// `None` in the invocation, and if the instances were read directly from the cluster.
         ring: Option<u64>,
     },
     /// A fault is injected or healed.
@@ -246,10 +249,11 @@ pub enum Operation {
     /// Describes how the fault that was just injected affects a member. Recorded only if the fault injector
     /// (nemesis) knows the effect.
     Impair(Impairment),
-    /// Something that the `probes` workload observed while monitoring locks, streams, writes or member
-    /// health.
+    /// An observation by a monitoring client of the `probes` workload, for example that it held a lock or
+    /// that a member reported itself ready.
     Probe(Observation),
-    /// The harness signals the workers to stop. Availability is not checked after this entry.
+    /// The test harness signals the workload's clients to stop. The cluster's availability is not checked
+    /// after this point in the history.
     Stop,
     /// Checks that all members hold the same data, by comparing digests recomputed from their full state.
     Digest {
@@ -408,7 +412,8 @@ impl History {
 
     /// Pairs each invocation with its completion, and returns the pairs in invocation order. Omits faults.
     ///
-    /// A completion without an invocation, such as a watch event or a gap, is paired with itself.
+    /// An entry that has no invocation, such as a watch event, serves as both the invocation and the
+    /// completion of its pair.
     pub fn pairs(&self) -> Vec<Pair<'_>> {
         let mut open: BTreeMap<Process, usize> = BTreeMap::new();
         let mut pairs: Vec<Pair<'_>> = Vec::new();

@@ -1,16 +1,19 @@
-//! Tests of the cluster under faults: traffic → faults → history → checks → report.
+//! Jepsen-style tests of Quorate. A test runs clients against a cluster while it injects faults, records
+//! their operations in a history, checks the history and writes a report.
 //!
-//! - [`cluster`]: real `quorated` processes that can be killed, paused, wiped and restarted;
-//! - [`workloads`]: client behaviour, one workload per file; [`nemesis`]: faults, one per file;
-//! - [`history`]: every client request and response, as JSON lines; [`observation`]: the entries that probes
-//!   add;
-//! - [`checkers`]: verify a history, one property per file;
-//! - [`run`]: runs one workload under faults and checks it; [`report`]: renders a run as HTML;
-//! - [`series`]: batches of runs (matrix and soak); [`edn`]: exports histories for external checkers;
-//! - [`scenarios`]: scripted tests on real processes, one per file;
-//! - [`differential`]: sends the same requests to a real ZooKeeper and to Quorate;
-//! - [`zookeeper`]: a ZooKeeper protocol client, and real ensembles for calibration;
-//! - [`simulation`]: the server's code in one thread, on simulated time, from one seed.
+//! - [`cluster`] runs real `quorated` processes that can be killed, paused, wiped and restarted.
+//! - [`workloads`] defines what the clients do, and [`nemesis`] injects the faults. Both have one kind per
+//!   file.
+//! - [`history`] records every client request and response as JSON lines. [`observation`] defines the entries
+//!   that monitoring clients add to it.
+//! - [`checkers`] verifies a history, with one property per file.
+//! - [`run`] runs one workload under faults and checks it, and [`report`] renders the result as HTML.
+//! - [`series`] runs many tests in a batch, and [`edn`] exports histories for external checkers.
+//! - [`scenarios`] holds scripted tests on real processes, one per file.
+//! - [`differential`] sends the same requests to a real ZooKeeper and to Quorate.
+//! - [`zookeeper`] has a ZooKeeper client, and starts real ZooKeeper ensembles to verify that the checkers
+//!   detect known anomalies.
+//! - [`simulation`] runs the server's code in one thread on simulated time, reproducibly from a seed.
 //!
 //! Except for the simulation, tests use the server only from outside, as its users do.
 
@@ -29,9 +32,9 @@ pub mod simulation;
 pub mod workloads;
 pub mod zookeeper;
 
-/// Runs a future to completion in a `LocalSet` on a new runtime. Local tasks that share a history run on the
-/// calling thread. SDK clients run on a worker thread, so their heartbeats continue while the future blocks
-/// on a child process.
+/// Runs a future to completion in a `LocalSet` on a new runtime. The future and its local tasks run on the
+/// calling thread, so they can share state that is not thread-safe. The client library's background tasks run
+/// on a worker thread, so session heartbeats continue while the future blocks on a child process.
 ///
 /// # Errors
 /// Returns the future's error, or an I/O error if the runtime cannot be created.

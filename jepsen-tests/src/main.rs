@@ -19,8 +19,8 @@ use quorate_core::injected_bugs::InjectedBug;
 #[derive(Parser)]
 #[command(name = "jepsen-tests", version, max_term_width = 100)]
 struct Arguments {
-    /// Directory with the released quorated and quorate binaries, or their archive. Used by the `versions`
-    /// nemesis and the `rolling-upgrade` scenario.
+    /// Directory with the quorated and quorate binaries of a past release, or an archive of both. Used for
+    /// upgrade tests: the `versions` nemesis and the `rolling-upgrade` scenario.
     #[arg(long, global = true, env = cluster::RELEASED)]
     released: Option<PathBuf>,
     #[command(subcommand)]
@@ -56,11 +56,12 @@ enum Command {
         /// Client protocol: grpc or zookeeper.
         #[arg(long, alias = "door", default_value = "grpc", value_parser = parse_protocol)]
         protocol: Protocol,
-        /// Minimum duration of each long fault.
+        /// Minimum duration of each fault that is meant to outlast a session timeout (marked "long" in
+        /// `list`).
         #[arg(long, default_value = "15s", value_parser = parse_duration)]
         fault_time: Duration,
-        /// Time limit for the cluster to react to a fault, applied to all checks that run during the fault.
-        /// By default each check has its own limit.
+        /// Time within which the cluster must react to a fault, for example by resuming writes. By default,
+        /// each check of the behaviour during a fault has its own limit. This option overrides them all.
         #[arg(long, value_parser = parse_duration)]
         bound: Option<Duration>,
         /// Output directory for the history, the report and the members' logs.
@@ -85,7 +86,7 @@ enum Command {
     },
     /// Run each combination of workload and nemesis.
     Matrix(series::matrix::Arguments),
-    /// Validate the harness: it must detect stale reads and unfenced locks in a real ZooKeeper.
+    /// Test the checkers on a real ZooKeeper: they must detect its known stale reads and unfenced locks.
     Calibrate {
         /// Duration of each of the two runs.
         #[arg(long, default_value = "20s", value_parser = parse_duration)]
@@ -116,7 +117,8 @@ enum Command {
         /// Stop at the first seed that fails.
         #[arg(long)]
         fail_fast: bool,
-        /// With --seed: inject this bug into the members.
+        /// With --seed: enable the deliberate server bug with this name, to test that the simulation detects
+        /// it.
         #[arg(long, value_parser = simulation::injected_bugs::parse)]
         inject: Option<(InjectedBug, &'static str)>,
         /// With --seed: write the full trace to this file.
@@ -129,7 +131,7 @@ enum Command {
         #[arg(long)]
         log: bool,
     },
-    /// Simulate each injected bug, and show which seed detects it.
+    /// Test the simulation: enable each deliberate server bug in turn, and show which seed detects it.
     #[command(alias = "breaks")]
     InjectedBugs {
         /// Seeds to try for each injected bug.
@@ -151,9 +153,9 @@ enum Command {
     Scenario {
         /// Scenario to run.
         name: Scenario,
-        /// Size of the scenario. Its unit depends on the scenario: kills (failover, crash-recovery), idle
-        /// connections (bad-input), seconds (overload, high-latency), instances (many-services), upgrades in
-        /// different member orders (rolling-upgrade), or partitions (linked).
+        /// Size of the scenario. Depending on the scenario, this is the number of kills (failover,
+        /// crash-recovery), idle connections (bad-input), seconds (overload, high-latency), service instances
+        /// (many-services), complete upgrades (rolling-upgrade), or network partitions (linked).
         #[arg(long)]
         times: Option<u32>,
         /// Random seed for crash-recovery, or the first seed for rolling-upgrade.
@@ -184,7 +186,7 @@ enum Scenario {
     ManyServices,
     /// Upgrade members from the last release in random order, roll back, and raise the cluster version.
     RollingUpgrade,
-    /// Partition the links between three clusters repeatedly.
+    /// Repeatedly partition the network between three clusters that share service instances.
     Linked,
     /// Transfer snapshots between the released build and the current one, in both directions.
     MixedSnapshots,
@@ -391,8 +393,9 @@ fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
     }
 }
 
-/// Runs the rolling upgrade once per seed, and prints each result when it is ready. Stops at the first
-/// failure.
+/// Runs the rolling-upgrade scenario `orders` times, with consecutive seeds starting at `seed`. Each seed
+/// determines the order in which the members are upgraded. Prints each result as soon as it is ready, and
+/// stops at the first failure.
 fn rolling_upgrades(orders: u32, seed: u64) -> Result<Measured, Failure> {
     for seed in seed..seed + u64::from(orders) {
         println!("seed {seed}");

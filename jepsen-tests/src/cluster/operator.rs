@@ -6,11 +6,11 @@ use std::time::{Duration, Instant};
 use super::{Cluster, ClusterError, READY_TIMEOUT};
 
 impl Cluster {
-    /// Replaces a member using `cluster replace`, and returns the new id. The new member has the same address
-    /// and an empty disk. Does not wait until it is ready.
+    /// Replaces member `old` using `quorate cluster replace`, and returns the new member's id. The new member
+    /// has the same address and an empty disk. Does not wait until it is ready.
     ///
     /// # Errors
-    /// [`ClusterError`], with the command's last error message.
+    /// Returns a [`ClusterError`] with the command's last error message if the command keeps failing.
     pub async fn replace(&mut self, old: u64) -> Result<u64, ClusterError> {
         self.kill(old)?;
         self.wipe(old)?;
@@ -33,7 +33,8 @@ impl Cluster {
     /// Starts a new member, adds it to the cluster and promotes it to voter. Returns its id once it is ready.
     ///
     /// # Errors
-    /// [`ClusterError`], with the failing command's last error message.
+    /// Returns a [`ClusterError`] if `quorate cluster add` or `quorate cluster promote` keeps failing. The
+    /// error includes that command's last error message.
     pub async fn join(&mut self) -> Result<u64, ClusterError> {
         let id = self.new_id();
         let member = self.add_slot(id, true)?;
@@ -46,28 +47,28 @@ impl Cluster {
         Ok(id)
     }
 
-    /// Removes a member with `cluster remove`, and kills its process.
+    /// Removes a member with `quorate cluster remove`, and kills its process.
     ///
     /// # Errors
-    /// [`ClusterError`], with the command's last error message.
+    /// Returns a [`ClusterError`] with the command's last error message if the command keeps failing.
     pub async fn remove_member(&mut self, id: u64) -> Result<(), ClusterError> {
         self.remove_running(id).await?;
         self.retire(id)
     }
 
-    /// Removes a member with `cluster remove` and leaves its process running. [`Cluster::ids`] and
+    /// Removes a member with `quorate cluster remove` and leaves its process running. [`Cluster::ids`] and
     /// [`Cluster::endpoints`] no longer list the member, but [`Cluster::member`] finds it until
     /// [`Cluster::retire`] is called.
     ///
     /// # Errors
-    /// [`ClusterError`], with the command's last error message.
+    /// Returns a [`ClusterError`] with the command's last error message if the command keeps failing.
     pub async fn remove_running(&mut self, id: u64) -> Result<(), ClusterError> {
         self.command(&["remove", &id.to_string()]).await?;
         self.member_mut(id).is_removed = true;
         Ok(())
     }
 
-    /// Kills a removed member and drops it from the fixture, so that it is never restarted.
+    /// Kills a member that was removed from the cluster, and stops tracking it so that it is never restarted.
     ///
     /// # Errors
     /// Fails if the process cannot be killed.

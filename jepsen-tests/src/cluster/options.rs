@@ -9,10 +9,12 @@ use super::Build;
 pub struct Options {
     /// The number of initial members.
     pub members: u64,
-    /// The number of separate clusters into which the members are divided. They share only the network.
+    /// The number of independent clusters to form from the initial members, for tests that need several
+    /// clusters. The clusters share only the virtual network.
     pub sites: u64,
-    /// Whether to also start a separate single-member cluster, the [`GUEST`](super::GUEST), which tests can
-    /// link to the main cluster.
+    /// Whether to also start a separate single-member cluster, whose member has the id
+    /// [`GUEST`](super::GUEST). Tests use it as a remote cluster from which the main cluster imports service
+    /// instances.
     pub guest: bool,
     /// Extra flags for `quorated serve`, such as `--checkpoint-log-mb 1`.
     pub flags: Vec<String>,
@@ -21,7 +23,8 @@ pub struct Options {
     pub dir: Option<PathBuf>,
     /// Whether to put the members on a virtual network, which network faults require.
     pub network: bool,
-    /// Whether to preload the shim that injects clock and fsync faults.
+    /// Whether to preload a shared library into each member's process, through which tests inject clock and
+    /// fsync faults.
     pub faults: bool,
     /// The size in MiB of a tmpfs for each member's data, for disk-full tests.
     pub disk_mb: Option<u64>,

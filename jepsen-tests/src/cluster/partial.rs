@@ -1,9 +1,9 @@
 //! Partial failures: faults after which a member still runs, or still appears to.
 //!
 //! These faults need a cluster started with
-//! [`Options::with_fault_injection`](super::Options::with_fault_injection). They work both in network
-//! namespaces and behind the unprivileged proxies. [`Cluster::heal`] ends them. A network fault replaces an
-//! earlier one on the same route.
+//! [`Options::with_fault_injection`](super::Options::with_fault_injection). They work with both backends of
+//! the virtual network: network namespaces, and the TCP proxies that are used without root. [`Cluster::heal`]
+//! ends them. A network fault replaces an earlier one between the same two hosts.
 
 use std::time::Instant;
 
@@ -44,8 +44,8 @@ impl Cluster {
         )
     }
 
-    /// Limits the bandwidth between these members and their peers, in each direction. The limit applies to a
-    /// member's total outgoing peer traffic. Client traffic is not limited.
+    /// Limits the bandwidth between these members and their peers, in both directions. All limited traffic
+    /// from one sender shares a single budget of `bits_per_second`. Client traffic is not limited.
     ///
     /// # Errors
     /// [`ClusterError::Network`] if the cluster was started without a virtual network.
@@ -55,8 +55,9 @@ impl Cluster {
         ids.iter().try_for_each(|id| self.set_peer_routes(*id, limited))
     }
 
-    /// Silently drops the open connections of one kind from member `from` to member `to`, and returns how
-    /// many it dropped. Waits until at least one is open. Connections opened later are not affected.
+    /// Silently drops the open connections from member `from` to member `to` that carry the traffic given by
+    /// `kind`, such as log replication. Waits until at least one is open, and returns how many it dropped.
+    /// Connections opened later are not affected.
     ///
     /// # Errors
     /// [`ClusterError::Timeout`] if no such connection is opened.
@@ -80,8 +81,11 @@ impl Cluster {
         })
     }
 
-    /// Silently drops one connection of this kind, open or future, once `from` has sent more than `after_bytes`
-    /// on it. [`Network::dropped_connections`](super::Network::dropped_connections) shows whether it happened.
+    /// Arranges for one connection from member `from` to member `to` to be dropped silently, once `from` has
+    /// sent more than `after_bytes` on it. The connection must carry the traffic given by `kind`, such as a
+    /// snapshot, and need not be open yet.
+    /// [`Network::dropped_connections`](super::Network::dropped_connections) shows whether it has been
+    /// dropped.
     ///
     /// # Errors
     /// [`ClusterError::Network`] if the cluster was started without a virtual network.
@@ -96,10 +100,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// Blocks every fsync of a member until the cluster is healed.
+    /// Blocks every fsync of a member until `Cluster::heal` is called.
     ///
     /// # Errors
-    /// [`ClusterError::Unsupported`] if the members run without the fault shim.
+    /// [`ClusterError::Unsupported`] if the cluster was started without fsync fault injection.
     pub fn hang_fsync(&mut self, id: u64) -> Result<(), ClusterError> {
         self.faults(id)?.hang_sync(true)
     }
@@ -118,7 +122,7 @@ impl Cluster {
     /// Clears all network, clock and fsync faults. Does not restart any member.
     ///
     /// # Errors
-    /// [`ClusterError::Files`] if a control page cannot be written.
+    /// [`ClusterError::Files`] if the file that controls a member's clock and fsync faults cannot be written.
     pub fn heal(&mut self) -> Result<(), ClusterError> {
         let all: Vec<u64> = self.members.iter().map(|member| member.id).collect();
         self.clear_faults(&all)

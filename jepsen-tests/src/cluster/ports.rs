@@ -1,7 +1,8 @@
-//! Reserves loopback ports for the lifetime of a cluster, across restarts of its members.
+//! Reserves a block of consecutive loopback ports for the lifetime of a test cluster, across restarts of its
+//! members. Each block has a lock file, so that concurrent tests never use the same ports.
 //!
 //! The ports are below the kernel's ephemeral range. Otherwise an outgoing connection could occupy a killed
-//! member's port before the member restarts. A lock file per block keeps concurrent tests apart.
+//! member's port before the member restarts.
 
 use std::fs::{File, TryLockError};
 use std::net::Ipv4Addr;
@@ -51,12 +52,14 @@ impl PortBlock {
         self.first
     }
 
-    /// Returns the block's zero-based index, which is below 1,024.
+    /// Returns the zero-based index of this block among all port blocks that tests can reserve. It is below
+    /// 1,024.
     pub fn number(&self) -> u16 {
         (self.first - FIRST) / BLOCK
     }
 
-    /// Returns the client, peer, HTTP and ZooKeeper ports of the member in this slot.
+    /// Returns the client, peer, HTTP and ZooKeeper ports for one member. `slot` is the member's zero-based
+    /// position in this block of ports.
     ///
     /// # Panics
     /// If `slot` is 32 or greater.

@@ -57,8 +57,9 @@ impl Cluster {
         self.guard.add(pid)
     }
 
-    /// Returns a member's `--initial-cluster` value. An initial member gets all initial members of its site.
-    /// A joining member gets the other current members, as the CLI recommends.
+    /// Returns the value of a member's `--initial-cluster` flag. For an initial member, it lists all initial
+    /// members of the same cluster (a test may run several clusters). For a member that joins later, it lists
+    /// the other current members, as the CLI recommends.
     fn initial_cluster_for(&self, member: &Member) -> String {
         if !member.join {
             return self.initial_clusters[&self.site_of(member.id)].clone();

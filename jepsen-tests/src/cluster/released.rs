@@ -2,7 +2,7 @@
 //!
 //! They are in the directory given by `--released` or QUORATE_RELEASED, or else next to the checkout, where
 //! CI puts them. The directory holds `quorated` and `quorate`, or an archive of both. An archive is unpacked
-//! once, into the harness's profile directory.
+//! once, into Cargo's output directory for the running executable, such as `target/debug`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -42,7 +42,8 @@ pub struct Release {
     pub version: &'static str,
     /// The commit that the release was built from. The directory with its binaries has this name.
     pub commit: &'static str,
-    /// The newest cluster version that the release supports.
+    /// The newest cluster version that the release supports. The cluster version is a number that all members
+    /// agree on, and that enables new behaviour after an upgrade.
     pub cluster_version: u32,
 }
 

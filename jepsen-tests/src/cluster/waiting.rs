@@ -1,5 +1,5 @@
-//! Waits until members are ready, have a leader, or have equal digests, and collects their logs for error
-//! messages.
+//! Waits until the members of a test cluster are ready, have a leader, or hold the same data. Also collects
+//! their logs for error messages.
 
 use std::time::{Duration, Instant};
 
@@ -83,11 +83,12 @@ impl Cluster {
         Err(ClusterError::Timeout { what: "a leader".into(), timeout: READY_TIMEOUT, detail })
     }
 
-    /// Waits until all running members have the same state digest, recomputed from their full state. Returns
-    /// the zxid at which the digests were compared.
+    /// Waits until all running members hold the same data, by comparing digests that they recompute from
+    /// their full state. Returns the zxid at which the digests were compared.
     ///
     /// # Errors
-    /// [`ClusterError::Timeout`] with the digests that differ.
+    /// Returns [`ClusterError::Timeout`] if the digests do not agree within `timeout`. The error includes the
+    /// result of the last comparison.
     pub async fn wait_digests_agree(&self, timeout: Duration) -> Result<u64, ClusterError> {
         let started = Instant::now();
         loop {

@@ -27,10 +27,11 @@ impl Mapping {
         self.explained.iter().map(|(what, count)| (*what, *count))
     }
 
-    /// Compares the output that one session received from ZooKeeper (`theirs`) and from Quorate (`ours`).
+    /// Compares the messages that one session received from ZooKeeper (`theirs`) and from Quorate (`ours`),
+    /// and returns the first difference as an error.
     ///
-    /// With `any_order`, consecutive events may differ in order. This is needed when a session closes,
-    /// because its ephemeral nodes are deleted in an unspecified order.
+    /// If `any_order` is true, the order of consecutive watch events is ignored. This is needed when a
+    /// session closes, because its ephemeral nodes are deleted in an unspecified order.
     pub fn compare(&mut self, theirs: &[Item], ours: &[Item], any_order: bool) -> Result<(), String> {
         let (theirs, ours) = match any_order {
             true => (by_path(theirs), by_path(ours)),

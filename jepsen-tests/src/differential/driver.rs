@@ -79,7 +79,8 @@ pub struct ServerDriver {
 #[derive(Debug, Default)]
 struct Slot {
     connection: Option<Connection>,
-    /// The session's previous connection, which the client has not closed.
+    /// The session's previous connection. It is kept open while the client reconnects, to observe whether the
+    /// server closes it.
     older: Option<Connection>,
     session: i64,
     password: Vec<u8>,
@@ -94,7 +95,8 @@ impl ServerDriver {
         ServerDriver { name, address: address.into(), slots: (0..SLOTS).map(|_| Slot::default()).collect() }
     }
 
-    /// Runs a step and returns the messages that each session slot received. The slot that acted comes first.
+    /// Runs one client action on the server. Returns the index of each session and the messages that it
+    /// received, starting with the session that performed the action.
     pub fn execute(&mut self, step: &Step) -> Result<Vec<(usize, Vec<Item>)>, Failure> {
         let name = self.name;
         let side = |reason| Failure::Server { side: name, reason };

@@ -1,18 +1,20 @@
-//! Generates random client actions (steps) from a seed and from ZooKeeper's responses so far.
+//! Generates the random client actions (steps) of a differential test, from a seed and from ZooKeeper's
+//! responses so far.
 //!
-//! Some requests are never generated, because no client can rely on their responses or because Quorate
-//! deliberately differs:
-//! - authentication after other requests of a batch: ZooKeeper's response may overtake theirs;
-//! - anything after a request that closes the connection;
-//! - deletions below container nodes, because the servers' timers decide when the container is removed;
-//! - watches on invalid paths: ZooKeeper registers them, Quorate rejects them;
-//! - setWatches for nodes that the client may not read: ZooKeeper reports them, Quorate does not;
-//! - a wrong password for a connected session: ZooKeeper closes that connection, Quorate does not;
-//! - permission bits beyond the five defined ones: ZooKeeper keeps them, Quorate drops them;
-//! - a null path in sync: ZooKeeper returns it, Quorate rejects it;
-//! - requests right after a setACL: ZooKeeper may still use the old ACL;
-//! - getAllChildrenNumber of "": ZooKeeper counts the root among its children;
-//! - the contents of /zookeeper/config, which list the servers.
+//! The following requests are never generated, because no client can rely on their responses or because
+//! Quorate deliberately differs from ZooKeeper:
+//! - an auth request pipelined after other requests, because ZooKeeper may respond to it first;
+//! - any request pipelined after one that closes the connection;
+//! - a delete below a container node, because each server removes the empty container on its own timer;
+//! - a watch on an invalid path, which ZooKeeper registers and Quorate rejects;
+//! - a setWatches for nodes that the client may not read, for which only ZooKeeper sends events;
+//! - a reconnect with a wrong password while the session is still connected, because only ZooKeeper then
+//!   closes the existing connection;
+//! - an ACL with permission bits beyond the five defined ones, which ZooKeeper keeps and Quorate drops;
+//! - a sync with a null path, which ZooKeeper echoes and Quorate rejects;
+//! - any request pipelined after a setACL, because ZooKeeper may still apply the old ACL to it;
+//! - a getAllChildrenNumber of "", because ZooKeeper counts the root among its own children;
+//! - a read of the data in /zookeeper/config, which lists the servers.
 
 use std::collections::VecDeque;
 
@@ -104,10 +106,11 @@ pub struct Generator {
     /// Recently created paths that end in a sequence number.
     pub(super) sequential_paths: VecDeque<String>,
     pub(super) is_3_9: bool,
-    /// Whether this test case creates nodes whose ACL denies reads to some clients. True for every second
-    /// test case, but only against ZooKeeper 3.9, because 3.8 reveals the Stat of such a node to every
-    /// client. These test cases send no setWatches requests, because there ZooKeeper reports events for
-    /// unreadable nodes and Quorate does not.
+    /// Whether this test case creates nodes whose ACL denies reads to some clients. Every second test case
+    /// does, except against ZooKeeper 3.8, which reveals the Stat of such a node to every client.
+    ///
+    /// These test cases send no setWatches requests, because ZooKeeper would respond with events for
+    /// unreadable nodes and Quorate would not.
     pub(super) has_unreadable_nodes: bool,
     /// Set while generating a multi request. Null fields are then avoided, because ZooKeeper's decoder fails
     /// on them in implementation-specific ways.
@@ -117,13 +120,15 @@ pub struct Generator {
 impl Generator {
     /// Creates the generator for test case number `test_case`. `is_3_9` is true for ZooKeeper 3.9 or later.
     ///
-    /// Otherwise the generator avoids these behaviours of ZooKeeper 3.8:
-    /// - it does not support watcher types 4 and 5 in removeWatches;
-    /// - it validates the create flags in a multi later, and responds to a create2 in a multi as to a create;
-    /// - it matches a recursive watch when a request names a node below it;
-    /// - it counts writes that it could not decode;
-    /// - it replaces a persistent watch with a one-shot watch on the same path;
-    /// - it stops responding after a check outside a multi.
+    /// If `is_3_9` is false, the generator avoids the requests that ZooKeeper 3.8 handles differently. That
+    /// version:
+    /// - does not support watcher types 4 and 5 in removeWatches;
+    /// - validates the create flags in a multi later than 3.9 does;
+    /// - returns a plain create response for a create2 in a multi;
+    /// - finds a recursive watch when asked about the watches of a node below the watched path;
+    /// - uses up a zxid for a write that it could not decode;
+    /// - replaces a persistent watch with a one-shot watch on the same path;
+    /// - stops responding after a check request outside a multi.
     pub fn new(seed: u64, test_case: u64, is_3_9: bool) -> Generator {
         let random = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ test_case);
         Generator {
@@ -169,7 +174,8 @@ impl Generator {
         }
     }
 
-    /// Remembers the sequential paths that were created, for use in later requests.
+    /// Remembers the paths of newly created sequential nodes from the replies in `items`, so that later
+    /// requests can refer to these nodes.
     pub fn learn(&mut self, items: &[Item]) {
         for item in items {
             let Item::Reply { fields, .. } = item else { continue };

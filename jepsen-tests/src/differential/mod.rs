@@ -1,16 +1,18 @@
 //! Sends the same requests to a real ZooKeeper and to Quorate, and finds differences.
 //!
-//! A seed generates test cases. Each is a sequence of raw requests on a few sessions: pipelined, with
-//! watches, multis, dropped and resumed sessions, and many deliberate errors. Each step runs on both servers
-//! before the next one. All output is compared: reply headers and records, Stats, events and their order
-//! relative to replies, and whether a connection is closed.
+//! Test cases are generated from a random seed. Each is a sequence of steps that a few sessions perform,
+//! including pipelined requests, watches, multis, reconnects and many deliberate errors. Each step runs on
+//! both servers before the next one starts. All output is compared: reply headers and records, Stats, watch
+//! events and their order relative to replies, and whether a connection is closed.
 //!
-//! - [`jute`] and [`wire`]: a small client that shares no code with the server;
-//! - [`request`]: requests and their replies; [`generator`] and `random_request`: generate them;
-//! - [`driver`]: the sessions on one server; [`compare`]: compares responses; [`test_case`](mod@test_case): one test case;
-//! - [`servers`]: starts both servers, unless their addresses are given.
+//! - [`jute`] and [`wire`] form a small ZooKeeper client that shares no code with the server.
+//! - [`request`] defines requests and their replies, and [`generator`] and `random_request` generate
+//!   requests.
+//! - [`driver`] holds the sessions on one server, and [`compare`] compares the responses.
+//! - [`test_case`](mod@test_case) runs one test case.
+//! - [`servers`] starts both servers, unless their addresses are given.
 //!
-//! This code has no model of the tree: the real ZooKeeper is the reference.
+//! This code does not compute expected responses: the real ZooKeeper is the reference.
 
 pub mod compare;
 pub mod driver;

@@ -41,9 +41,10 @@ pub struct Request {
     pub code: i32,
     /// The encoded record.
     pub body: Body,
-    /// A human-readable description for the transcript.
+    /// A human-readable description of the request, which is shown when a test case's steps are printed.
     pub text: String,
-    /// The reserved xid of this request type, if it has one.
+    /// The fixed xid that the protocol reserves for this type of request, such as -4 for auth. If `None`, the
+    /// request uses the session's next xid.
     pub xid: Option<i32>,
 }
 

@@ -1,5 +1,6 @@
-//! Partitions the cluster under test from the remote cluster that it is linked to, in one or both directions.
-//! Traffic between its own members and from its clients is not affected.
+//! Partitions the cluster under test from a linked cluster: a remote cluster from which it imports service
+//! instances. The partition blocks one or both directions. Traffic between its own members and from its
+//! clients is not affected.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
@@ -7,7 +8,7 @@ use futures_util::future::LocalBoxFuture;
 use super::{Needs, Nemesis};
 use crate::cluster::{Cluster, ClusterError, GUEST, NetworkConditions};
 
-/// The nemesis that partitions the cluster from its linked cluster.
+/// The nemesis that partitions the cluster under test from the remote cluster whose services it imports.
 #[derive(Clone, Copy, Debug)]
 pub struct CutLink;
 

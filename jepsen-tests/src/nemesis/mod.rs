@@ -55,7 +55,7 @@ pub struct Needs {
     pub disk_mb: Option<u64>,
     /// The build that the initial members must start with.
     pub build: Build,
-    /// Whether the nemesis needs a second cluster to link to.
+    /// Whether the nemesis needs a second cluster, from which the cluster under test can import services.
     pub guest: bool,
 }
 
@@ -156,11 +156,12 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
     all
 }
 
-/// Returns the nemeses that can run on this machine. Skips `versions`, with a message, if released binaries
-/// are missing.
+/// Returns the nemeses that can run on this machine. If the binaries of the past release are missing, prints
+/// a message and omits the `versions` nemesis, which needs them for upgrades and rollbacks.
 ///
 /// # Errors
-/// [`ClusterError::NoReleased`] if a directory was specified and does not contain the released binaries.
+/// [`ClusterError::NoReleased`] if the user specified a directory for those binaries and it does not contain
+/// them.
 pub fn available() -> Result<Vec<Box<dyn Nemesis>>, ClusterError> {
     let mut nemeses = all();
     if Released::find_or_skip(Release::selected(), "nemesis versions")?.is_none() {
@@ -176,8 +177,8 @@ pub struct Schedule {
     pub faults: Vec<(Duration, Duration, usize)>,
 }
 
-/// The fault-free period at the end of a long run. It is longer than the recovery time limit, so that
-/// recovery from the last fault can be checked.
+/// The fault-free period at the end of a long test run. It is longer than the time that the cluster is
+/// allowed for recovery, so that the test can check that it recovered from the last fault.
 const QUIET_END: Duration = Duration::from_secs(12);
 
 impl Schedule {
@@ -219,8 +220,8 @@ async fn launch(cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterErr
     members.iter().try_for_each(|id| cluster.launch(*id))
 }
 
-/// Cancels a fault that could not be injected: restarts the killed member, waits until it is ready, and
-/// returns an empty list of affected members.
+/// Restarts a member that a nemesis killed in preparation for a fault that it then could not inject. Waits
+/// until the member is ready, and returns an empty list to indicate that no member was affected.
 async fn abandon_fault(cluster: &mut Cluster, member: u64) -> Result<Vec<u64>, ClusterError> {
     cluster.restart(member).await?;
     Ok(Vec::new())

@@ -14,7 +14,8 @@ use crate::observation::{Impact, Impairment};
 
 /// The bandwidth of a member under [`Fault::LowBandwidth`].
 const BITS_PER_SECOND: u64 = 10_000_000;
-/// The number of values, each of [`VALUE_BYTES`], that the low-bandwidth fault writes in one transaction.
+/// The number of writes, each of [`VALUE_BYTES`] bytes, in the large transaction that is sent while a
+/// member's bandwidth is limited.
 const VALUES: u64 = 4;
 const VALUE_BYTES: u64 = 1_000_000;
 
@@ -35,8 +36,8 @@ struct Partial {
     /// How many faults this nemesis has injected.
     count: Cell<usize>,
     last: Cell<Option<Impairment>>,
-    /// The client and the pending large transaction that the latest low-bandwidth fault started. They are
-    /// stored here so that they are not dropped before the next such fault.
+    /// The large transaction that the latest low-bandwidth fault sent, and the client that sent it. Storing
+    /// them keeps the client alive while the transaction is in flight. The next such fault replaces them.
     large_write: RefCell<Option<(Client, Pending<Committed>)>>,
 }
 

@@ -1,5 +1,6 @@
-//! The software switch: a thread that reads frames from every TAP device and writes them to the destination's
-//! device, subject to the network conditions of the route.
+//! The software switch of the virtual test network: a thread that reads frames from each host's TAP device
+//! and writes them to the destination's device. It applies the faults that are set for each route (a source
+//! host and a destination host), such as delay and loss.
 //!
 //! It reads TCP headers only to track connections. A partitioned route drops all frames, which the kernel
 //! treats like an unplugged cable. The queue of delayed frames is bounded, and further frames are dropped, as
@@ -20,7 +21,8 @@ use super::HARNESS;
 use super::bandwidth::Uplinks;
 use super::connections::{Connections, ETHERNET_BYTES};
 
-/// A rate-limited uplink drops frames that would wait longer than this.
+/// The longest time that a frame may be queued because of its sender's bandwidth limit. A frame that would
+/// wait longer is dropped.
 const BACKLOG_MAX: Duration = Duration::from_millis(50);
 /// The maximum number of queued frames. Further frames are dropped.
 const WAITING_MAX: usize = 20_000;
@@ -58,7 +60,8 @@ impl NetworkConditions {
         NetworkConditions { is_cut: true, ..NetworkConditions::default() }
     }
 
-    /// Returns whether a packet of this size is always dropped.
+    /// Returns whether these conditions drop every packet of this size, because the route is partitioned or
+    /// the packet is too large.
     pub(super) fn blocks(&self, packet_bytes: usize) -> bool {
         self.is_cut || self.packet_bytes_max.is_some_and(|max| packet_bytes > max)
     }
