@@ -19,22 +19,28 @@ pub trait Cluster {
     /// Returns whether a request failed because of its [guard](Cluster::set_guard).
     fn is_guard_failure(error: &Self::Error) -> bool;
 
-    /// Returns the root paths of the subtrees that had an unfinished import when this connection was opened.
+    /// Returns the root paths of the subtrees that were being imported into the cluster when this connection
+    /// was opened. Clients cannot access such a subtree until its import ends.
     fn imports(&self) -> &[String];
 
     /// Returns a message with the node's path and the reason why the cluster cannot store it, or `None` if
     /// the cluster can store it.
     fn rejection(&self, node: &NodeImage) -> Option<String>;
 
-    /// Discards the queued operations, and sets `guard` as a precondition: it is sent as the first operation
-    /// of each later request, which fails if the guard does.
+    /// Makes `guard` a precondition of all later write requests: it is sent as the first operation of each,
+    /// and the whole request fails if it does. Also discards the operations that `push` has queued but not
+    /// yet sent.
     fn set_guard(&mut self, guard: BulkOperation);
 
-    /// Queues an operation. Sends the earlier ones first if they fill a request.
+    /// Adds a write operation to the batch for the next request. If that batch is already full, sends it
+    /// first and starts a new one.
     async fn push(&mut self, operation: BulkOperation) -> Result<(), Self::Error>;
 
-    /// Sends the queued operations in one request, which must commit with a zxid above `zxid_floor`. Returns
-    /// the paths of the operations that the cluster has skipped since the previous flush.
+    /// Sends the operations that `push` has queued in one request, which must commit with a zxid above
+    /// `zxid_floor`.
+    ///
+    /// The cluster skips an operation that conflicts with its tree, such as a create under a missing parent.
+    /// Returns the paths of the operations skipped since the previous flush.
     async fn flush(&mut self, zxid_floor: Zxid) -> Result<Vec<String>, Self::Error>;
 
     /// Reads one node.
@@ -44,6 +50,6 @@ pub trait Cluster {
     /// order.
     async fn next_node(&mut self, cursor: &mut Self::Cursor) -> Result<Option<NodeImage>, Self::Error>;
 
-    /// Returns the timeout in milliseconds of each session.
+    /// Returns the cluster's client sessions, as a map from session id to timeout in milliseconds.
     async fn sessions(&mut self) -> Result<BTreeMap<u64, u32>, Self::Error>;
 }

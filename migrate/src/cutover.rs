@@ -1,9 +1,9 @@
-//! Cutover, the last step of a live migration: completes the cluster's copy from the data files of the
-//! stopped ZooKeeper ensemble, and then opens the cluster to clients.
+//! Cutover, the last step of a live migration from ZooKeeper. It reads the data files of the stopped
+//! ensemble, copies the writes that the Quorate cluster still lacks, and then opens the cluster to clients.
 //!
-//! Until then, the migration follows the ensemble as a ZooKeeper observer. The leader does not wait for
-//! observers, so the copy may lack the last committed writes. A server's files are known to contain all of
-//! those writes in two cases:
+//! Before the cutover, the migration replicates the ensemble's writes as a ZooKeeper observer. ZooKeeper's
+//! leader does not wait for observers, so the cluster may lack the last committed writes. A ZooKeeper
+//! server's files are known to contain all of those writes in two cases:
 //! - the server is the most up-to-date of a set of servers that intersects every quorum, as in an election;
 //! - the server was the last leader, and was stopped after its followers. The observer must have seen no
 //!   later leader, and the operator must confirm the shutdown order.
@@ -26,25 +26,29 @@ use crate::target::{Target, check_nodes, no_migration};
 /// The name to which the operator renames each ZooKeeper server's `myid` file before the cutover. A running
 /// server is unaffected, but a stopped one cannot restart without `myid`.
 const RETIRED_ID_FILE: &str = "myid.retired";
-/// How long to wait for the observer to notice that the ensemble has stopped.
+/// How long the cutover waits for `quorate migrate follow`, which runs as a ZooKeeper observer, to notice
+/// that the ensemble has stopped.
 const OBSERVER_TIMEOUT: Duration = Duration::from_secs(3);
 const OBSERVER_POLL: Duration = Duration::from_millis(25);
 
 /// The options of [`cut_over`].
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CutoverOptions {
-    /// The operator confirms that the followers were stopped before the leader, and that no server can start
-    /// again.
+    /// Whether the operator has confirmed that the ZooKeeper followers were stopped before their leader, and
+    /// that no ZooKeeper server can start again.
     pub is_stop_confirmed: bool,
-    /// Continue if the tree does not match ZooKeeper's digest.
+    /// Whether to continue even if the znode tree loaded from ZooKeeper's data files does not match the
+    /// digest that ZooKeeper recorded.
     pub ignore_digest: bool,
 }
 
-/// Finishes the migration that [`follow`](crate::follow()) began, from the files of one or more servers.
+/// Finishes the migration that [`follow`](crate::follow()) began. Copies the remaining writes from the data
+/// files of one or more stopped ZooKeeper servers, and opens the cluster to clients.
 ///
 /// # Errors
-/// Fails without a change if a server is running or can restart, or if the files may lack a committed
-/// transaction. After a failure of the cluster, a rerun resumes.
+/// Fails without changing the cluster if a ZooKeeper server is running or can restart, or if the files may
+/// lack a committed transaction. Also fails if a request to the cluster fails. Calling this function again
+/// then resumes the cutover.
 pub async fn cut_over<C: Cluster>(
     cluster: &mut C,
     servers: &[ServerFiles],
@@ -152,7 +156,9 @@ fn most_recent<'a>(servers: &BTreeMap<u64, &'a ServerFiles>) -> Result<&'a Serve
     Ok(ranked.into_iter().max_by_key(|(rank, _)| *rank).expect("an ensemble has a voter").1)
 }
 
-/// Returns the server that led last, if that is certain.
+/// Returns the data files of the ZooKeeper server that was the ensemble's last leader. Fails if that server
+/// is not in `servers`, or if it cannot be established that it was the last leader and stopped after its
+/// followers.
 fn last_leader<'a>(
     servers: &BTreeMap<u64, &'a ServerFiles>,
     record: &Record,
@@ -194,8 +200,9 @@ fn last_leader<'a>(
     Ok(files)
 }
 
-/// Fails if the files lack a transaction or an epoch that the observer has seen, or if the observer's list of
-/// servers is outdated.
+/// Checks a ZooKeeper server's data files against `record`, which holds what the migration saw while it
+/// followed the ensemble. Fails if the files lack a transaction or an epoch that the migration saw, or if
+/// they contain a membership change that it missed.
 fn check_complete(files: &ServerFiles, replica: &Replica, record: &Record) -> Result<(), Error> {
     if replica.reconfigured > record.seen {
         let error = Error::conflict(

@@ -28,7 +28,8 @@ const SEGMENT_BYTES: usize = 8 << 10;
 const WINDOW_SEGMENTS: usize = 64;
 /// An empty SETTINGS frame, which an HTTP/2 server sends first.
 const HTTP2_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-/// The preamble of a connection that carries unary calls (docs/formats.md).
+/// The first bytes that a member sends on a peer connection that carries request-response calls rather than a
+/// stream (see docs/formats.md).
 const CALLS: &[u8] = b"quoratec";
 
 /// All open connections. Cheap to clone.
@@ -45,8 +46,11 @@ struct Connection {
 }
 
 impl Connections {
-    /// Silently drops one random connection for good, and returns its description. Usually picks a stream
-    /// connection rather than one for unary calls, because streams are few and long-lived.
+    /// Picks a random connection and makes it deliver nothing from now on, without notifying either side.
+    /// Returns a description of that connection, or `None` if there is no candidate.
+    ///
+    /// Connections that carry streams are few and long-lived, so they are usually preferred over those that
+    /// carry request-response calls.
     pub fn drop_one(&self, random: &mut fastrand::Rng) -> Option<String> {
         let streams_only = random.u32(..4) > 0;
         let is_candidate = |connection: &Arc<Connection>| {
@@ -73,7 +77,7 @@ impl Connections {
     }
 }
 
-/// Opens the connections of one process.
+/// The `Connector` through which a simulated member opens TCP connections to its peers.
 #[derive(Clone)]
 pub struct Sockets {
     /// The simulated network.

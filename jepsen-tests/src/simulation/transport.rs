@@ -1,8 +1,8 @@
-//! Simulates the gRPC transport between members, which is used when a member runs release 0.1.0. It carries
-//! the server's real peer messages. Members of later releases use [`super::socket`] instead.
+//! Simulates the gRPC transport that carries the server's real peer messages to and from members of release
+//! 0.1.0. Members of later releases connect to each other through [`super::socket`] instead.
 //!
-//! A call still arrives and takes effect after its caller has timed out. A stream preserves order. It ends
-//! for both sides when either side crashes or drops it, or when the network resets it.
+//! A unary call still arrives and takes effect after its caller has timed out. A stream delivers its messages
+//! in order. It ends for both sides when either side crashes or drops it, or when the network resets it.
 
 use std::fmt;
 use std::time::Duration;
@@ -35,8 +35,10 @@ pub struct Transport {
 }
 
 /// Returns the error with which a member of release 0.1.0 rejects `request`, or `None` if that release knows
-/// the request type. A simulated 0.1.0 member really runs the current code, so this check is also applied to
-/// the requests that it sends. That makes it fall back to the 0.1.0 protocol with every peer.
+/// the request type.
+///
+/// A simulated 0.1.0 member really runs the current code, so it also sends newer request types. Those are
+/// rejected too, which makes the member treat every peer as a 0.1.0 member and use the old protocol.
 fn unsupported_in_release(request: &[u8]) -> Option<PeerError> {
     use PeerRequest::{Confirm, Handshake, LinkLags, ReplaceHealthy, Sessions};
     match decode::<PeerRequest>(request) {

@@ -29,7 +29,8 @@ impl Watcher {
         Watcher { process, recorder, since: None, last_change, is_caught_up: false }
     }
 
-    /// Returns the request that registers the watch on a new connection.
+    /// Returns the request that registers the watch on a new connection. The first request starts the watch
+    /// after `seen`, the last zxid that the client has seen. Later requests resume where the watch left off.
     pub fn request(&mut self, seen: Zxid) -> ReadRequest {
         if self.since.is_none() {
             self.begin(seen);

@@ -1,8 +1,9 @@
-//! The simulated workload: a mix of the operations of all workloads, on one tree.
+//! The client traffic of a simulation: a random mix of register, set, lock, watch and other operations on one
+//! znode tree.
 //!
-//! Each worker runs one operation at a time and records it in the history. The same checkers as in real runs
-//! verify the history at the end. A client runs several workers on one session, so its requests are
-//! pipelined.
+//! Each worker runs one operation at a time and records it in the history. At the end, the history is
+//! verified by the same checkers as in tests of real clusters. A client runs several workers on one session,
+//! so its requests are pipelined.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -31,7 +32,7 @@ pub const REGISTERS: u32 = 4;
 const WATCHED_NODES: u32 = 3;
 const LOCK: &str = "/lock";
 const RESOURCE: &str = "/resource";
-/// The node that is written through each member to check that the member is serving.
+/// The znode used to check that a member is serving: the simulation sends each member a write to this znode.
 const PROBE: &str = "/probe";
 const SEQUENCE: &str = "/sequence";
 const SET: &str = "/set";
@@ -61,7 +62,7 @@ pub struct Worker {
     pub pause_max: Duration,
 }
 
-/// How an operation ended, for the history.
+/// The outcome of an operation, as recorded in the history: succeeded, failed or unknown.
 enum Ended {
     Ok(Operation, Option<u64>),
     Fail(String),
@@ -134,7 +135,8 @@ pub async fn probe(coordinator: Coordinator) {
     }
 }
 
-/// Reads every register through one member, as calls without a session.
+/// Performs a linearizable read of each register node on the member that owns `coordinator`, without opening
+/// a session. Records the reads in the history, and stops at the first failure.
 pub async fn read_through(coordinator: Coordinator, recorder: Recorder, process: Process) {
     for key in 0..REGISTERS {
         let invocation = Operation::Read { key, value: None };
@@ -191,7 +193,9 @@ impl Worker {
         }
     }
 
-    /// Performs one write of each kind that a checker verifies, to show that writes succeed after recovery.
+    /// Writes a register, creates a sequential node, adds a set element, changes a watched node and acquires
+    /// the lock. This shows that each kind of write succeeds again after the cluster has recovered from
+    /// faults.
     pub async fn touch(&mut self) {
         self.write_register().await;
         self.sequence().await;
@@ -226,9 +230,9 @@ impl Worker {
         }
     }
 
-    /// Converts the response to a write into its result and zxid, or into the failed or unknown outcome to
-    /// record in the history. Reports a violation if the write failed with an error kind that is not in
-    /// `expected`.
+    /// Returns the result and zxid of a successful write. Otherwise returns the outcome to record in the
+    /// history: failed or unknown. An error whose kind is not in `expected` is also reported as an invariant
+    /// violation.
     fn written(
         &self,
         response: Result<WriteReply, NoReply>,

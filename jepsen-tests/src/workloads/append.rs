@@ -86,7 +86,8 @@ impl Workload for Append {
     }
 }
 
-/// Runs and records one transaction. Returns true if the worker must open a new session.
+/// Runs one transaction and records it in the history. Returns true if the session ended or a request timed
+/// out, in which case the caller must open a new session.
 async fn transact(
     context: &WorkloadContext,
     session: &Session,

@@ -1,4 +1,5 @@
-//! The linked workload: one worker registers and deregisters instances in a linked cluster, and the others
+//! The linked workload tests a link, through which the cluster under test imports a service's instances from
+//! a remote cluster. One worker registers and deregisters instances in the remote cluster. The other workers
 //! read the imported instances from the cluster under test.
 
 use std::collections::BTreeSet;
@@ -18,7 +19,7 @@ use crate::cluster::admin;
 use crate::history::{Operation, Process};
 
 const SERVICE: &str = "orders";
-/// The name under which the local cluster links to the remote cluster.
+/// The name by which the cluster under test knows the remote cluster that it imports instances from.
 const REMOTE_NAME: &str = "guest";
 const LOCAL_NAME: &str = "host";
 /// The maximum number of instances registered in the remote cluster at a time.
@@ -26,7 +27,8 @@ const INSTANCES: usize = 5;
 /// How long the last remote change may take to become visible in the local cluster.
 const CONVERGENCE: Duration = Duration::from_secs(30);
 
-/// The workload that imports a service from a linked cluster.
+/// The workload that changes a service's instances in a remote cluster, and checks that the cluster under
+/// test replicates those changes.
 #[derive(Clone, Copy, Debug)]
 pub struct Linked;
 
@@ -105,7 +107,8 @@ impl Workload for Linked {
     }
 }
 
-/// Registers and deregisters instances in the remote cluster until the run stops.
+/// Randomly registers and deregisters service instances in the remote cluster, from which the cluster under
+/// test imports them. Stops when the test's time is up, or at the first failure.
 async fn change(context: &WorkloadContext, process: Process, random: &mut fastrand::Rng) {
     let Ok(remote) = connect(context).await else { return };
     let (mut registered, mut count) = (BTreeSet::new(), 0);
@@ -144,7 +147,8 @@ async fn read_instances(context: &WorkloadContext, process: Process, client: &Cl
     context.record(process, invocation, numbers(client), completion).await
 }
 
-/// Returns the sorted numbers of the service's instances, both local and imported.
+/// Returns the ids of the test service's instances, parsed as numbers and sorted. Includes the instances
+/// imported from another cluster.
 async fn numbers(client: &Client) -> quorate::Result<Vec<u64>> {
     let service = client.registry().service(SERVICE).await?;
     let ids = service.entries().iter().filter_map(|entry| entry.instance.id.split('.').next()?.parse().ok());

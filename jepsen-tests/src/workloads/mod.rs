@@ -1,8 +1,8 @@
 //! Workloads: the client traffic that runs while faults are injected. Each has its own file.
 //!
-//! A workload prepares the tree, runs one worker per process until the time is up, performs the final reads,
-//! and provides its checkers. All random choices derive from the seed and the process number, so the same
-//! seed gives each process the same operations in the same order.
+//! A workload creates the znodes that it needs, runs concurrent workers until the time is up, and performs
+//! final reads. It also provides the checkers for the recorded history. Each worker's random choices derive
+//! from the seed and the worker's number, so the same seed gives it the same operations in the same order.
 
 pub mod append;
 pub mod bank;
@@ -48,7 +48,8 @@ pub struct WorkloadContext {
     pub protocol: Protocol,
     /// The client addresses of all members, for the protocol in use.
     pub endpoints: Vec<String>,
-    /// The client address of the linked cluster, if there is one.
+    /// The client address of a second cluster, from which the cluster under test imports services. `None` if
+    /// the workload needs no second cluster.
     pub guest: Option<String>,
     /// The current members' addresses, and whether a fault is active.
     pub topology: probes::Topology,
@@ -76,12 +77,13 @@ pub trait Workload {
     fn needs_guest(&self) -> bool {
         false
     }
-    /// Returns whether the [`crate::checkers::during_fault`] checkers apply to this workload's history.
+    /// Returns whether to check what this workload's clients observe while a fault is active, using the
+    /// checkers in [`crate::checkers::during_fault`].
     fn checks_during_faults(&self) -> bool {
         false
     }
     /// Waits until the workload's clients are connected and working normally. Called before and after each
-    /// long fault.
+    /// fault that lasts longer than a session timeout.
     fn settle(&self) -> LocalBoxFuture<'_, quorate::Result<()>> {
         Box::pin(async { Ok(()) })
     }
@@ -143,8 +145,9 @@ impl WorkloadContext {
         tokio::time::sleep(Duration::from_secs_f64(mean * (0.5 + random.f64()))).await;
     }
 
-    /// Calls `step` at the configured rate until the run stops. Opens a new session whenever `step` returns
-    /// `true`.
+    /// Runs a worker's main loop: opens a session, and calls `step` with it at the configured rate until the
+    /// test's time is up. `step` returns `true` if the session is no longer usable, and a new one is then
+    /// opened.
     pub async fn operate(
         &self,
         random: &mut fastrand::Rng,

@@ -121,7 +121,8 @@ async fn read(
     matches!(recorded, Recorded::Ended)
 }
 
-/// Converts a read result into a history operation. Unparsable data becomes a value that was never written.
+/// Converts a read result into an operation for the history. Data that is not a number is recorded as
+/// `u64::MAX`. No worker writes that value, so the checker rejects the read.
 fn read_operation(key: u32, seen: &ReadResult) -> Operation {
     let value = parse(Some(&seen.data)).unwrap_or(u64::MAX);
     Operation::Read { key, value: Some((value, seen.version)) }

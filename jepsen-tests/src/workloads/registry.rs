@@ -104,8 +104,9 @@ impl Workload for Registry {
 }
 
 impl Registry {
-    /// Waits until all workers have stopped making changes and this subscriber's instance list matches the
-    /// cluster's, or until a timeout. Then records both lists.
+    /// Waits until all workers have stopped making changes, and then until the instance list of the
+    /// subscription `follower` matches the cluster's list or a timeout expires. Records both lists in the
+    /// history.
     async fn converge(
         &self,
         context: &WorkloadContext,
@@ -189,8 +190,8 @@ fn numbers(service: &quorate::registry::Service) -> Vec<u64> {
     ids.map(|number| number.unwrap_or(u64::MAX)).collect()
 }
 
-/// Hashes the instances to which the follower's hash ring maps [`KEYS`] sample keys, so that rings can be
-/// compared.
+/// Returns a fingerprint of a subscriber's consistent hash ring, so that the rings of different subscribers
+/// can be compared. It looks up [`KEYS`] sample keys, and hashes the ids of the instances that they map to.
 fn ring(follower: &ServiceFollower) -> u64 {
     let mut hasher = xxhash_rust::xxh64::Xxh64::new(0);
     for key in 0..KEYS {

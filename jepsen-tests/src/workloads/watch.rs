@@ -26,7 +26,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The workload in which one worker writes and the others watch.
 #[derive(Debug, Default)]
 pub struct Watch {
-    /// The zxid of the last change, once it is acknowledged.
+    /// The zxid of the final change that the writer makes when the test's time is up. `None` until that
+    /// change is acknowledged.
     last: Cell<Option<u64>>,
 }
 

@@ -148,8 +148,9 @@ impl Workload for UnfencedLock {
     }
 }
 
-/// Acquires the lock, writes to the resource and releases the lock. Sometimes writes again afterwards, like a
-/// holder that was paused. Returns true if the session is no longer usable.
+/// Acquires the lock, writes to the znode that the lock protects, and releases the lock. Sometimes writes
+/// again after the release, like a process that was paused and does not know that it has lost the lock.
+/// Returns true if the caller must open a new session.
 async fn hold(
     context: &WorkloadContext,
     session: &Session,

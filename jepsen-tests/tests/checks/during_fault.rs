@@ -15,7 +15,7 @@ const BOUND: Duration = Duration::from_secs(5);
 const STALENESS: Staleness = Staleness { bound: BOUND };
 const AVAILABILITY: MajorityAvailability = MajorityAvailability { bound: BOUND };
 const HEALTH: Health = Health { bounds: Bounds::TARGETS };
-/// An impairment in which member 1, a follower, cannot serve requests.
+/// Describes a fault that leaves member 1, a follower, unable to serve requests.
 const DISABLED: Impairment =
     Impairment { member: 1, was_leader: false, impact: Impact::Disabled, in_flight_ms: 0 };
 const RECOVERABLE: Impairment = Impairment { impact: Impact::Recoverable, ..DISABLED };
@@ -38,8 +38,8 @@ fn during(impairment: Impairment, observed: impl IntoIterator<Item = Entry>) -> 
     HistoryBuilder(History { entries })
 }
 
-/// Returns the history entries of one acknowledged write at each time in `seconds`. That time also serves as
-/// the write's number.
+/// Returns the history entries of one acknowledged write at each time in `seconds`. The write at second N
+/// gets the sequence number N.
 fn writes(member: u64, is_pinned: bool, seconds: impl IntoIterator<Item = u64>) -> Vec<Entry> {
     let write = |number| {
         let write = Operation::Probe(Observation::Write { member, is_pinned, number });
@@ -99,7 +99,9 @@ fn writes_must_resume_during_the_fault_except_through_a_disabled_member() {
     during(DISABLED, []).is_unknown(AVAILABILITY);
 }
 
-/// Returns health reports that are correct from second 12 on. `change` may edit each report to make it wrong.
+/// Returns history entries with health reports for seconds 1 to 29, which show member 1 as unhealthy from
+/// second 12 on. `change` is called with each report and its second, and may edit the report to make it
+/// wrong.
 fn reports(change: impl Fn(u64, &mut Observation)) -> Vec<Entry> {
     let mut entries = Vec::new();
     for second in 1..30 {

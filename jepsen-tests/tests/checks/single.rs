@@ -1,5 +1,6 @@
-//! Tests the checkers of single operations. Each must reject a bad history, accept a good one, and return an
-//! unknown verdict when it has too little data.
+//! Tests the history checkers for workloads without transactions, such as registers, sets, locks and watches.
+//! Each checker must reject a bad history, accept a good one, and return an unknown verdict when it has too
+//! little data.
 
 use std::time::Duration;
 
@@ -290,7 +291,8 @@ fn a_number_that_goes_back_is_rejected() {
         .is_rejected(Sequence, "number 4 was assigned after 5");
 }
 
-/// An acknowledged create is lost, and its number is reused by another create.
+/// The checker must reject a history in which an acknowledged sequential node is lost and another create
+/// reuses its sequence number.
 #[test]
 fn a_number_that_another_create_took_is_rejected() {
     let history = || {
@@ -367,8 +369,9 @@ fn an_accepted_write_of_a_stale_holder_is_an_anomaly() {
         .is_rejected(Fencing, "token 10 was accepted at zxid 22, after token 20");
 }
 
-/// The old holder's stale write is applied before the new holder's first write. The zxid order of the writes
-/// looks valid, so the checker must use real time to find the anomaly.
+/// The checker must reject a write that begins with an old fencing token after the lock was granted to a new
+/// holder. Here that write is applied before the new holder's first write, so the zxid order looks valid and
+/// only real-time order reveals the anomaly.
 #[test]
 fn a_use_that_begins_after_a_greater_tokens_grant_is_rejected() {
     let expired = || HistoryBuilder::default().sequential(1, ACQUIRE, granted(10));
@@ -408,7 +411,8 @@ fn a_use_after_the_release_is_rejected() {
         .is_rejected(Fencing, "after its release");
 }
 
-/// The fencing checker also uses real-time order to check guarded writes that have no zxid.
+/// If a write with a fencing token has no zxid in the history, the checker must still detect a stale token
+/// from the real-time order of the operations.
 #[test]
 fn a_guarded_write_without_a_zxid_is_checked_by_real_time() {
     let held = || HistoryBuilder::default().sequential(1, ACQUIRE, granted(10));
@@ -443,7 +447,8 @@ fn event(number: u64) -> Operation {
     Operation::Event { node: 0, number, ordinal: 0 }
 }
 
-/// Builds a history in which a watcher starts after zxid 10, and changes 1, 2, 3 commit at zxids 11, 12, 13.
+/// Builds a history in which a client starts watching after zxid 10, and three writes to the watched node
+/// follow. The writes are numbered 1, 2 and 3, and commit at zxids 11, 12 and 13.
 fn changes() -> HistoryBuilder {
     let mut history = HistoryBuilder::default().ok(WATCHER, Operation::Watch { since: Some(10) });
     for number in 1..=3 {

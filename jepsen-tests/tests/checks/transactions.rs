@@ -351,7 +351,8 @@ fn final_read_detects_resurrected_and_lost_nodes() {
 
 // --- session order ------------------------------------------------------------------------------
 
-/// Returns a pipeline operation in session 1 in which every request has a response.
+/// Returns a history operation for a batch of requests pipelined in session 1. In `sent`, `Some(value)` is a
+/// write and `None` is a read. `responses`, if given, holds a (zxid, value read) pair for every request.
 fn pipeline(sent: &[Option<u64>], responses: Option<&[(u64, Option<u64>)]>) -> Operation {
     pipeline_in(1, sent, responses)
 }
@@ -361,7 +362,8 @@ fn pipeline_in(session: u64, sent: &[Option<u64>], responses: Option<&[(u64, Opt
     Operation::Pipeline { session, sent: sent.to_vec(), responses }
 }
 
-/// A partitioned client continues in a new session before the cluster has expired its old one.
+/// A partitioned client can continue in a new session before the cluster has expired its old one. The checker
+/// must therefore allow the old session's unacknowledged writes to take effect late, but only once.
 #[test]
 fn a_write_of_unknown_outcome_may_take_effect_late_but_only_once() {
     let history = |reads: &[(u64, Option<u64>)]| {
@@ -579,7 +581,8 @@ fn follow(instances: Option<&[u64]>, ring: u64) -> Operation {
     Operation::Follow { instances: instances.map(<[u64]>::to_vec), ring: instances.map(|_| ring) }
 }
 
-/// Returns the operation that records the cluster's own instance list, as opposed to a subscriber's copy.
+/// Returns a history operation which states that the cluster has these service instances. The checker
+/// compares the subscribers' instance lists with it.
 fn have(instances: &[u64]) -> Operation {
     Operation::Follow { instances: Some(instances.to_vec()), ring: None }
 }

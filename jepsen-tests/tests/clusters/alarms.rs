@@ -215,7 +215,8 @@ fn each_fault_is_reported_and_fires_its_alert_until_healed() -> Result<(), Failu
     })
 }
 
-/// Waits until the member with this client address has a durable checkpoint.
+/// Waits until the member with the client address `client` has written a checkpoint of its state machine to
+/// disk.
 async fn wait_until_checkpointed(client: &str) {
     let began = Instant::now();
     while !status(client).await.is_ok_and(|status| status.checkpoint_index > 0) {
@@ -224,8 +225,8 @@ async fn wait_until_checkpointed(client: &str) {
     }
 }
 
-/// Adds a node that no other member has to a stopped member's checkpoint, simulating disk corruption or a
-/// bug.
+/// Simulates disk corruption or a bug: adds a znode to the state machine checkpoint in a stopped member's
+/// data directory. The member's state then differs from that of the other members.
 fn corrupt_checkpoint(data_dir: &Path) -> Result<(), CheckpointError> {
     let target = data_dir.join("checkpoint");
     let store = SledCheckpoints::open(&target)?;

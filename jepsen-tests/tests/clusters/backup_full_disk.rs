@@ -1,4 +1,5 @@
-//! Backups and restores when their destination is full, or when the cluster is below its disk reserve.
+//! Tests backups and restores when the destination disk is full, or when a member has less free disk space
+//! than its configured reserve.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! Tests that a backup stays tied to one cluster, even after a restore or an upgrade, and when two clusters
-//! have the same id.
+//! Tests that a backup never mixes the data of two clusters. Covers a cluster that was restored or upgraded,
+//! and two clusters that have the same cluster id.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};

@@ -9,7 +9,8 @@ use quorate::{Client, CreateMode, Error};
 
 /// How long the members are paused while a close waits.
 const PAUSE: Duration = Duration::from_secs(2);
-/// The timeout of a session that outlasts the pause and the election after it.
+/// A session timeout long enough for the session to survive while all members are paused for `PAUSE` and then
+/// elect a leader.
 const LONG_TIMEOUT: Duration = Duration::from_secs(40);
 /// The timeout of a session that expires while the members are paused.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(4);

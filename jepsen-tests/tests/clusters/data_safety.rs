@@ -30,7 +30,8 @@ fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Waits until a member's boot counter has reached `starts` and the cluster has recorded it.
+/// Waits until member `id` has counted `starts` process starts in its on-disk boot counter, and has committed
+/// that count to the Raft log.
 async fn wait_for_boot_count(cluster: &Cluster, id: u64, starts: u64) -> Result<(), Failure> {
     let file = cluster.member(id).data_dir.join("starts");
     let counted = async {

@@ -53,7 +53,8 @@ async fn roles(cluster: &Cluster) -> Result<(u64, [u64; 2]), Failure> {
     Ok((leader, [leader % 3 + 1, (leader + 1) % 3 + 1]))
 }
 
-/// Commits a write through one member, which also flushes everything that the member queued earlier.
+/// Sends a write to member `id` and waits until it commits. By then, the proposals that the member queued
+/// earlier have been processed too.
 async fn write_through(cluster: &Cluster, id: u64) {
     let mut znodes = ZnodesClient::new(channel(cluster, id).await);
     let mode = v1::CreateMode::PersistentSequential.into();
@@ -167,9 +168,11 @@ async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf
     Ok(copy)
 }
 
-/// Stops a member, copies its data directory, and writes `starts` to the copy's boot counter file. This
-/// simulates a copy taken before the cluster recorded the member's first boot, a window that normally lasts
-/// only milliseconds.
+/// Kills a member, copies its data directory, and returns the copy's path. In the copy, the file that counts
+/// the member's boots is overwritten with the line `starts`.
+///
+/// This simulates a copy taken after the member's first boot but before the cluster recorded that boot. That
+/// interval normally lasts only milliseconds.
 fn copy_with_boot_counter(cluster: &mut Cluster, id: u64, starts: &str) -> Result<PathBuf, Failure> {
     let copy = cluster.base_dir().join(starts);
     cluster.kill(id)?;
@@ -179,7 +182,8 @@ fn copy_with_boot_counter(cluster: &mut Cluster, id: u64, starts: &str) -> Resul
     Ok(copy)
 }
 
-/// Waits until all members have applied the record of this member's first boot.
+/// Waits until member `id` has recorded its first boot in the Raft log, and all members have applied that
+/// entry.
 async fn wait_first_start(cluster: &Cluster, id: u64) -> Result<(), Failure> {
     // Boots are recorded only from cluster version 2 on. Creating a link also requires that version, so wait
     // until it succeeds.

@@ -239,8 +239,9 @@ async fn until(what: &str, mut holds: impl AsyncFnMut() -> bool) {
     }
 }
 
-/// Simulates a nearly full disk by raising the disk reserve (the space that a member keeps free) above the
-/// actual free space.
+/// Tests that instances' health statuses still change, and lookups still work, when a member runs out of disk
+/// space. To simulate a nearly full disk, the test raises the disk reserve (the space that a member keeps
+/// free) above the actual free space.
 #[test]
 fn statuses_change_below_the_disk_reserve_and_lookups_survive_a_full_disk() -> Result<(), Failure> {
     run_local(async {
@@ -359,9 +360,11 @@ fn a_registered_command_drains_before_it_is_stopped() -> Result<(), Failure> {
     })
 }
 
-/// Checks that after an upgrade, the 0.2.0 SDK still maps each key to the same instance on the hash ring. In
-/// place of that SDK, it uses a 0.2.0 member with a copy of the registry's records, because both decode
-/// records and build rings with the same code.
+/// Checks that after a cluster is upgraded, the SDK of release 0.2.0 still maps each key to the same service
+/// instance on the consistent hash ring.
+///
+/// The test does not run that SDK. It copies the registry's records to a 0.2.0 server instead, which uses the
+/// same code to decode them and build the ring.
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn release_0_2_0_finds_the_same_owners_after_the_upgrade() -> Result<(), Failure> {

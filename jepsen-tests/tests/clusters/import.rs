@@ -25,7 +25,8 @@ pub fn printed(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-/// Returns a client of the first member's `Bulk` service.
+/// Returns a client of the first member's `Bulk` gRPC service, which reads and writes znodes together with
+/// their metadata.
 pub fn bulk_client(cluster: &Cluster) -> BulkClient<Channel> {
     let endpoint =
         Endpoint::from_shared(format!("http://{}", cluster.endpoints()[0])).expect("a valid address");

@@ -1,5 +1,6 @@
-//! One cluster imports from another over a link. Link errors include a remedy, TLS works, configuration is
-//! mirrored, clock skew is tolerated, and the importer follows a cluster that was restored to an older state.
+//! Tests links, through which one cluster imports services and configuration from another. Covers the error
+//! messages of a misconfigured link, TLS, clock skew, and an exporting cluster that is restored to an older
+//! state.
 
 use std::process::Command;
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
-//! Tests that requests denied for lack of permission do not count against the quotas on watches and
-//! registrations.
+//! Tests that a watch or a service registration that is denied for lack of permission does not count against
+//! any quota.
 
 use std::process::Command;
 

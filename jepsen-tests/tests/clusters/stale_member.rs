@@ -61,7 +61,7 @@ async fn end_of<M>(mut stream: Streaming<M>) -> Status {
     timeout(TIMEOUT, end).await.expect("the stream ends")
 }
 
-/// Creates a node, and asserts that the watch is still open and reports it.
+/// Creates a znode, and asserts that the watch `stream` is still open and delivers an event.
 async fn create_and_observe(
     cluster: &Cluster,
     stream: &mut Streaming<v1::WatchResponse>,

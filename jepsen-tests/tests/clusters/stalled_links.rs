@@ -10,7 +10,8 @@ use tokio::time::timeout;
 
 use crate::stale_member::{TIMEOUT, eventually, is_ready};
 
-/// Connects to these members only, with a session that outlasts the fault.
+/// Connects a client to these members only. Its session timeout is long enough to survive the faults that
+/// these tests inject.
 async fn connect(cluster: &Cluster, members: &[u64]) -> Result<Client, Failure> {
     let endpoints: Vec<String> = members.iter().map(|id| cluster.member(*id).client.clone()).collect();
     Ok(Client::builder().endpoints(endpoints).session_timeout(Duration::from_secs(40)).connect().await?)

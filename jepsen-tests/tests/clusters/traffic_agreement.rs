@@ -216,7 +216,9 @@ pub async fn from_dns(port: u16, service: &str, zone: usize) -> Result<Shares, F
     })))
 }
 
-/// Follows the service's route to the endpoints of the highest priority, as a gRPC client does.
+/// Returns the share of traffic that xDS assigns to each instance of `service`, for a client in `zone`. Like
+/// a gRPC client, it resolves the route to its weighted clusters and uses only their highest-priority
+/// endpoints.
 pub async fn from_xds(channel: &Channel, service: &str, zone: &str) -> Shares {
     let routes: xds::RouteConfiguration = fetch(channel, "route.v3.RouteConfiguration", service, zone).await;
     let action =

@@ -1,9 +1,9 @@
-//! Simulates a reader's terminal: runs the `sh` blocks of a page in order, in one shell, against `quorated
-//! dev`.
+//! Runs the `sh` blocks of a manual page as a reader would: in order, in one shell, against a cluster started
+//! by `quorated dev`.
 //!
 //! The blocks run unchanged, except that the manual's ports are replaced with free ones. All processes of a
-//! page share one process group. It is killed when the page ends, or when this process dies: a guard in the
-//! group waits for EOF on a pipe that only this process holds open.
+//! page share one process group, which is killed when the page ends. If the test process dies first, a
+//! watchdog process kills the group: it waits for EOF on a pipe that only the test process holds open.
 
 use std::fs::{self, File};
 use std::os::unix::process::CommandExt;
@@ -21,13 +21,15 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval for polling whether a page has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The port ranges that the manual uses. Each range is mapped to the given offset in a block of 128 free
-/// ports. The first range covers `quorated dev` and members that a page starts. The second covers the
-/// ZooKeeper ports, and the third the port for Consul's API.
+/// The port ranges that appear in the manual, each with an offset. A test reserves a block of 128 free ports,
+/// and moves each range to its offset in that block.
+///
+/// The first range is for `quorated dev` and other members that the manual starts, the second for the
+/// ZooKeeper protocol, and the third for Consul's API.
 const PORTS: [(std::ops::Range<u16>, u16); 3] = [(7400..7520, 0), (2181..2189, 120), (8500..8501, 86)];
 
-/// A script that starts the cluster, waits until it is ready and runs the page. $1 is the cluster's first
-/// port.
+/// A shell script that starts a `quorated dev` cluster, waits until it is ready, and runs the commands of one
+/// manual page. `$1` is the cluster's first port.
 const TERMINAL: &str = r#"
 (read -r _ <&3; kill -KILL 0) &
 exec 3<&-

@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::{RELEASES, directory};
 
-/// The compatibility topics. Each is covered by a test.
+/// The areas in which compatibility with earlier releases is tested. Each entry in exceptions.txt names one
+/// of them.
 const TOPICS: [&str; 10] = [
     "api",
     "commands",
@@ -18,7 +19,8 @@ const TOPICS: [&str; 10] = [
     "members",
 ];
 
-/// An incompatibility with a release: a name that is stable across runs, and a description of the difference.
+/// A difference between an earlier release and the current build that breaks compatibility. `name` identifies
+/// it in exceptions.txt, so it must be the same in every test run. `found` describes the difference.
 #[derive(Debug)]
 pub struct Incompatibility {
     pub name: String,
@@ -38,7 +40,8 @@ fn exceptions() -> Vec<(String, String)> {
     lines.map(split).collect()
 }
 
-/// Panics if an incompatibility has no exception, or if an exception is unused.
+/// Asserts that `incompatibilities` are exactly those that exceptions.txt allows for this release and topic.
+/// Panics if one is not listed there, or if a listed one did not occur.
 pub fn assert_compatible(release: &str, topic: &str, incompatibilities: &[Incompatibility]) {
     assert!(TOPICS.contains(&topic), "unknown topic {topic}");
     let about = format!("{release} {topic}: ");

@@ -14,7 +14,8 @@ use super::exceptions::{Incompatibility, assert_compatible};
 use super::recording::{replay, run};
 use super::{RELEASES, read, released};
 
-/// Released flags that are now hidden aliases, with the flags that `--help` shows instead.
+/// The flags that were renamed since an earlier release, as (old name, new name). The old name still works,
+/// but `--help` shows only the new one.
 const ALIASES: [(&str, &str); 7] = [
     ("--from", "--to"),
     ("--lasting", "--persistent"),
@@ -221,8 +222,9 @@ async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
     }
 }
 
-/// Replays the release's recorded commands with the given CLI against the current server. Returns the
-/// server's metrics page.
+/// Starts the current server, and uses the CLI binary `quorate` to replay the commands that were recorded
+/// with `release`. Asserts that their output is compatible with the recording. Returns the server's metrics
+/// page.
 async fn replay_commands(release: &str, topic: &str, quorate: &Path) -> Result<String, RunError> {
     let mut cluster = fresh(release, quorate).await?;
     std::fs::write(cluster.base_dir().join("keys"), "one\ntwo\nthree\n")?;
@@ -263,8 +265,8 @@ fn membership_command_output_matches_the_release() -> Result<(), RunError> {
     })
 }
 
-/// This test also covers each release's SDK, because the released CLI uses it for locks, elections,
-/// registrations and watches.
+/// Runs each earlier release's CLI against the current server. This also tests that release's SDK, which the
+/// CLI uses for locks, elections, registrations and watches.
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn released_binaries_work_with_the_current_server() -> Result<(), RunError> {

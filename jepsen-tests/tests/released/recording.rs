@@ -49,8 +49,9 @@ pub fn run(quorate: &Path, endpoint: &str, arguments: &[String], given: &str) ->
     child.wait_with_output().expect("quorate exits")
 }
 
-/// Replays a recording and returns the differences in the output. Each `{name}` in an argument is replaced
-/// from `names`.
+/// Runs the CLI commands that were recorded with `release`, and returns how their exit codes and output
+/// differ from the recording. Each placeholder `{name}` in a command's arguments is replaced with its value
+/// in `names`.
 pub fn replay(
     release: &str,
     recording: &str,

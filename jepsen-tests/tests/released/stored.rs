@@ -17,7 +17,8 @@ fn succeed(command: &mut Command) {
     assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
-/// Starts a member on a data directory prepared by `fill`, and replays the commands recorded for `topic`.
+/// For each earlier release, starts the current server on a data directory that `fill` has prepared. Then
+/// replays that release's recording of CLI commands named `topic`, and asserts that the output is compatible.
 fn check(topic: &str, fill: impl Fn(&str, &Cluster)) -> Result<(), RunError> {
     for release in RELEASES {
         run_local::<_, RunError>(async {

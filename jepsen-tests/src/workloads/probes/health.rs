@@ -48,7 +48,8 @@ async fn srvr(address: &str) -> std::io::Result<String> {
     Ok(text)
 }
 
-/// Returns the `cause` field of a `cluster check` finding, or its description if that field is missing.
+/// Describes a problem that `quorate cluster check` reported as JSON. Returns the problem's `cause` field, or
+/// its message if that field is missing.
 fn describe(finding: &Value) -> Option<String> {
     finding["cause"].as_str().or(finding["what"].as_str()).map(str::to_owned)
 }

@@ -1,9 +1,10 @@
-//! Records the intervals in which clients consider themselves the holder of a lock.
+//! Clients that compete for locks, and record the intervals in which they believe that they hold one. Two
+//! intervals of the same lock must never overlap.
 //!
-//! Each member has one lock for each protocol. The holder is pinned to the member and never releases the
-//! lock. The contender uses the other members, and holds the lock briefly whenever it gets it. An interval
-//! ends at the last time that the client confirmed that it held the lock. A slow harness can therefore only
-//! shorten an interval, and cannot cause a false overlap.
+//! There is one lock for each member and protocol, with two clients. The *holder* connects only to that
+//! member and never releases the lock. The *contender* connects to the other members, and holds the lock
+//! briefly whenever it gets it. An interval ends when the client last confirmed that it held the lock, so a
+//! slow test harness can only shorten an interval and cannot cause a false overlap.
 
 use std::process::Stdio;
 use std::rc::Rc;
@@ -21,7 +22,8 @@ use super::{Context, LOCKS, POLL, Probe, Target, cli};
 use crate::observation::Observation;
 use crate::zookeeper::Client as ZooKeeper;
 
-/// How long a contender holds the lock.
+/// How long a contender keeps a lock before releasing it, in microseconds. A contender is a client that tries
+/// to take the lock from its long-term holder.
 const CONTENDER_HOLD_US: u64 = 200_000;
 /// How often an SDK client checks that it still holds the lock.
 const CONFIRM: Duration = Duration::from_millis(20);
@@ -67,7 +69,8 @@ struct HoldInterval<'a> {
 }
 
 impl HoldInterval<'_> {
-    /// Extends the hold interval to `until_us`. Returns whether the client should keep the lock.
+    /// Extends this interval to `until_us`. Returns false once the client should release the lock. A
+    /// long-term holder never does, and a contending client does after `CONTENDER_HOLD_US`.
     fn extend(&mut self, until_us: u64) -> bool {
         self.until_us = self.until_us.max(until_us);
         self.client.is_holder || self.until_us - self.from_us < CONTENDER_HOLD_US
@@ -96,7 +99,8 @@ impl LockClient {
         if self.is_holder { vec![self.probe.target.clone()] } else { self.probe.others() }
     }
 
-    /// Holds the lock through the SDK. The interval lasts from `acquire` until `lost` returns.
+    /// Acquires the lock through the SDK, and records for how long it is held. The interval ends when the SDK
+    /// reports that the lock is lost, or when this client decides to release it.
     async fn sdk(&self) -> Option<()> {
         let builder = Client::builder().endpoints(self.targets().into_iter().map(|target| target.client));
         let client = builder.session_timeout(self.probe.context.session_timeout).connect().await.ok()?;

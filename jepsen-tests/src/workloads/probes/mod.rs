@@ -31,7 +31,8 @@ use crate::cluster::Cluster;
 use crate::history::{Operation, Process, Recorder};
 use crate::observation::Observation;
 
-/// The znode to which the probes write their numbered changes.
+/// The znode that the writing probe clients update, each time with a new sequence number. Other probe clients
+/// watch it to check that the updates are delivered.
 const CHANGES: &str = "/probes/changes";
 const SERVICE: &str = "probes";
 /// The parent of all locks.
@@ -84,8 +85,9 @@ impl Topology {
 pub enum Scope {
     /// Runs every probe.
     All,
-    /// Runs only the probes in sessions.rs and streams.rs. Omits the stream that follows the cluster's log,
-    /// because its volume depends on other clients.
+    /// Runs only the probe clients that write through SDK sessions or read from streams, and no lock or
+    /// health probes. Also omits the stream of Raft log entries, because its volume depends on what other
+    /// clients write.
     Connections,
 }
 
@@ -97,7 +99,8 @@ struct Context {
     session_timeout: Duration,
     last_process: Cell<Process>,
     last_change: Cell<u64>,
-    /// The probes that are not in their steady state, such as a holder without its lock.
+    /// The names of the probe clients that are not in their steady state, by process id. An example is a
+    /// client that should hold a lock but has not acquired it yet.
     unsettled: RefCell<BTreeMap<Process, String>>,
 }
 

@@ -1,8 +1,10 @@
-//! SDK clients that write numbered changes. The other probes' streams must deliver each of those changes.
+//! Probe clients that keep writing through the SDK. Each write, called a *change*, stores a new sequence
+//! number in a znode and in a service instance's address. Other probe clients check that their streams
+//! deliver the changes.
 //!
-//! Each member has two clients. One is pinned to the member. The other starts on that member but can fail
-//! over, and has a watch and a service subscription that the SDK must move with its session. Between faults,
-//! that client reconnects to its original member.
+//! Each member has two writing clients. One connects only to that member. The other starts on that member but
+//! can fail over, and has a watch and a service subscription that the SDK must move with its session. Between
+//! faults, that client reconnects to its original member.
 
 use std::net::Ipv4Addr;
 use std::rc::Rc;
@@ -19,14 +21,15 @@ use crate::history::Operation;
 use crate::observation::Observation;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
-/// The znode to which every probe write adds more than one network packet of padding, so that a fault that
-/// drops large packets affects every write. No probe watches this znode, so watch events stay small.
+/// The znode that receives padding in every write of a probe client. The padding makes the write larger than
+/// one network packet, so a fault that drops large packets affects every write. No probe watches this znode,
+/// so watch events stay small.
 const PADDED: &str = "/probes";
 const PADDING: &[u8] = &[b' '; 2000];
-/// The prefix of the change number in a znode's data.
+/// The text that precedes a write's sequence number in the znode data that a probe client writes.
 const MARKER: &str = "probe-change-";
-/// The base IPv4 address, 10.0.0.0. Each change sets an instance's address to this base plus the change's
-/// number.
+/// The IPv4 address 10.0.0.0. A probe client encodes a write's sequence number in a service instance's
+/// address by adding the number to this base.
 const ADDRESS_BASE: u32 = 10 << 24;
 
 pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Target) {
@@ -36,17 +39,19 @@ pub(super) fn spawn(tasks: &mut JoinSet<()>, context: &Rc<Context>, target: &Tar
     ));
 }
 
-/// Returns an instance whose address encodes a change's number.
+/// Returns a service instance whose IPv4 address encodes `number`, the sequence number of a probe client's
+/// write.
 pub(super) fn instance(id: &str, number: u64) -> Instance {
     Instance::new(id, Ipv4Addr::from(ADDRESS_BASE + number as u32).to_string(), 80)
 }
 
-/// Returns the number of the change that set an instance's address.
+/// Decodes the sequence number that a probe client encoded in a service instance's IPv4 address.
 pub(super) fn number_in_address(address: &str) -> Option<u64> {
     u32::from(address.parse::<Ipv4Addr>().ok()?).checked_sub(ADDRESS_BASE).map(u64::from)
 }
 
-/// Returns the highest change number in a znode's data or in a log entry.
+/// Searches `data`, which is a znode's data or a Raft log entry, for the sequence numbers that probe clients
+/// write. Returns the highest one.
 pub(super) fn number_in_data(data: &[u8]) -> Option<u64> {
     let text = String::from_utf8_lossy(data);
     text.split(MARKER).skip(1).filter_map(|rest| rest.split(' ').next()?.parse().ok()).max()
@@ -122,7 +127,8 @@ impl Drop for InFlight<'_> {
     }
 }
 
-/// Writes changes until the session ends.
+/// Repeatedly writes a new sequence number to a service instance's address and to a znode, until the session
+/// ends. Records each write in the history.
 async fn write(probe: &Probe, client: &Client, is_pinned: bool) {
     let context = &probe.context;
     while !client.state().borrow().is_over() {

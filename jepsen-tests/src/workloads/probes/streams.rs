@@ -73,8 +73,9 @@ impl<'a> OpenStream<'a> {
         OpenStream { probe, delivered: 0, error: None }
     }
 
-    /// Records the delivery of the highest of these change numbers, unless the stream has already delivered
-    /// it.
+    /// Records in the history that the stream delivered the highest of `numbers`, which are the sequence
+    /// numbers of the writes seen in one message. Does nothing if the stream has already delivered that write
+    /// or a later one.
     pub(super) fn deliver(&mut self, numbers: impl IntoIterator<Item = u64>) {
         if let Some(number) = numbers.into_iter().max().filter(|number| *number > self.delivered) {
             self.delivered = number;
@@ -139,7 +140,8 @@ async fn watch_service(probe: &Probe) -> Option<()> {
     }
 }
 
-/// Subscribes to the service's endpoints over xDS, and acknowledges each response.
+/// Subscribes over xDS to the endpoints of the service that the probe clients update. Records which updates
+/// arrive, and acknowledges each response.
 async fn endpoints(probe: &Probe) -> Option<()> {
     let request = |version_info, response_nonce| xds::DiscoveryRequest {
         node: Some(xds::Node { id: format!("probe-{}", probe.process), ..Default::default() }),
@@ -178,8 +180,9 @@ async fn log(probe: &Probe) -> Option<()> {
     }
 }
 
-/// Watches over the ZooKeeper protocol, and registers the one-shot watch again after each event. Between
-/// events, keeps the session alive by reading another znode instead of sending pings.
+/// Watches the `CHANGES` znode over the ZooKeeper protocol, and records which updates arrive. The watch is
+/// one-shot, so it is set again after each event. Between events, the client keeps its session alive by
+/// reading another znode instead of sending pings.
 async fn zookeeper(probe: &Probe) -> Option<()> {
     let session_timeout = probe.context.session_timeout;
     let read_timeout = session_timeout * 2 / 3;
