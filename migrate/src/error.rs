@@ -18,11 +18,13 @@ pub struct Error {
 /// The class of an [`Error`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorKind {
-    /// ZooKeeper's data is unreadable or incomplete, or does not fit the cluster.
+    /// ZooKeeper's data is unreadable or incomplete, or the Quorate cluster cannot store it, for example
+    /// because a node is too large.
     Invalid,
     /// The ensemble cannot be reached.
     Unreachable,
-    /// The cluster or the ensemble is not in the state that the step requires.
+    /// The Quorate cluster or the ZooKeeper ensemble is in the wrong state for the migration command. For
+    /// example, the cluster is not empty.
     Conflict,
 }
 

@@ -19,8 +19,8 @@ use crate::{Report, Stage};
 
 /// How long transactions are collected before they are written.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
-/// How often the migration record is rewritten while there are no changes, to show that this process is still
-/// following the ensemble.
+/// How often this process rewrites the migration's status node in the Quorate cluster while ZooKeeper is
+/// idle. The node's timestamp shows the operator that the process is still running.
 const HEARTBEAT: Duration = Duration::from_secs(5);
 /// How often to check, once the ensemble has stopped, whether another command has taken over the migration.
 const TAKEOVER_POLL: Duration = Duration::from_millis(500);
@@ -32,19 +32,21 @@ pub struct FollowOptions {
     pub addresses: Vec<String>,
     /// How long to search for the ensemble's leader at startup.
     pub timeout: Duration,
-    /// Continue if the tree does not match ZooKeeper's digest.
+    /// Whether to continue if the copied nodes do not match the digest (checksum) that ZooKeeper computed.
     pub ignore_digest: bool,
 }
 
-/// Copies a running ensemble into an empty cluster, or resumes such a copy. Returns when the ensemble has
-/// stopped and another command has taken over.
+/// Continuously copies a running ZooKeeper ensemble into an empty Quorate cluster, or resumes such a copy.
+/// Returns once the ensemble has stopped and another command, normally `quorate migrate cutover`, has taken
+/// over the migration.
 ///
 /// # Errors
 /// Fails if no leader is found at startup, a node exceeds one of the cluster's limits, the copy does not
 /// match ZooKeeper's digest, or a request to the cluster fails.
 ///
 /// # Cancel safety
-/// The cluster keeps the partial copy and serves no clients. A later call resumes.
+/// If the future is dropped, the cluster keeps the partial copy and serves no clients. A later call resumes
+/// the copy.
 pub async fn follow<C: Cluster>(
     cluster: &mut C,
     options: FollowOptions,
@@ -75,7 +77,7 @@ fn check_replica(cluster: &impl Cluster, replica: &Replica, ignore_digest: bool)
 struct Follower<'a, C> {
     target: Target<'a, C>,
     observer: Observer,
-    /// The leader's state, while the observer is connected.
+    /// An in-memory copy of the ZooKeeper leader's state, or `None` while disconnected from that leader.
     replica: Option<Box<Replica>>,
     ignore_digest: bool,
     report: &'a dyn Report,
@@ -145,8 +147,8 @@ impl<C: Cluster> Follower<'_, C> {
         Ok(())
     }
 
-    /// Writes the nodes and sessions that have changed since the previous batch to the cluster, and updates
-    /// the migration record.
+    /// Copies the nodes and sessions that have changed since the previous call to the Quorate cluster, and
+    /// records there how far the migration has progressed.
     async fn write_changes(&mut self) -> Result<(), C::Error> {
         let seen = self.target.record.seen;
         let Some(replica) = self.replica.as_mut().filter(|replica| replica.zxid > seen) else {

@@ -16,7 +16,7 @@ use crate::target::{Target, check_available, check_nodes, read_record};
 pub struct ImportOptions {
     /// Import the newest snapshot without the transactions after it.
     pub snapshot_only: bool,
-    /// Import a tree that does not match ZooKeeper's digest.
+    /// Whether to import the nodes even if they do not match the digest (checksum) that ZooKeeper computed.
     pub ignore_digest: bool,
 }
 
@@ -33,11 +33,13 @@ pub struct Summary {
     pub digest: DigestCheck,
 }
 
-/// Imports the nodes and sessions in a server's files into an empty cluster, or resumes such an import.
+/// Imports the nodes and sessions from a ZooKeeper server's snapshots and logs into an empty Quorate cluster,
+/// or resumes such an import.
 ///
 /// # Errors
-/// Fails before the first write if the files are incomplete or corrupt, if a node exceeds a limit, or if the
-/// cluster is not empty. After a later failure the cluster serves no clients until a rerun or an [`abort`].
+/// Fails without writing anything if the files are incomplete or corrupt, a node exceeds one of the cluster's
+/// limits, or the cluster is not empty. If it fails after it has started writing, the cluster serves no
+/// clients until the import is run again or [`abort`] is called.
 pub async fn import_files<C: Cluster>(
     cluster: &mut C,
     files: &ServerFiles,

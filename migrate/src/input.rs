@@ -1,6 +1,7 @@
-//! Reads Jute values from a file or a socket.
+//! Reads values in Jute, ZooKeeper's binary encoding, from a file or a socket.
 //!
-//! Snapshots and quorum packets have no length prefix, so they cannot be read as frames.
+//! Values are decoded as the bytes arrive. Snapshots and replication packets have no length prefix, so they
+//! cannot be read into a buffer first and decoded afterwards.
 
 use std::io::{self, Read};
 
@@ -14,13 +15,13 @@ const CHUNK_BYTES: usize = 64 << 10;
 /// Why a stream could not be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
-    /// The stream ends in the middle of a record.
+    /// The stream ends in the middle of a record, at this byte offset.
     #[error("truncated at byte {0}")]
     Truncated(u64),
     /// The bytes just before this stream offset are invalid. The string describes the problem.
     #[error("corrupt at byte {0}: {1}")]
     Corrupt(u64, &'static str),
-    /// The source failed.
+    /// Reading from the underlying file or socket failed.
     #[error("read failed: {0}")]
     Io(#[from] io::Error),
 }

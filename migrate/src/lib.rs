@@ -1,21 +1,23 @@
-//! Moves a ZooKeeper ensemble to Quorate, with its nodes, counters and sessions (docs/migration.md).
+//! Migrates a ZooKeeper ensemble's nodes, sequence counters and sessions to Quorate (docs/migration.md).
 //!
-//! Only the command-line tool uses this crate. Members never parse ZooKeeper's files or speak its replication
-//! protocol: they receive [bulk writes](quorate_core::bulk).
+//! Only the command-line tool uses this crate. Quorate servers never parse ZooKeeper's files or speak its
+//! replication protocol: they receive the data as [bulk writes](quorate_core::bulk).
 //!
 //! ```text
-//! files ----+
-//!           +--> replica (tree, digest) --> target --> the cluster
-//! observer -+
+//! ZooKeeper's files --+
+//!                     +--> in-memory replica --> Quorate cluster
+//! ZooKeeper's leader -+
 //! ```
-//! - [`import_files`] imports the files of a stopped server.
-//! - [`follow()`] copies a running ensemble as its observer, and [`cut_over`] completes that copy from the files.
+//! - [`import_files`] imports the files of a stopped ZooKeeper server.
+//! - [`follow()`] joins a running ensemble as an observer and copies it. Once the ensemble has stopped,
+//!   [`cut_over`] completes that copy from the servers' files.
 //! - [`abort`] removes an unfinished copy, and [`status`] reports on it.
 //!
 //! Invariants:
-//! - nothing is written until the source has been read and fits the cluster's limits;
-//! - from the first write to the last, `/` is marked as being imported, so the cluster serves no client;
-//! - every write is conditional on the version of the [`Record`], so one command writes at a time.
+//! - Nothing is written until ZooKeeper's data has been read and checked against the cluster's limits.
+//! - From the migration's first write to its last, the cluster serves no clients.
+//! - Only one command writes at a time, because every write is conditional on the version of the node that
+//!   stores the migration's state (the [`Record`]).
 
 mod error;
 mod input;
@@ -66,10 +68,11 @@ pub enum Stage {
     Reading,
     /// Replaying the transactions of the logs.
     Replaying,
-    /// Comparing the cluster's nodes with the source's.
+    /// Comparing the nodes in the Quorate cluster with ZooKeeper's nodes.
     Comparing,
     /// Writing nodes to the cluster.
     Writing,
-    /// Copying new transactions. The count is the number received but not yet written.
+    /// Copying transactions as the ZooKeeper ensemble commits them. In this stage, the reported progress
+    /// count is the number of transactions received but not yet written.
     Following,
 }

@@ -16,8 +16,8 @@ pub fn is_snapshot(bytes: &[u8]) -> bool {
     compressions.into_iter().any(|compression| read_file(bytes, compression, 0, &|_| {}).is_ok())
 }
 
-/// Returns whether `bytes` are a valid transaction log or a single encoded transaction. The latter has no
-/// checksum, so a fuzzer reaches the transaction decoder more easily.
+/// Returns whether `bytes` are a valid transaction log or a single encoded transaction. Single transactions
+/// are accepted so that a fuzzer can reach the transaction decoder without having to guess a log's checksums.
 pub fn is_log(bytes: &[u8]) -> bool {
     let mut tree = Tree::initial();
     let mut apply = |Transaction { zxid, time, changes, .. }| {

@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::ensemble::Ensemble;
 use crate::replica::Position;
 
-/// The path of the node that holds the [`Record`]. The node exists only during a migration, while the cluster
-/// has an unfinished import of `/`.
+/// The path of the node that stores the migration's state, a [`Record`], in the Quorate cluster. The node
+/// exists only while a migration is unfinished.
 pub const RECORD_PATH: &str = "/quorate-migration";
 
 /// The state of an unfinished migration, which is stored in the destination cluster.
@@ -16,19 +16,20 @@ pub const RECORD_PATH: &str = "/quorate-migration";
 pub struct Record {
     /// What the migration was last doing.
     pub phase: Phase,
-    /// The highest ZooKeeper zxid whose changes may have been written to the cluster, even partly. ZooKeeper
-    /// has committed this zxid.
+    /// The highest committed ZooKeeper zxid that the migration has started to copy. The changes up to this
+    /// zxid may have been written to the cluster only in part.
     pub seen: u64,
     /// The number of transactions that had been received from ZooKeeper but not yet written to the cluster.
     pub lag: u64,
     /// When the record was written, in milliseconds since the Unix epoch.
     pub updated_ms: i64,
-    /// The id of the last leader that the observer followed, if it is known.
+    /// The server id of the last ZooKeeper leader that the migration copied from, if it is known.
     pub leader: Option<u64>,
-    /// The epoch of the last leader that the observer followed.
+    /// The epoch of the last ZooKeeper leader that the migration copied from.
     pub epoch: u64,
-    /// The position in ZooKeeper's history up to which every transaction has been copied. If it is set, the
-    /// cluster holds no data from a different history.
+    /// The zxid and tree digest up to which every ZooKeeper transaction has been copied, so that only later
+    /// changes remain to be written. `None` if the cluster's contents are uncertain, and must be compared
+    /// with ZooKeeper's in full.
     pub(crate) complete: Option<Position>,
     /// The ensemble that is being followed; `None` for an import of files.
     pub(crate) ensemble: Option<Ensemble>,
@@ -46,9 +47,9 @@ pub enum Phase {
     Copying,
     /// Copying each transaction that the ensemble commits.
     Following,
-    /// The observer has lost the leader, and is looking for the next one.
+    /// The migration has lost its connection to the ZooKeeper leader, and is looking for the next leader.
     Searching,
-    /// The observer has seen every server stop.
+    /// All servers of the ZooKeeper ensemble have stopped.
     Stopped,
     /// Removing the copy.
     Aborting,

@@ -12,7 +12,8 @@ pub fn epoch_of(zxid: u64) -> u64 {
     zxid >> 32
 }
 
-/// Returns whether a zxid belongs to a transaction. A leader's first zxid, with counter 0, does not.
+/// Returns whether `zxid` identifies a transaction. A zxid whose counter (the low 32 bits) is 0 only marks
+/// the start of an epoch.
 pub fn is_transaction(zxid: u64) -> bool {
     zxid as u32 != 0
 }
@@ -21,7 +22,8 @@ pub fn is_transaction(zxid: u64) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub zxid: u64,
-    /// The digest of the tree at that zxid, which distinguishes ensembles.
+    /// ZooKeeper's checksum of the tree as of `zxid`. It tells apart two ensembles that have reached the same
+    /// zxid.
     pub digest: u64,
 }
 
@@ -47,7 +49,8 @@ pub struct Replica {
     /// snapshot may contain partial effects of transactions up to this zxid.
     pub consistent_from: u64,
     pub digest_check: DigestCheck,
-    /// The last applied transaction that changed the ensemble's servers, or 0.
+    /// The zxid of the last applied transaction that changed the ensemble's membership, or 0 if there is
+    /// none.
     pub reconfigured: u64,
     /// The digest stored at the end of the snapshot file, if any, with the zxid at which it was computed.
     snapshot_digest: Option<Position>,
@@ -99,7 +102,8 @@ impl Replica {
         Ok(())
     }
 
-    /// Fails if ZooKeeper's latest digest differs from this tree's.
+    /// Fails if the tree did not match the most recent digest (checksum) that ZooKeeper recorded in a
+    /// snapshot or a transaction.
     pub fn check_digest(&self) -> Result<(), Error> {
         if self.digest_check != DigestCheck::Mismatch {
             return Ok(());

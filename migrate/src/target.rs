@@ -1,8 +1,9 @@
-//! Writes a [`Tree`] to the destination cluster. Only one `quorate migrate` command at a time owns the
-//! migration and may write.
+//! Writes a [`Tree`] of ZooKeeper's nodes and sessions to the destination cluster. Only one `quorate migrate`
+//! command at a time owns the migration and may write.
 //!
-//! Every request is guarded by the version of the [`Record`] that this command last wrote. Another command
-//! takes over by writing the record, after which this one's requests fail.
+//! The migration's state, a [`Record`], is stored in a node of that cluster. Every write is conditional on
+//! that node still having the version that this command last wrote. Another command takes over by writing the
+//! node, after which this command's writes fail.
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
@@ -20,12 +21,12 @@ use crate::record::{RECORD_PATH, Record};
 use crate::tree::{Dirty, Entry, Tree};
 use crate::{Report, Stage};
 
-/// An error lists at most this many paths.
+/// The maximum number of rejected nodes that one error message lists.
 const LISTED_MAX: usize = 20;
 /// The maximum number of attempts to take over the migration while its current owner keeps updating the
 /// migration record.
 const TAKEOVER_ATTEMPTS: usize = 50;
-/// Progress is reported after this many nodes.
+/// The number of nodes that are compared or written between two progress reports.
 const PROGRESS_NODES: u64 = 1024;
 
 /// A handle for writing to the destination cluster. Its writes succeed only while this command owns the
@@ -44,7 +45,7 @@ pub struct Target<'a, C> {
 struct Difference<'a> {
     written: Vec<Entry<'a>>,
     deleted: Vec<String>,
-    /// The sessions that exist in only one of the cluster and the tree, or whose timeouts differ.
+    /// The ids of the sessions that must be added, deleted, or given a different timeout.
     sessions: BTreeSet<u64>,
 }
 
@@ -94,7 +95,7 @@ fn not_empty(content: &str) -> Error {
         .with_hint("migrate to a new cluster, or copy a subtree with `quorate import zookeeper --path`")
 }
 
-/// Fails if the cluster cannot store some of these nodes, and lists them.
+/// Checks that the cluster can store all of `nodes`. If it cannot, the error lists the rejected nodes.
 pub fn check_nodes<'a>(cluster: &impl Cluster, nodes: impl Iterator<Item = Entry<'a>>) -> Result<(), Error> {
     let rejection = |node: NodeImage| match is_clusters_own(&node.path) {
         true => Some(format!("{}: Quorate reserves this path", node.path)),
@@ -197,7 +198,8 @@ impl<'a, C: Cluster> Target<'a, C> {
         }
     }
 
-    /// Queues the current state of the dirty nodes and sessions. [`Target::save`] completes the write.
+    /// Queues writes that copy the nodes and sessions listed in `dirty` from `tree` to the cluster, or delete
+    /// them if `tree` no longer has them. Call [`Target::save`] afterwards to flush the queue.
     pub async fn copy_dirty(&mut self, tree: &Tree, dirty: &Dirty) -> Result<(), C::Error> {
         let mut difference = Difference { sessions: dirty.sessions.clone(), ..Difference::default() };
         for path in &dirty.paths {
@@ -229,7 +231,8 @@ impl<'a, C: Cluster> Target<'a, C> {
         self.cluster.flush(zxid_floor).await.map(drop).map_err(explain::<C>)
     }
 
-    /// Queues the operations that remove the `difference` from `tree`, in an order that avoids conflicts.
+    /// Queues the writes and deletes in `difference`, which make the cluster equal to `tree`. They are
+    /// ordered so that parents and sessions exist for as long as the nodes that depend on them.
     async fn write(&mut self, tree: &Tree, difference: Difference<'_>) -> Result<(), C::Error> {
         let Difference { written, deleted, sessions } = difference;
         for (id, timeout_ms) in sessions.iter().filter_map(|id| Some((*id, *tree.sessions().get(id)?))) {
@@ -251,7 +254,8 @@ impl<'a, C: Cluster> Target<'a, C> {
         Ok(())
     }
 
-    /// Walks the cluster and `tree` side by side, so that no node has to be looked up.
+    /// Returns the changes that would make the cluster equal to `tree`. It scans both in the same path order,
+    /// which avoids a separate lookup for each node.
     async fn compare<'t>(&mut self, tree: &'t Tree) -> Result<Difference<'t>, C::Error> {
         let mut entries: Vec<Entry<'t>> = tree.entries().collect();
         // The entries are almost in this order already, so a stable sort takes about one pass.
@@ -314,8 +318,8 @@ fn depth_first(first: &str, second: &str) -> Ordering {
     first.bytes().map(rank).cmp(second.bytes().map(rank))
 }
 
-/// Returns whether `copy` equals `source`. Ignores the data of quota usage nodes, which the cluster computes
-/// itself.
+/// Returns whether `copy` equals `source`. Ignores the data of `zookeeper_stats` nodes under
+/// `/zookeeper/quota`, because they report quota usage, which the cluster computes itself.
 fn is_copy(source: &NodeImage, copy: &NodeImage) -> bool {
     let is_usage = source.path.starts_with("/zookeeper/quota/") && source.path.ends_with("/zookeeper_stats");
     source == copy || (is_usage && NodeImage { data: copy.data.clone(), ..source.clone() } == *copy)

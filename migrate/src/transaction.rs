@@ -24,10 +24,12 @@ pub struct Transaction {
     pub digest: Option<u64>,
 }
 
-/// One effect of a transaction. Paths, versions and ACLs are final: the leader has resolved them.
+/// One effect of a transaction. It holds the resulting values, as ZooKeeper's leader computed them: for
+/// example, the path of a sequential node already includes its number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// `parent_sequence` is the parent's sequence counter afterwards. Logs from before 3.4 do not have it.
+    /// Creates a node. `parent_sequence` is the parent's sequence counter after the creation, or `None` in
+    /// logs from before ZooKeeper 3.4.
     Create {
         path: String,
         data: Option<Bytes>,
@@ -131,7 +133,8 @@ fn read_change(reader: &mut Reader, code: i32, session: u64) -> Result<Option<Ch
     }))
 }
 
-/// Copies a node's data, so that the node does not keep the whole transaction in memory.
+/// Reads a node's data into its own allocation. A slice of the reader's buffer would keep the whole encoded
+/// transaction in memory for as long as the node exists.
 fn read_data(reader: &mut Reader) -> Result<Option<Bytes>, Malformed> {
     Ok(reader.buffer()?.map(|data| Bytes::copy_from_slice(&data)))
 }

@@ -1,8 +1,9 @@
-//! A copy of ZooKeeper's nodes and sessions, with ZooKeeper's digest of them.
+//! An in-memory copy of ZooKeeper's nodes and sessions, with the digest (checksum) that ZooKeeper would
+//! compute for the nodes.
 //!
 //! Changes are applied without checks, because they may be replayed over a fuzzy snapshot: one that was
-//! written while the tree changed, and already contains some of them. The tree is consistent again once the
-//! replay has passed the end of the snapshot.
+//! written while the tree changed, and already contains some of them. The tree is consistent again once all
+//! transactions that ran while the snapshot was written have been replayed.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
@@ -43,7 +44,8 @@ pub struct Node {
     pub owner: u64,
 }
 
-/// A node of a [`Tree`] that can be imported.
+/// A reference to a node of a [`Tree`], with its path and kind. Ephemeral nodes whose session no longer
+/// exists have no `Entry`, because they are not imported.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     pub path: &'a str,
@@ -72,7 +74,7 @@ impl Entry<'_> {
     }
 }
 
-/// The nodes and sessions that were created, changed or deleted.
+/// The paths and session ids that were created, changed or deleted since the last `Tree::take_dirty` call.
 #[derive(Debug, Default)]
 pub struct Dirty {
     pub paths: BTreeSet<String>,
@@ -141,7 +143,8 @@ impl Tree {
         digest == self.digests.utf8 || digest == self.digests.ascii
     }
 
-    /// Returns what has changed since the previous call, and starts tracking changes.
+    /// Returns the nodes and sessions that have changed since the previous call. The first call turns change
+    /// tracking on, and returns `None`.
     pub fn take_dirty(&mut self) -> Option<Dirty> {
         self.dirty.replace(Dirty::default())
     }

@@ -1,12 +1,13 @@
-//! The gRPC API of Quorate, and its conversion to the core's types.
+//! The gRPC API of Quorate, and conversions between its messages and the types of `quorate_core`.
 //!
-//! - [`v1`]: the public API, generated from `proto/quorate/v1/*.proto`, clients and servers;
-//! - [`quorate`]: all packages, including the peer protocol between members;
+//! - [`v1`]: the public API's messages, clients and servers, generated from `proto/quorate/v1/*.proto`;
+//! - [`quorate`]: all of Quorate's protobuf packages, including the protocol between cluster members;
 //! - [`xds`]: the xDS API, for Envoy and proxyless gRPC clients;
 //! - [`keda`]: KEDA's external scaler API;
 //! - [`rpc`]: the code that generated clients and servers share;
-//! - [`convert`]: messages to the core's types and back, and gRPC statuses to errors and back;
-//! - [`zookeeper`]: ZooKeeper's protocol, for the server's port and the CLI's client.
+//! - [`convert`]: conversions between messages and `quorate_core` types, and between gRPC statuses and
+//!   errors;
+//! - [`zookeeper`]: ZooKeeper's wire protocol, which both the server and the CLI speak.
 //!
 //! This crate opens no sockets: the server and the SDK do.
 

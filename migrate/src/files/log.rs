@@ -18,9 +18,11 @@ pub enum LogEntry {
     Transaction(Transaction),
     /// The normal end of the log: only the zero padding remains.
     End,
-    /// The file ends after a record, without zeros. ZooKeeper leaves such a file when it truncates its log.
+    /// The file ends after a complete record, but lacks the zero padding that normally follows. ZooKeeper
+    /// leaves such a file when it truncates its log.
     UnpaddedEnd,
-    /// A partly written record is followed by zeros. The server never acknowledged it.
+    /// The log ends with a partly written record, followed by zero padding. ZooKeeper crashed during that
+    /// write, so it never acknowledged the transaction.
     TornEnd,
 }
 

@@ -20,7 +20,7 @@ use crate::transaction::Transaction;
 use crate::tree::Tree;
 use crate::{Report, Stage};
 
-/// Progress is reported after this many transactions.
+/// The number of replayed transactions between two progress reports.
 const PROGRESS_TRANSACTIONS: u64 = 4096;
 const INCOMPLETE_HINT: &str = "stop the server, and copy all of its snapshots and logs again";
 
@@ -29,7 +29,8 @@ const INCOMPLETE_HINT: &str = "stop the server, and copy all of its snapshots an
 pub struct ServerFiles {
     /// The server's `dataDir`.
     data_dir: PathBuf,
-    /// The directory with the snapshots and epochs, normally `version-2` in `data_dir`.
+    /// The directory that holds the snapshots and the files `currentEpoch` and `acceptedEpoch`. It is
+    /// normally `version-2` in `data_dir`.
     snapshot_dir: PathBuf,
     log_dir: PathBuf,
     /// The snapshot files, oldest first.
@@ -93,7 +94,7 @@ impl ServerFiles {
     }
 
     /// Returns whether a log file starts after the newest snapshot. ZooKeeper opens a new log file at the
-    /// first write after a snapshot.
+    /// first write after a snapshot, so `false` means that the server was idle or a log file is missing.
     pub(crate) fn has_newer_log(&self) -> bool {
         self.logs.last().is_some_and(|log| log.zxid > self.snapshot_zxid())
     }
@@ -129,11 +130,12 @@ impl ServerFiles {
         Ok(replica)
     }
 
-    /// Returns the state after the last logged transaction.
+    /// Loads the newest readable snapshot, replays the logs, and returns the resulting state.
     ///
-    /// If `since` is given and the replay reaches that zxid with a consistent tree, also returns the position
-    /// (zxid and digest) at that point. The returned tree then tracks which nodes and sessions changed after
-    /// it.
+    /// `since` is a zxid up to which the caller has already copied the data. If the replay passes through it,
+    /// this also returns the tree's position (zxid and digest) there, and the returned tree records which
+    /// nodes and sessions changed later. No position is returned if the snapshot may contain changes made
+    /// after `since`.
     pub(crate) fn load(
         &self,
         since: Option<u64>,
@@ -220,7 +222,8 @@ impl ServerFiles {
         }
     }
 
-    /// Returns whether the oldest log can contain the transaction after `zxid`.
+    /// Returns whether the logs reach back far enough to be replayed on a snapshot taken at `zxid`: the
+    /// oldest log starts no later than `zxid + 1`, or with the first transaction of an epoch.
     fn has_log_after(&self, zxid: u64) -> bool {
         self.logs.first().is_some_and(|log| log.zxid <= zxid.saturating_add(1) || log.zxid as u32 == 1)
     }

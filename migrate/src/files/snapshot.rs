@@ -23,7 +23,7 @@ use crate::tree::{DIGEST_VERSION, Node, Tree};
 const OPEN_ACL: u64 = u64::MAX;
 /// The size in bytes of a snapshot's optional last section: the last zxid and the checksum record after it.
 const LAST_ZXID_BYTES: usize = 8 + 13;
-/// Progress is reported after this many nodes.
+/// The number of nodes that are read between two progress reports.
 const PROGRESS_NODES: usize = 4096;
 
 /// How a snapshot file is compressed.

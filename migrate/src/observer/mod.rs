@@ -22,7 +22,7 @@ use crate::{Report, Stage};
 
 /// The memory that queued transactions may take.
 const QUEUE_BYTES: usize = 512 << 20;
-/// The estimated memory of a queued event, apart from its encoded size.
+/// The estimated memory overhead of one queued event, which is added to the event's encoded size.
 const EVENT_BYTES: usize = 256;
 /// The delay between attempts to find the leader.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -30,7 +30,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// tick.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the observer has seen.
+/// An event from the thread that follows the ZooKeeper ensemble as an observer.
 #[derive(Debug)]
 pub enum Event {
     /// A leader has sent its whole state. Transactions continue from there.
@@ -43,8 +43,9 @@ pub enum Event {
     Committed(Transaction),
     /// The connection to the leader has ended, for this reason.
     Disconnected(String),
-    /// The ensemble has stopped: no server accepts connections. `last_leader` is the id of the final leader,
-    /// or `None` if the observer cannot be sure that it followed the final one.
+    /// The ensemble has stopped: no server accepts connections. `last_leader` is the id of the server that
+    /// led it last, or `None` if that is uncertain, for example because the observer may have missed an
+    /// election.
     Stopped {
         last_leader: Option<u64>,
     },
@@ -54,9 +55,10 @@ pub enum Event {
 
 /// The handle of the observer's thread. The thread ends at its next event after the handle is dropped.
 pub struct Observer {
-    /// The event queue. The channel is unbounded, but queued transactions hold semaphore permits, which limit
-    /// their total size. Other events cannot pile up, because the thread reconnects only when the queue is
-    /// empty.
+    /// Receives the events from the observer's thread. The channel is unbounded, but each queued transaction
+    /// holds semaphore permits for its size, which limits the total memory. Events such as disconnects need
+    /// no permits: few can be queued, because the thread reconnects only after all transactions have been
+    /// consumed.
     events: mpsc::UnboundedReceiver<(Event, Option<OwnedSemaphorePermit>)>,
 }
 
@@ -97,7 +99,8 @@ struct ObserverThread {
     report: Arc<dyn Report>,
     /// The ensemble's configuration, as received from the leader in the latest synchronization.
     ensemble: Option<Ensemble>,
-    /// The id and epoch of the most recent leader, or `None` if the observer has not synchronized with it.
+    /// The server id and epoch of the ensemble's most recent leader. `None` if the observer has not received
+    /// that leader's state, or may have missed an election since.
     leader: Option<(u64, u64)>,
     is_stopped: bool,
 }
@@ -125,8 +128,8 @@ impl ObserverThread {
         }
     }
 
-    /// Tries each server in turn until one accepts the observer as its leader, and follows that server until
-    /// the connection ends. Returns the failure message of each server that was tried without success.
+    /// Tries each server in turn until it finds the leader, then follows the leader until the connection
+    /// ends. Returns an error message for each server that was tried without success.
     fn try_servers(&mut self) -> Result<Vec<String>, Error> {
         let mut failures = Vec::new();
         for address in self.addresses.clone() {
@@ -144,8 +147,8 @@ impl ObserverThread {
         Ok(failures)
     }
 
-    /// Synchronizes with one leader and queues its transactions until the connection ends. If that happens
-    /// after the synchronization, returns `Ok` with the reason for the disconnect.
+    /// Receives the leader's state over `stream`, then queues its transactions until the connection ends.
+    /// Returns the reason for the disconnect. A disconnect before the whole state has arrived is an error.
     fn follow(&mut self, stream: &TcpStream) -> Result<String, Interruption> {
         let configured = stream.set_read_timeout(Some(READ_TIMEOUT)).and(stream.set_nodelay(true));
         let address = configured
@@ -179,7 +182,8 @@ impl ObserverThread {
         Ok("the Quorate cluster cannot keep up with ZooKeeper's writes".into())
     }
 
-    /// Adds the voters that the operator did not list, because any of them may lead next.
+    /// Adds all voters of `ensemble` to the addresses that are tried when searching for the leader. The
+    /// operator may have listed only some of them, but any voter can become the next leader.
     fn add_addresses(&mut self, ensemble: &Ensemble) {
         for voter in &ensemble.voters {
             let (host, port) = (&voter.host, voter.quorum_port);

@@ -1,5 +1,6 @@
 //! The observer's side of ZAB, ZooKeeper's replication protocol, on one connection to the leader.
 //!
+//! The packets are exchanged in this order (`>` is sent to the leader, `<` is received from it):
 //! ```text
 //! OBSERVERINFO >  < LEADERINFO   ACKEPOCH >  < SNAP, the tree   < PROPOSAL, COMMIT, INFORM ...
 //! < NEWLEADER   ACK >  < UPTODATE   ACK >  < INFORM ...
@@ -36,7 +37,8 @@ const ACK_EPOCH: i32 = 18;
 const INFORM_AND_ACTIVATE: i32 = 19;
 
 const PROTOCOL_VERSION: i32 = 0x10000;
-/// The server id that the observer reports. The ids of real servers are far lower.
+/// The server id under which the observer registers with ZooKeeper's leader. It is far higher than the ids of
+/// real servers, to avoid a collision.
 const SERVER_ID: u64 = 1_000_000_007;
 
 /// Why a connection to the leader ended.
@@ -74,7 +76,8 @@ pub struct Connection<R, W> {
     output: W,
     /// The leader's epoch.
     pub epoch: u64,
-    /// Transactions that the leader sent ahead of their commit while it synchronized the observer.
+    /// The transactions that the leader has proposed but not yet committed. An observer receives proposals
+    /// only during its initial synchronization.
     proposals: VecDeque<Transaction>,
 }
 

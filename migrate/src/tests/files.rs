@@ -28,7 +28,8 @@ async fn import(cluster: &mut Memory, fixture: &Fixture) -> Result<(Summary, Str
     import_with(cluster, fixture, ImportOptions::default()).await
 }
 
-/// Checks that the import yields the tree that a client saw in ZooKeeper.
+/// Imports `fixture`, and checks that the result equals the node listing that was recorded from the real
+/// ZooKeeper server. Returns the import's summary and warnings.
 async fn check_exact(fixture: &Fixture) -> (Summary, String) {
     let mut cluster = Memory::new();
     let imported = import(&mut cluster, fixture).await.expect("the import succeeds");

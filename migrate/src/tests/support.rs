@@ -39,7 +39,7 @@ pub struct Memory {
     pub data_bytes_max: usize,
     /// Whether writes that grow the tree are rejected, as they are when a member is low on disk space.
     pub is_low_on_disk: bool,
-    /// The number of nodes that have been read through a cursor.
+    /// The number of `next_node` calls on this connection, which shows how much of the tree was scanned.
     pub scanned: usize,
     imports: Vec<String>,
     guard: Option<BulkOperation>,
@@ -55,7 +55,7 @@ impl Memory {
         cluster
     }
 
-    /// Opens another connection, as the next command would.
+    /// Opens a new connection to the same fake cluster, as another `quorate migrate` command would.
     pub fn connect(&self) -> Memory {
         Memory::of(self.state.clone())
     }
@@ -90,7 +90,7 @@ impl Memory {
         }
     }
 
-    /// Reloads the state from its records, as a restarted member does.
+    /// Simulates a server restart: serializes the state machine into its storage records, and loads it again.
     pub fn restart(&self) {
         let mut loader = StateLoader::new();
         for record in self.state.borrow().all_records() {
@@ -191,7 +191,7 @@ impl Cluster for Memory {
     }
 }
 
-/// Collects warnings.
+/// A `Report` that collects the text of a migration's warnings, and ignores its other output.
 #[derive(Default)]
 pub struct Warnings(pub Mutex<String>);
 
@@ -205,7 +205,7 @@ impl Report for Warnings {
     }
 }
 
-/// A data directory with a copy of a fixture.
+/// A temporary ZooKeeper data directory that holds a copy of one set of test files from `fixtures/`.
 pub struct Fixture(TempDir);
 
 impl Fixture {

@@ -87,7 +87,7 @@ fn put_packet(out: &mut BytesMut, code: i32, zxid: u64, data: &[u8]) {
     out.put_i32(-1);
 }
 
-/// Appends the transaction of a `reconfig` to the fixture's last log.
+/// Appends a `reconfig` transaction, which changes the ensemble's membership, to the transaction log `log`.
 fn append_reconfig(log: &mut [u8]) {
     let mut body = BytesMut::zeroed(12);
     body.put_u64(0x3c);
@@ -110,7 +110,8 @@ fn disconnect(mut stream: TcpStream) {
     stream.read_to_end(&mut Vec::new()).expect("the observer closes its side");
 }
 
-/// Returns the files of a stopped server whose `myid` has been renamed.
+/// Returns the files of the stopped ZooKeeper server `id`. Its `myid` file is renamed to `myid.retired`, as
+/// the cutover requires, so that the server cannot restart.
 fn retired(id: u64) -> Fixture {
     let fixture = Fixture::copy("3.9");
     fixture.write("currentEpoch", "0");

@@ -18,11 +18,13 @@ struct Job {
 
 #[derive(Clone, Copy)]
 enum Style {
-    /// Services use `quorate_proto::rpc`, and descriptors are written for gRPC reflection.
+    /// Generates clients and servers that are built on `quorate_proto::rpc`, and descriptors for gRPC
+    /// reflection.
     Quorate,
-    /// Like `Quorate`, but without descriptors: these files are subsets of third-party APIs.
+    /// Like `Quorate`, but generates no descriptors for gRPC reflection. It is used for .proto files that
+    /// define only a subset of a third-party API.
     Foreign,
-    /// tonic's own clients and servers.
+    /// Generates tonic's standard clients and servers.
     Tonic,
 }
 

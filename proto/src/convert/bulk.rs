@@ -1,4 +1,5 @@
-//! Converts bulk operations and node images.
+//! Converts the types used for bulk imports to and from protobuf messages: bulk operations, and node images
+//! (a node with all of its metadata).
 
 use quorate_core::bulk::{BulkOperation, NodeImage, NodeKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};

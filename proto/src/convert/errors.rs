@@ -1,4 +1,5 @@
-//! Converts core errors to and from error details and the gRPC statuses that carry them.
+//! Converts `quorate_core` errors to and from protobuf `ErrorDetail` messages and the gRPC statuses that
+//! carry them.
 
 use prost::Message;
 use quorate_core::error::{Error, ErrorKind};

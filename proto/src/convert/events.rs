@@ -1,4 +1,4 @@
-//! Converts watch events.
+//! Converts watch events to and from protobuf messages.
 
 use std::sync::Arc;
 
@@ -32,8 +32,8 @@ fn event_kind(kind: i32) -> Result<EventKind, WireError> {
 }
 
 impl From<&WatchEvent> for v1::WatchEvent {
-    /// Converts an event to the wire. The path is copied, because other connections share the event body. The
-    /// node data is reference-counted, and is not copied.
+    /// Converts a watch event to its protobuf message. The event is borrowed because its contents are shared
+    /// with other connections, so the path is copied. The node data is reference-counted, and is not copied.
     fn from(event: &WatchEvent) -> v1::WatchEvent {
         let body = &event.body;
         let value = event.with_value.then(|| match &body.value {

@@ -1,5 +1,5 @@
-//! Converts the members' health reports into input for the core's health evaluation, and the result back into
-//! wire messages.
+//! Evaluates the cluster's health from protobuf messages. It converts the members' health reports into the
+//! input of `quorate_core::health`, and converts the result back into protobuf messages.
 
 use quorate_core::health::view::{Backup, Diagnostics, Link, MemberView, Path, Peer, Report};
 use quorate_core::health::{self, ClusterView, Evaluation, Finding, MemberState, Severity};
@@ -33,7 +33,8 @@ pub struct MemberSummary<'a> {
     pub polled: &'a v1::MemberHealth,
     /// The evaluated state, or `None` if the member has not been polled yet.
     pub state: Option<MemberState>,
-    /// How far the member's clock is ahead of the cluster time, if known.
+    /// How far the member's wall clock is ahead of the replicated clock that the cluster uses for timestamps,
+    /// if known.
     pub clock_ahead_ms: Option<i64>,
 }
 
@@ -48,7 +49,8 @@ pub fn members(response: &v1::HealthResponse) -> impl Iterator<Item = MemberSumm
     })
 }
 
-/// Returns how far member `id`'s clock is ahead of the cluster time, preferring the member's own report.
+/// Returns how far member `id`'s wall clock is ahead of the cluster's replicated clock. Uses the value that
+/// the member itself reported, or else one that another member reported for it.
 fn clock_ahead_ms(response: &v1::HealthResponse, id: u64) -> Option<i64> {
     let own = statuses(response).filter(|status| status.member_id == id);
     let known =

@@ -1,4 +1,4 @@
-//! Converts the health checks of instances.
+//! Converts the health check definitions of service instances to and from protobuf messages.
 
 use quorate_core::registry::{CheckState, Health, HealthCheck, HttpProbe, Probe, ProbeTls};
 

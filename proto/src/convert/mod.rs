@@ -1,18 +1,20 @@
-//! Converts between the generated protobuf types and the core's types. All such conversions are in this
-//! module.
+//! Converts between the generated protobuf types and the types of `quorate_core`. All such conversions are in
+//! this module.
 //!
 //! Conversions take their argument by value, so that data ([`bytes::Bytes`]) is not copied. A conversion from
-//! the wire can fail with a [`WireError`] that names the field.
+//! protobuf can fail with a [`WireError`] that names the invalid field.
 //!
-//! - [`values`]: stats, ACLs, credentials, consistency, kinds, request ids;
-//! - [`writes`]: operations and multis; [`reads`]: reads and watches;
-//! - [`requests`]: the session stream's requests;
-//! - [`results`] and [`replies`]: responses; [`events`]: watch events;
-//! - [`registry`], [`ring`](mod@ring): instances, policies and rings;
-//! - [`health`]: the members' reports, and their evaluation;
-//! - [`errors`]: errors as error details and as gRPC statuses.
+//! - [`values`]: stats, ACLs, identities, consistency levels, watch kinds and request ids;
+//! - [`writes`]: write operations and multi transactions;
+//! - [`reads`]: reads and watch requests;
+//! - [`requests`]: the requests on a session's gRPC stream;
+//! - [`results`] and [`replies`]: responses;
+//! - [`events`]: watch events;
+//! - [`registry`], [`ring`](mod@ring): service instances, traffic policies and consistent hash rings;
+//! - [`health`]: the members' health reports, and their evaluation;
+//! - [`errors`]: errors, as `ErrorDetail` messages and as gRPC statuses.
 //!
-//! Paths and limits are not validated here, but by the core and by the server's admission checks.
+//! Paths and size limits are not validated here. `quorate_core` and the server check them later.
 
 mod bulk;
 pub mod errors;

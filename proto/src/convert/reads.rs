@@ -1,4 +1,5 @@
-//! Converts reads and watch requests. [`super::requests`] wraps them for the session stream.
+//! Converts read and watch requests to and from protobuf messages. [`super::requests`] wraps these messages
+//! for a session's gRPC stream.
 
 use quorate_core::request::{ReadRequest, WatchId};
 
@@ -85,7 +86,8 @@ impl TryFrom<v1::CheckWatch> for ReadRequest {
     }
 }
 
-/// Converts one read of a multi read to its wire form. Fails unless it is a get or a list.
+/// Converts one element of a `MultiRead` (a batch of reads) to its protobuf message. Fails unless `read` is a
+/// `Get` or a `List`.
 pub(super) fn inner_read(read: ReadRequest) -> Result<v1::Read, WireError> {
     use v1::read::Operation;
     let operation = match read {

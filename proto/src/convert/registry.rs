@@ -1,4 +1,5 @@
-//! Converts instances, policies and filters.
+//! Converts the service registry's instances, traffic policies and instance filters to and from protobuf
+//! messages.
 
 use std::collections::BTreeMap;
 
@@ -70,7 +71,8 @@ pub fn health(value: i32) -> Result<Health, WireError> {
     Ok(known.map_err(|_| WireError::UnknownValue { field: "health", value })?.into())
 }
 
-/// Parses a `v1::Mode` value. `window_ms` is the drain window, which only applies to draining.
+/// Parses a service instance's `v1::Mode`. `window_ms` is used only for `Draining`: it is how long the
+/// instance may drain before the cluster removes it.
 pub fn mode(value: i32, window_ms: u32) -> Result<Mode, WireError> {
     match v1::Mode::try_from(value) {
         Ok(v1::Mode::Serving) => Ok(Mode::Serving),

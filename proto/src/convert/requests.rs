@@ -1,4 +1,5 @@
-//! Converts the session stream's requests: a write with its number, a read with its xid, or a credential.
+//! Converts the requests on a session's gRPC stream to and from protobuf messages. A request is a write with
+//! its sequence number, a read with its xid, or a credential to authenticate.
 
 use bytes::Bytes;
 use quorate_core::command::{CloseReason, Operation};

@@ -1,4 +1,4 @@
-//! Converts the results of writes and reads.
+//! Converts the results of writes and reads to and from protobuf messages.
 
 use quorate_core::acl::Identity;
 use quorate_core::error::Error;

@@ -1,4 +1,5 @@
-//! Tests that core values survive a round trip, and that errors for invalid messages name the field.
+//! Tests that `quorate_core` values are unchanged after a round trip through protobuf, and that the error for
+//! an invalid message names the invalid field.
 
 use bytes::Bytes;
 use prost::Message;

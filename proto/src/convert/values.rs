@@ -1,4 +1,5 @@
-//! Converts small values: stats, positions, ACLs, kinds and names.
+//! Converts small values to and from protobuf: stats, watch event positions, ACLs, identities, request ids,
+//! create modes, consistency levels and watch kinds.
 
 use bytes::Bytes;
 use quorate_core::acl::{AclEntry, Identity, Permissions};

@@ -1,4 +1,5 @@
-//! Converts writes: operations, multis and guards.
+//! Converts write operations, multi transactions and their guards (preconditions) to and from protobuf
+//! messages.
 
 use quorate_core::command::{Create, Guard, MultiOperation};
 use quorate_core::id::Zxid;

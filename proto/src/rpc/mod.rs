@@ -1,10 +1,10 @@
-//! gRPC calls that share one copy of tonic's code.
+//! A type-erased layer over tonic, which lets all gRPC methods share one compiled copy of tonic's code.
 //!
 //! tonic's servers and clients are generic over the message types, so the compiler monomorphizes them for
-//! each RPC. Here messages pass through tonic as bytes ([`codec`]) and are decoded at the edge ([`server`],
-//! [`client`]), so the rest is compiled only once. Bidirectional streams use tonic's typed code.
+//! each RPC. Here messages pass through tonic as bytes ([`codec`]), and only thin wrappers in [`server`] and
+//! [`client`] decode them. Bidirectional streams are the exception: they use tonic's typed code.
 //!
-//! The generated code ([`crate::quorate`]) uses this module; `proto/generate` writes it.
+//! The clients and servers that `proto/generate` generates ([`crate::quorate`]) are built on this module.
 
 pub mod client;
 pub mod codec;

@@ -49,11 +49,12 @@ pub fn respond(
     Some(ClientResponse { token: response, proof })
 }
 
-/// Verifies the client's response. Returns the user's name, and the token that proves that the server knows the
-/// password too.
+/// Verifies the client's response. Returns the user's name, and the token that proves that the server knows
+/// the password too.
 ///
 /// # Errors
-/// Why authentication has failed. The text is for the log, and must not be sent to the client.
+/// Fails if the response is invalid, the user is unknown or the password is wrong. The error text is meant
+/// for the server's log, and must not be sent to the client.
 pub fn verify(
     response: &[u8],
     nonce: &str,

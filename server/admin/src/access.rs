@@ -1,7 +1,8 @@
-//! Manages the access policy, users and tokens, by writing their nodes.
+//! Manages the access policy, users and tokens, which are stored as nodes in the replicated tree.
 //!
-//! Writes carry the caller's identities, so the state machine requires the admin role for them, and the audit
-//! log names the caller. Frontends authorize the reads.
+//! Each write carries the caller's identities, so that the state machine can check for the admin role and the
+//! audit log can name the caller. Reads are not authorized here: the API handlers that call this module must
+//! do that.
 
 use std::sync::Arc;
 
@@ -49,10 +50,12 @@ impl AccessAdmin {
         AccessAdmin { coordinator, environment, member_settings, is_deny_configured }
     }
 
-    /// Applies `edit` to the policy, and returns the new policy. Retries if the policy changes concurrently.
+    /// Applies `edit` to the access policy, and returns the new policy. Retries if the policy changes
+    /// concurrently.
     ///
     /// # Errors
-    /// The error of `edit`; `BadArguments` if the policy would be weaker than this member's `default_access`.
+    /// Returns any error from `edit`. Fails with `BadArguments` if the new policy would allow access by
+    /// default although this member's configuration sets `default_access = "deny"`.
     pub async fn set_policy(
         &self,
         caller: &[Identity],
@@ -135,11 +138,11 @@ impl AccessAdmin {
         Ok(users.filter_map(|child| Some((child.name, child.stat?.mtime))).collect())
     }
 
-    /// Creates an authentication token. Returns its id, the text that a client presents, and the stored
-    /// record. The record is kept in a TTL node that expires together with the token.
+    /// Creates a bearer token. Returns its id, the secret text that a client presents, and its metadata
+    /// (name, expiry and hash). The metadata is stored in a TTL node that expires together with the token.
     ///
     /// # Errors
-    /// `BadArguments` for an invalid name or lifetime.
+    /// Fails with `BadArguments` if the name or the lifetime is invalid.
     pub async fn create_token(
         &self,
         caller: &[Identity],
@@ -180,8 +183,9 @@ impl AccessAdmin {
         Ok(tokens.filter(|(_, token)| now < token.expiry).collect())
     }
 
-    /// Waits until this member's state is current, then checks that the cluster version supports `feature`
-    /// and that `caller` has the admin role. This rejects a change before it is proposed.
+    /// Checks a change before it is proposed to Raft. Waits until this member has applied all committed
+    /// writes, then fails unless the cluster has been upgraded to a version that supports `feature`, and
+    /// `caller` has the admin role.
     async fn prepare(&self, caller: &[Identity], feature: &str) -> Result<(), Error> {
         self.coordinator.wait_first_upgrade().await?;
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;
