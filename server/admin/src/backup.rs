@@ -37,7 +37,8 @@ pub struct LogPart {
     pub entries: Vec<(u64, Bytes)>,
     /// The last log index that this batch covers.
     pub through: u64,
-    /// A summary of the state at `through`, or `None` if this member has already applied later entries.
+    /// A summary of the state after applying the entry at `through`. It is `None` if this member has already
+    /// applied later entries, because only the current state can be summarized.
     pub mark: Option<LogMark>,
     /// The cluster that the entries belong to.
     pub cluster: ClusterIds,
@@ -48,8 +49,8 @@ pub struct LogPart {
 pub struct ClusterIds {
     /// The cluster id.
     pub id: String,
-    /// A random id that distinguishes clusters with the same `id`. A cluster has one from cluster version 3
-    /// on.
+    /// A second, random cluster id. It is needed because clusters that release 0.1.0 created with the same
+    /// name share the same `id`. Empty before cluster version 3.
     pub unique_id: String,
 }
 
@@ -66,7 +67,7 @@ pub struct LogMark {
     pub cluster_version: ClusterVersion,
 }
 
-/// A backup's progress, stored as JSON in its node.
+/// A backup's progress, stored as JSON in the node `/quorate/backups/NAME`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct BackupProgress {
     /// The backup contains all changes up to this time, in milliseconds since the Unix epoch.
@@ -75,7 +76,8 @@ pub struct BackupProgress {
     pub zxid: u64,
     /// Where the backup is stored. For display only.
     pub place: String,
-    /// The id of the cluster that is backed up. Empty if release 0.2.0 recorded the progress.
+    /// The id of the cluster that is backed up. Empty in records written by release 0.2.0, which lacked this
+    /// field.
     #[serde(default)]
     pub cluster_id: String,
 }
@@ -129,7 +131,8 @@ impl Backups {
     /// Returns a batch of log entries starting at index `first`. Waits until this member has applied `first`.
     ///
     /// # Errors
-    /// `WatchGap` if this member has purged `first` from its log; `Unavailable` if it is stopping.
+    /// Fails with `WatchGap`, the error kind for history that is no longer available, if this member has
+    /// purged `first` from its log. Fails with `Unavailable` if this member is stopping.
     ///
     /// # Cancel safety
     /// Cancel safe: the call consumes nothing.
@@ -194,11 +197,12 @@ impl Backups {
         Ok(())
     }
 
-    /// Deletes the progress of the backup `name`, which ends its alert. A backup that is still running
-    /// registers again with its next report.
+    /// Deletes the progress record of the backup `name`, so that it is no longer reported as stalled. If the
+    /// backup is still running, its next progress report creates the record again.
     ///
     /// # Errors
-    /// `BadArguments` if the name is not a valid label; `NoNode` if no backup has this name.
+    /// Fails with `BadArguments` if the name is not a valid label, and with `NoNode` if no backup has this
+    /// name.
     pub async fn retire(&self, name: &str) -> Result<(), Error> {
         check_label("name", name)?;
         let delete = Operation::Delete { path: format!("{ROOT}/{name}"), version: -1 };

@@ -23,7 +23,7 @@ pub struct Comparison {
     pub applied_index: u64,
     /// The zxid of the last transaction when the digests were recorded.
     pub zxid: Zxid,
-    /// The ticket (call id) that identifies the `DigestMark` command.
+    /// The id of the `DigestMark` command at which the members recorded their digests.
     pub mark: u64,
     /// Each member's digest, or the reason why it sent none, in id order.
     pub members: Vec<(MemberId, Result<MemberDigest, String>)>,
@@ -105,7 +105,8 @@ impl Comparison {
 
 /// How often the leader compares digests.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
-/// The timeout of a digest request that must leave a member time to recompute its digest or to catch up.
+/// How long to wait for a member's state digest if the member may first have to recompute it or to catch up
+/// with the log.
 pub const RECOMPUTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of an operator's request for the members' stored digests, which need no recomputation.
 pub const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(5);

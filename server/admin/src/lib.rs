@@ -41,8 +41,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Returns a handle whose writes go through `leader`, and therefore take effect only in that leader's
-    /// term.
+    /// Returns a copy of this handle whose writes take effect only in the current leader term. `leader` is
+    /// the term-fenced coordinator that `Coordinator::as_leader` returns.
     fn fenced(&self, leader: Coordinator) -> ClusterAdmin {
         ClusterAdmin { coordinator: leader, comparisons: self.comparisons.clone() }
     }

@@ -38,7 +38,8 @@ impl ClusterAdmin {
         Ok((to, term))
     }
 
-    /// Collects the unreplicated details of `sessions`, such as the clients' identities, from all members.
+    /// Asks all members for the details of `sessions` that are not in the replicated state: each client's
+    /// identities and the time since its last heartbeat.
     pub async fn session_details(&self, sessions: Vec<SessionId>) -> BTreeMap<SessionId, SessionDetails> {
         self.coordinator.replica().fetch_session_details(sessions).await
     }

@@ -26,7 +26,7 @@ use crate::ClusterAdmin;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 impl ClusterAdmin {
-    /// Keeps the published membership up to date whenever this member is the leader.
+    /// Keeps the member list in the node `/zookeeper/config` up to date whenever this member is the leader.
     pub async fn run_membership_publisher(self) {
         self.coordinator.while_leader(|leader| self.fenced(leader).keep_members_published()).await;
     }
@@ -47,7 +47,8 @@ impl ClusterAdmin {
         self.coordinator.with_state(|state| state.published_members())
     }
 
-    /// Publishes the membership now, with the given addresses for ZooKeeper clients.
+    /// Writes the current member list to the node `/zookeeper/config`. `clients` maps member ids to the
+    /// addresses at which those members serve ZooKeeper clients.
     ///
     /// # Errors
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).
@@ -107,7 +108,8 @@ impl ClusterAdmin {
     }
 }
 
-/// Returns a member's address for ZooKeeper clients from the published membership.
+/// Returns the address at which member `id` serves ZooKeeper clients. `published` is the content of the node
+/// `/zookeeper/config`.
 fn clients_of(published: &str, id: u64) -> Option<&str> {
     let prefix = format!("server.{id}=");
     let line = published.lines().find_map(|line| line.strip_prefix(&prefix))?;

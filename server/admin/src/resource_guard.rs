@@ -20,16 +20,20 @@ use crate::ClusterAdmin;
 
 /// How often free disk space and memory are checked on an idle member.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How often they are checked while entries are applied, because writes can use up a reserve within a second.
+/// How often free disk space and memory are checked while log entries are being applied. The interval is
+/// short because writes can use up the remaining space within a second.
 const BUSY_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Minimum time between this member's attempts to transfer leadership, so that leadership does not flap when
 /// all members are low on space.
 const TRANSFER_INTERVAL: Duration = Duration::from_secs(60);
-/// All writes are rejected when free space falls below the reserve divided by this number.
+/// The leader rejects all writes when its free disk space falls below the `disk_reserve_mb` setting divided
+/// by this number.
 const CRITICAL_RESERVE_DIVISOR: u64 = 4;
 
 impl ClusterAdmin {
-    /// Monitors free disk space and memory, and enforces the reserves, until the member stops.
+    /// Monitors free disk space and memory until the member stops. If this member is the leader and has less
+    /// than `reserve_bytes` of free disk space or is low on memory, it restricts writes and tries to transfer
+    /// leadership.
     pub async fn run_resource_guard(self, directory: PathBuf, reserve_bytes: u64) {
         let mut before = Capacity::Sufficient;
         let mut handed_over: Option<Instant> = None;

@@ -14,11 +14,12 @@ use tokio::time::sleep;
 
 use crate::ClusterAdmin;
 
-/// The cluster version that a new cluster's leader assumes for a member that has not responded since the
-/// leader's process started. Only release 0.1.0 lacks this version, and that release cannot join a cluster
-/// that has a unique id.
+/// The cluster version that a member of a new cluster is assumed to support if it has not reported its
+/// version. The assumption is safe: only release 0.1.0 lacks this version, and that release cannot join a
+/// cluster that was bootstrapped entirely by later releases.
 const OWN_ID_SINCE: ClusterVersion = ClusterVersion(2);
-/// The retry interval of a new cluster's first upgrade.
+/// How long the leader of a newly bootstrapped cluster waits between attempts to raise the cluster version
+/// from its initial value.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The result of an upgrade or dry run.
@@ -67,9 +68,11 @@ impl ClusterAdmin {
         self.coordinator.while_leader(|leader| self.fenced(leader).upgrade_new_cluster(&at_bootstrap)).await;
     }
 
-    /// Retries a new cluster's first upgrade until it succeeds. It does not wait for unreachable members,
-    /// because the upgrade is urgent: boot counters, which detect a rolled-back data directory, are recorded
-    /// only after it. An unreachable member counts with the version that it reported during bootstrap.
+    /// Raises a new cluster's version to the newest one that all members support, and retries until that
+    /// succeeds. An unreachable member is assumed to support the version that it reported during bootstrap.
+    ///
+    /// The leader does not wait for such members, because the cluster cannot detect that a data directory was
+    /// replaced with an older copy until the version has been raised.
     async fn upgrade_new_cluster(self, at_bootstrap: &[MemberVersion]) {
         let supported = |member: &MemberVersion| {
             let earlier = || at_bootstrap.iter().find(|earlier| earlier.member == member.member)?.newest;

@@ -2,9 +2,11 @@
 //!
 //! Each checkpoint is written by a short-lived thread that allocates and frees up to 150 MB. By default,
 //! mimalloc keeps the memory freed by an exited thread until another thread needs it, which never happens on
-//! an idle member. The option that changes this has no build-time default, and memory use must not depend on
-//! an environment variable, so [`configure`] sets it. mimalloc also keeps the memory freed by a running
-//! thread until that thread frees more, so the server calls [`release_memory`] periodically.
+//! an idle member. [`configure`] turns this behaviour off in code, because it cannot be changed at build time
+//! and users should not have to set an environment variable.
+//!
+//! mimalloc also keeps the memory freed by a running thread until that thread frees more, so the server calls
+//! [`release_memory`] periodically.
 //!
 //! This crate contains the server's only `unsafe` code.
 

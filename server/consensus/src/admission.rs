@@ -1,8 +1,10 @@
 //! Admission control: replaces the commands that the leader must not propose with rejections.
 //!
-//! A command must pass its [write rate quotas](crate::throttle), and then the [reserve] of disk space and
-//! memory. Both read the state, which the consensus thread must not lock, so they run on the state thread.
-//! Without a rate quota or a shortage, nothing is decoded or leaves the consensus thread.
+//! The leader checks each command against the [write rate quotas](crate::throttle). If free disk space or
+//! memory is below its [reserve], the leader also rejects most commands that would grow the tree.
+//!
+//! Both checks read the replicated state. The thread that runs Raft must not lock that state, so the checks
+//! run on the thread that applies commands. They are skipped if no rate quota is set and no resource is low.
 
 use quorate_core::command::{Command, Operation};
 use quorate_core::reserve::{self, Shortage, Source};
@@ -10,7 +12,9 @@ use quorate_core::reserve::{self, Shortage, Source};
 use crate::proposer::{Capacity, Group};
 use crate::throttle::Throttle;
 
-/// Checks all commands of `groups`. The first group comes from `first`, and all others from clients.
+/// Replaces each command in `groups` with a rejection if it exceeds a rate quota or needs disk space or
+/// memory that is running low. `first` says whether the leader itself or a client issued the commands of the
+/// first group. All other groups come from clients.
 pub(super) async fn admit(
     throttle: &mut Throttle,
     groups: &mut Vec<Group>,

@@ -1,15 +1,15 @@
 //! Cluster time, which the leader writes into the header of each log entry.
 //!
 //! Cluster time continues from the previous leader's value and advances with the leader's monotonic clock. It
-//! is corrected towards the median of the voters' wall clocks, so a single wrong clock has no effect:
+//! is corrected towards the median of the voters' wall clocks, so a single wrong clock has no effect. If some
+//! clocks are unknown, the leader can only compute a range that contains the median:
 //!
 //! ```text
 //!   clocks of the voters, in order     10:00   10:01        next day        the median is a correct clock
-//!   one voter is unreachable           10:00        …       next day        the median is within these bounds
+//!   one voter is unreachable           10:00        …       next day        the median is within this range
 //! ```
-//! Cluster time is kept within the bounds of that median. If it is behind them, it jumps forward. If it is
-//! ahead, it runs at half speed until the clocks catch up. It never stops, because retained data must still
-//! expire.
+//! If cluster time is behind the median or its range, it jumps forward. If it is ahead, it runs at half speed
+//! until the clocks catch up. It never stops, because data with a time limit must still expire.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -24,7 +24,8 @@ use quorate_state::local_state::LocalState;
 
 /// How long a sample of a peer's clock stays valid. Handshakes refresh it more often than this.
 const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
-/// How often the leader recomputes the bounds for cluster time from the voters' clocks.
+/// How often the leader re-estimates the median of the voters' wall clocks, towards which it corrects cluster
+/// time.
 const BOUNDS_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the first leader of a new cluster waits for clock samples from the other voters.
 const FIRST_SAMPLES_TIMEOUT: Duration = Duration::from_secs(1);
@@ -68,7 +69,8 @@ struct LeaderClock {
     last: Timestamp,
 }
 
-/// The range of offsets that contains the median of the voters' clocks.
+/// A range that contains the median of the voters' wall clocks. Both ends are offsets from this process's
+/// monotonic clock, in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Bounds {
     low: i64,
@@ -91,15 +93,16 @@ impl Bounds {
         Bounds { low: clocks[(voters - majority).saturating_sub(unknown)], high: clocks[majority - 1] }
     }
 
-    /// Moves `offset` towards the bounds. An offset below them jumps to the lower bound. An offset above them
-    /// decreases by half of the `elapsed` microseconds.
+    /// Moves `offset`, the lead of cluster time over the monotonic clock, towards this range. An offset below
+    /// the range jumps to its lower end. An offset above it shrinks by half of the `elapsed` microseconds, so
+    /// that cluster time runs at half speed and never goes backwards.
     fn correct(self, offset: i64, elapsed: i64) -> i64 {
         if offset > self.high { (offset - elapsed / 2).max(self.high) } else { offset.max(self.low) }
     }
 }
 
 impl ClusterClock {
-    /// Creates a clock that continues from the time of the local state.
+    /// Creates a clock that continues from the timestamp of the last log entry applied to `local`.
     pub fn new(environment: Environment, local: Arc<LocalState>) -> ClusterClock {
         ClusterClock {
             environment,
@@ -180,8 +183,9 @@ impl ClusterClock {
         Timestamp((self.monotonic(now) + self.offset(voters, now)) / 1000)
     }
 
-    /// Returns how far cluster time is ahead of the monotonic clock. After a pause or shutdown, the last
-    /// applied timestamp lags until the next write, so the result is corrected using the voters' clocks.
+    /// Returns how far cluster time is ahead of the monotonic clock, in microseconds. The estimate is based
+    /// on the last applied entry's timestamp. That timestamp is outdated after the cluster was paused or shut
+    /// down, so the estimate is moved forward if it is behind the voters' wall clocks.
     fn offset(&self, voters: &[u64], now: Instant) -> i64 {
         self.bounds(&self.lock(), voters, now).correct(self.applied_offset().0, 0)
     }
@@ -197,8 +201,9 @@ impl ClusterClock {
         clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
     }
 
-    /// Returns the cluster time's offset from the monotonic clock according to the last applied entry, and
-    /// that entry's timestamp. If no entry has been applied, the offset is that of this member's wall clock.
+    /// Returns `(offset, timestamp)`. `timestamp` is the cluster time of the last applied entry, and `offset`
+    /// is how many microseconds it was ahead of the monotonic clock when the entry was applied. If no entry
+    /// has been applied, `offset` is computed from this member's wall clock instead.
     fn applied_offset(&self) -> (i64, Timestamp) {
         let (time, applied) = self.local.time();
         match time {

@@ -14,7 +14,8 @@ pub fn by_name(name: &str) -> u128 {
     first_half(Sha256::new_with_prefix(name))
 }
 
-/// Derives the id from the cluster name and the initial members' incarnation ids.
+/// Derives the cluster id from the cluster name and the initial members' incarnation ids, which are the
+/// random ids of their data directories.
 pub fn by_initial_members(name: &str, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> u128 {
     let mut hash = Sha256::new_with_prefix(name);
     for (member, incarnation_id) in incarnation_ids {
@@ -24,7 +25,8 @@ pub fn by_initial_members(name: &str, incarnation_ids: &BTreeMap<u64, Incarnatio
     first_half(hash)
 }
 
-/// Returns whether `id` is valid for a cluster with this name and these initial members.
+/// Returns whether `id` is one of the two ids that this cluster can have: the hash of `name` alone, or the
+/// hash of `name` and `incarnation_ids`.
 pub fn is_valid(id: u128, name: &str, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> bool {
     id == by_name(name) || id == by_initial_members(name, incarnation_ids)
 }

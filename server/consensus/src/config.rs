@@ -24,7 +24,8 @@ pub struct ReplicaConfig {
     pub cluster_name: String,
     /// The addresses at which peers and clients reach this member.
     pub advertise: MemberAddress,
-    /// The addresses from the configuration that this member announces to its peers in handshakes.
+    /// The addresses that this member announces to its peers in handshakes. Unlike `advertise`, they include
+    /// the address for ZooKeeper clients, and may be taken from this member's entry in `initial_cluster`.
     pub announced: AdvertisedAddress,
     /// Raft's heartbeat interval and election timeouts.
     pub timing: Timing,

@@ -11,8 +11,8 @@ use crate::handshake::{self, HandshakeResponse};
 use crate::messages::Envelope;
 
 impl Replica {
-    /// Returns whether this member is configured as part of a larger cluster, but runs a single-member
-    /// cluster that has never had another member. Returns false for a cluster restored from a backup, which
+    /// Returns whether this member has always been the only member of its cluster, although its configuration
+    /// describes a cluster with other members. Returns false for a cluster restored from a backup, which
     /// always starts with one member.
     pub fn is_alone_by_accident(&self) -> bool {
         let (inner, own) = (&self.inner, self.inner.member.0);

@@ -9,7 +9,8 @@ use quorate_core::id::MemberId;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{Inner, Replica, STATUS_TIMEOUT};
 
-/// How long a digest request waits for its mark to be applied.
+/// How long a member that is asked for its state digest waits until it has applied the `DigestMark` command,
+/// at which the digest is recorded.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One member's digests.
@@ -46,7 +47,8 @@ impl Replica {
         futures_util::future::join_all(pending).await
     }
 
-    /// Orders `members` to stop if their digest at `mark` differs from the majority's.
+    /// Tells each of `members` to stop if the state digest that it recorded at the `DigestMark` command with
+    /// id `mark` differs from `majority`, the digest of the majority.
     pub async fn stop_diverged(&self, mark: u64, majority: u128, members: &[MemberId]) {
         for member in members {
             if *member == self.inner.member {
@@ -62,9 +64,9 @@ impl Replica {
 }
 
 impl Inner {
-    /// Returns this member's digest at the `DigestMark` command `mark`. With `recompute`, also returns a
-    /// second digest, which is computed from all current records and adjusted for the changes since that
-    /// command.
+    /// Returns the state digest that this member recorded when it applied the `DigestMark` command with id
+    /// `mark`. With `recompute`, also hashes all records again and returns a second digest, which equals the
+    /// first unless the state is corrupt.
     pub(crate) async fn digest_at(&self, mark: u64, recompute: bool) -> Result<(u128, Option<u128>), String> {
         let mut progress = self.local.progress();
         let applied = progress.wait_for(|_| self.local.digest_at_mark(mark).is_some());

@@ -1,4 +1,5 @@
-//! Carries the discovery layer's requests between members. Their contents are opaque to this crate.
+//! Carries requests between the service discovery components of different members, for example to coordinate
+//! health checks. This crate treats the requests and responses as opaque bytes.
 
 use std::sync::Weak;
 use std::time::Duration;

@@ -20,18 +20,20 @@ use crate::lease::Lease;
 /// The margin added to the leader's lease, because Raft processes a heartbeat slightly after this member
 /// receives it.
 const SLACK: Duration = Duration::from_millis(5);
-/// The delay between the election attempts of successive followers. One follower's repeated attempts are a
-/// multiple of this apart.
+/// The delay that staggers the followers' elections to avoid a split vote. The n-th follower in id order
+/// starts this long after the previous one, and waits n times this long between its own attempts.
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(30);
 /// The maximum number of early election attempts per follower. After these, Raft's own election timer is due
 /// anyway.
 const ATTEMPTS: u32 = 4;
 
-/// Tracks the leader's lease and the end of its append stream.
+/// Tracks the two signs that the leader has crashed: its lease expires, and the stream on which it sends
+/// `AppendEntries` requests closes.
 #[derive(Debug)]
 pub struct FastFailover {
     lease: Lease,
-    /// The number of append streams that have ended, and the sender of the last one.
+    /// The number of incoming `AppendEntries` streams that have closed, and the id of the member whose stream
+    /// closed last.
     ended: watch::Sender<(u64, u64)>,
 }
 
@@ -46,7 +48,7 @@ impl FastFailover {
         self.lease.renew();
     }
 
-    /// Records that the append stream from member `from` has ended.
+    /// Records that the stream on which member `from` sent `AppendEntries` requests has closed.
     pub fn stream_ended(&self, from: u64) {
         self.ended.send_modify(|(count, last)| (*count, *last) = (*count + 1, from));
     }
@@ -56,7 +58,8 @@ impl FastFailover {
     }
 }
 
-/// Starts an election whenever the leader's append stream ends. Runs until shutdown.
+/// Starts an election whenever the leader's `AppendEntries` stream has closed and its lease has then expired.
+/// Runs until shutdown.
 pub(super) async fn run(inner: Arc<Inner>) {
     let mut ended = inner.fast_failover.ended.subscribe();
     while ended.changed().await.is_ok() {

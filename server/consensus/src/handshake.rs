@@ -95,12 +95,13 @@ pub fn address_from_wire(Address { name, peer, client, http }: Address) -> Membe
     MemberAddress { name, peer, client, http }
 }
 
-/// Converts a boot record to its wire form.
+/// Converts a `Boot`, which identifies one start of a member's process, to its protobuf form.
 pub fn boot_to_wire(Boot { number, mark }: Boot) -> Option<wire::Start> {
     Some(wire::Start { number, mark })
 }
 
-/// Converts a boot record from its wire form. An absent record becomes the default.
+/// Converts a `Boot`, which identifies one start of a member's process, from its protobuf form. Returns
+/// `Boot::default()` if the field is absent.
 pub fn boot_from_wire(boot: Option<wire::Start>) -> Boot {
     boot.map_or_else(Boot::default, |wire::Start { number, mark }| Boot { number, mark })
 }

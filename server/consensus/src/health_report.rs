@@ -59,7 +59,8 @@ pub struct MemberProgress {
 }
 
 impl Replica {
-    /// Serves other members' requests for reports for as long as `reporter` lives. Only the first call has an effect.
+    /// Registers `reporter` to respond to other members' requests for this member's health report, until it
+    /// is dropped. Later calls to this method are ignored.
     pub fn set_health_reporter(&self, reporter: Weak<dyn HealthReporter>) {
         self.inner.health_reporter.get_or_init(|| reporter);
     }

@@ -2,16 +2,16 @@
 //!
 //! ```text
 //!   leader                                   voters
-//!     read index = the commit index, or the first entry of its own term
+//!     read index = the commit index (the last log index until an entry of this term is committed)
 //!     "do you have a higher vote?" ─────────▶ compare with Raft's current vote
-//!     a majority has none ◀────────────────── so no newer leader had committed before the request
+//!     a majority says no ◀─────────────────── so no newer leader had committed before the request
 //! ```
-//! docs/decisions/0021-confirmed-reads.md explains why openraft's own check is not sufficient. Release 0.1.0
-//! does not support this request. If such members are needed for a majority, the leader commits an empty
-//! entry instead, which only a leader can do.
+//! docs/decisions/0021-confirmed-reads.md explains why openraft's own check is not sufficient. Members on
+//! release 0.1.0 do not support this request. If they are needed for a majority, the leader proves its
+//! leadership by committing an empty entry instead.
 //!
-//! One task per voter keeps at most one request in flight. If a voter is slow, its task skips the missed
-//! rounds and sends only the newest request.
+//! One task per voter keeps at most one request in flight. If a voter is slow, its task skips the checks that
+//! it has missed and sends only the newest request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -33,8 +33,8 @@ use crate::messages::{PeerRequest, PeerResponse};
 
 /// The timeout of one request to a voter.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for a majority to confirm leadership if some voters run a release without this check.
-/// After that, the leader commits an empty entry instead.
+/// How long the leader waits for a majority to confirm its leadership if some voters run a release that does
+/// not support the confirmation request. After that, it proves its leadership by committing an empty entry.
 const MIXED_RELEASE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The pause before retrying an unreachable voter.
 const RETRY: Duration = Duration::from_millis(50);
@@ -128,8 +128,9 @@ impl LeadershipCheck {
         Some(committed.log_id().index())
     }
 
-    /// Asks the `supporting` voters to confirm this member's leadership. Returns `true` once a majority has
-    /// agreed, and `false` once a majority is no longer possible.
+    /// Asks the voters in `supporting`, whose releases understand the request, to confirm this member's
+    /// leadership. Returns `true` once a majority has agreed, and `false` once a majority is no longer
+    /// possible.
     async fn majority_agrees(&mut self, claim: &Claim, supporting: BTreeSet<u64>) -> bool {
         self.start_round(&supporting, claim.vote);
         let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), supporting);
@@ -165,7 +166,8 @@ impl LeadershipCheck {
     }
 }
 
-/// Sends the newest request to one voter whenever the previous one has completed.
+/// Sends the leadership confirmation requests published on `requests` to `voter`, one at a time, and passes
+/// the results to `responses`. If several are published while one is in flight, only the newest is sent.
 async fn query_voter(
     inner: Arc<Inner>,
     voter: u64,

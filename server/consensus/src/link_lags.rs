@@ -1,5 +1,6 @@
-//! The replication lag behind each linked cluster. Only the leader tracks the lag, in memory, because storing
-//! it in the Raft log would cost a write per second.
+//! Tracks how far this cluster lags behind each linked cluster, which is a remote cluster that it imports
+//! services from. Only the leader tracks the lag, in memory, because storing it in the Raft log would cost a
+//! write per second.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,12 +11,14 @@ use tokio::time::Instant;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{Replica, STATUS_TIMEOUT};
 
-/// For each link, the time up to which its exports have been imported.
+/// For each remote cluster that this cluster imports services from, the time up to which its changes have
+/// been imported. Keyed by the name of the link to that cluster.
 #[derive(Debug, Default)]
 pub struct LinkLags(Mutex<BTreeMap<String, Instant>>);
 
 impl LinkLags {
-    /// Records that everything `link` had exported at `moment` has been imported.
+    /// Records that this cluster has imported all changes that the remote cluster named `link` had published
+    /// by `moment`.
     pub fn reached(&self, link: &str, moment: Instant) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(link.to_owned(), moment);
     }
@@ -26,7 +29,7 @@ impl LinkLags {
         moments.retain(|link, _| links.contains(&link.as_str()));
     }
 
-    /// Returns the current lag of each link, in milliseconds.
+    /// Returns how far the import from each remote cluster currently lags behind, in milliseconds.
     pub fn now(&self) -> BTreeMap<String, u64> {
         let moments = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let lag = |moment: &Instant| u64::try_from(moment.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -35,12 +38,14 @@ impl LinkLags {
 }
 
 impl Replica {
-    /// Returns the replication lag behind linked clusters. Only the leader maintains it.
+    /// Returns the tracker of how far the imports of services from remote clusters lag behind. Only the
+    /// leader updates it.
     pub fn link_lags(&self) -> &LinkLags {
         &self.inner.link_lags
     }
 
-    /// Fetches the leader's lag behind each linked cluster, in milliseconds. Returns an empty map on failure.
+    /// Asks the leader how far the import of services from each remote cluster lags behind, in milliseconds.
+    /// Returns an empty map on failure.
     pub async fn fetch_link_lags(&self) -> BTreeMap<String, u64> {
         let Some(MemberId(leader)) = self.inner.leadership.borrow().leader else { return BTreeMap::new() };
         if leader == self.inner.member.0 {

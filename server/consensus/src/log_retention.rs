@@ -33,10 +33,10 @@ struct Holds {
 
 #[derive(Debug)]
 struct Hold {
-    /// The sequence number of the snapshot transfer that created this hold.
+    /// The sequence number of the snapshot transfer for which the log entries are retained.
     transfer: u64,
     index: u64,
-    /// The total bytes appended to the log when the hold was created.
+    /// The total number of bytes that had been appended to the log when the snapshot transfer began.
     appended: u64,
     has_arrived: bool,
     until: Instant,
@@ -64,8 +64,8 @@ pub struct Transfer {
 }
 
 impl LogHolds {
-    /// Creates a set of log holds that retains nothing yet. A hold is released once the log has grown by more
-    /// than `growth_max` bytes since its creation.
+    /// Creates a tracker that retains no log entries yet. Entries are retained for a peer only until the log
+    /// has grown by more than `growth_max` bytes since the peer's snapshot transfer began.
     pub fn new(growth_max: u64) -> LogHolds {
         LogHolds { holds: Mutex::default(), growth_max }
     }
@@ -81,7 +81,9 @@ impl LogHolds {
         Transfer { holds: self.clone(), peer, number }
     }
 
-    /// Releases finished or expired holds, and returns the index up to which the log may be purged.
+    /// Returns the index up to which the log may be purged without losing entries that a snapshot's receiver
+    /// still needs. First stops retaining entries for peers that have caught up, were removed, or have
+    /// exceeded the time or size limit.
     pub fn limit(&self, log: Log<'_>) -> u64 {
         let now = Instant::now();
         let mut holds = self.lock();

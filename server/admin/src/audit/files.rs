@@ -30,7 +30,8 @@ struct QueueState {
     bytes: AtomicUsize,
     /// Counts the entries that were dropped because the queue was full or a write failed.
     lost: IntCounter,
-    /// The number of dropped entries that no `lost` line in the audit file has reported yet.
+    /// The number of dropped entries that the audit file does not mention yet. The next successful write
+    /// appends a line that reports this count.
     unreported: AtomicU64,
 }
 
@@ -58,11 +59,13 @@ pub(super) struct Writer {
 pub(super) struct LogPosition {
     /// The index of the last Raft log entry that is recorded in the audit files.
     pub index: u64,
-    /// The number of audit lines written for the Raft log entry at `index`.
+    /// The number of audit lines written for the Raft log entry at `index`. An entry can contain several
+    /// commands, and each audited command gets its own line.
     pub lines: u64,
 }
 
-/// The fields that are read back from a line when a file is reopened.
+/// The fields that are parsed from a JSON line of an existing audit file, to find out which cluster the file
+/// belongs to and which Raft log index it has reached.
 #[derive(Deserialize)]
 struct Line {
     index: Option<u64>,

@@ -33,8 +33,8 @@ use serde::Serialize;
 use self::files::{LogPosition, Writer};
 use self::names::{AccessChanges, Who};
 
-/// The maximum length in bytes at which a path is recorded if the request's size limits were never checked.
-/// Longer paths are truncated.
+/// The length in bytes to which a path is truncated in the audit entry of a request that may not have passed
+/// the size checks. This keeps an oversized request from producing an oversized entry.
 const UNCHECKED_PATH_BYTES_MAX: usize = 4096;
 /// The maximum number of operations recorded for a transaction that was rejected before it reached the Raft
 /// log.
@@ -48,7 +48,8 @@ struct Entry<'a> {
     /// The transaction id. Administrative calls have none.
     #[serde(skip_serializing_if = "Option::is_none")]
     zxid: Option<u64>,
-    /// The Raft log index of the command. After a restart, auditing resumes after the last index in the file.
+    /// The Raft log index of the audited write, or `None` if the event did not go through the Raft log. A
+    /// restarted member uses it to avoid recording the same write twice.
     #[serde(skip_serializing_if = "Option::is_none")]
     index: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -66,7 +67,8 @@ struct Entry<'a> {
     members: Vec<u64>,
     #[serde(flatten)]
     access: AccessChanges,
-    /// `done`, `allowed`, or the kind of the error.
+    /// `done` if the operation succeeded, `allowed` if an administrative call was authorized, and otherwise
+    /// the kind of the error.
     outcome: String,
 }
 
@@ -83,10 +85,12 @@ pub struct Audit {
     environment: Environment,
     /// The last Raft log position that was already recorded when the audit files were opened.
     written: LogPosition,
-    /// How many commands of the Raft log entry at `written.index` have been replayed since the restart.
+    /// How many audited commands of the Raft log entry at `written.index` have been applied again since the
+    /// restart. The first `written.lines` of them are already in the audit files, and are skipped.
     repeated: Arc<AtomicU64>,
     has_reads: bool,
-    /// The roles as of the last applied command.
+    /// The access control roles and policy as of the last applied command. Callers' passwords are checked
+    /// against the hashes in these roles.
     access: Arc<Mutex<Arc<Access>>>,
 }
 
@@ -126,16 +130,16 @@ impl Audit {
         })
     }
 
-    /// Returns whether the next line for log entry `index` is already in the files. This happens when a
-    /// restarted member replays the tail of its log.
+    /// Returns whether the command being applied, which is in Raft log entry `index`, was already audited
+    /// before a restart. Call it once per audited command, because it counts the commands of the entry.
     fn is_already_written(&self, index: u64) -> bool {
         index < self.written.index
             || index == self.written.index
                 && self.repeated.fetch_add(1, Ordering::Relaxed) < self.written.lines
     }
 
-    /// Sets the access roles that are used to verify callers' passwords for audit entries. Returns the
-    /// previous roles.
+    /// Replaces the audit log's copy of the access control roles, and returns the previous copy. The password
+    /// hashes in the roles determine whether an entry shows a caller's user name as verified.
     pub fn set_access(&self, access: &Arc<Access>) -> Arc<Access> {
         std::mem::replace(&mut self.access.lock().unwrap_or_else(PoisonError::into_inner), access.clone())
     }
@@ -285,7 +289,8 @@ fn outcome(rejection: Option<&Error>) -> String {
     rejection.map_or_else(|| "done".into(), |error| format!("{:?}", error.kind))
 }
 
-/// Returns the audit action and path of a read, or `None` for reads that reveal no node.
+/// Returns the action name and path to record for a read. Returns `None` for requests that are not audited
+/// because they return no stored data, such as `Sync`.
 fn describe_read(request: &ReadRequest) -> Option<(&'static str, Option<&str>)> {
     let (what, path) = match request {
         ReadRequest::Get { path, .. } => ("get", path),
@@ -380,7 +385,8 @@ fn parts(operation: &Operation) -> Vec<Part<'_>> {
     }
 }
 
-/// Describes one operation of a transaction. Returns `None` for checks and guards, which change nothing.
+/// Returns the action name and path to record for one operation of a transaction. Returns `None` if the
+/// operation only checks a precondition.
 fn part(operation: &MultiOperation) -> Option<Part<'_>> {
     let (what, path) = match operation {
         MultiOperation::Create(Create { path, .. }) => ("create", path),

@@ -20,13 +20,14 @@ pub(super) struct Who {
 }
 
 impl Who {
-    /// Returns the caller of an internal command.
+    /// Returns the caller `cluster`, which is recorded for commands that the cluster issues itself.
     pub(super) fn cluster() -> Who {
         Who { who: vec!["cluster".into()], unverified: Vec::new() }
     }
 
-    /// Formats a caller's identities. A `digest` identity whose password does not match the hash stored in a
-    /// role is shown as `unverified:USER`.
+    /// Formats a caller's identities, and checks each `digest` (user and password) identity against the
+    /// password hashes in the roles. A user with a wrong password is shown as `unverified:USER`. A user
+    /// without a stored hash is shown normally, and is also listed in the `unverified` field.
     pub(super) fn of(identities: &[Identity], access: &Access) -> Who {
         let mut caller = Who::default();
         for identity in identities {
@@ -59,7 +60,7 @@ pub(super) struct AccessChanges {
     /// name.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     revoked: Vec<String>,
-    /// The new policy, each key as `KEY=VALUE`.
+    /// The cluster's new access policy as `KEY=VALUE` strings. Empty if the transaction did not change it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     policy: Vec<String>,
 }

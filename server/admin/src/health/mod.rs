@@ -71,12 +71,15 @@ struct Shared {
 struct Observed {
     /// The other members, by id.
     peers: BTreeMap<u64, Peer>,
-    /// When each removed member last requested a report.
+    /// The members that were removed from the cluster but are still running, each with the time at which it
+    /// last requested this member's health report.
     removed_running: BTreeMap<u64, Instant>,
-    /// The leader's replication lag behind each linked cluster, in milliseconds.
+    /// For each remote cluster that this cluster imports services from, how far the import lags behind, in
+    /// milliseconds. The leader measures these values.
     link_lags: BTreeMap<String, u64>,
     progress: ProgressTracker,
-    /// The members that `initial_cluster` lists but that run in another cluster.
+    /// The ids of the servers that the `initial_cluster` setting lists, but that turned out to be members of
+    /// a different cluster.
     foreign_members: Vec<u64>,
 }
 
@@ -131,7 +134,8 @@ impl Monitor {
         self.evaluate_with(Vec::new())
     }
 
-    /// Collects new reports and evaluates them. With `probe`, all members first run their probes.
+    /// Collects new health reports from all members and evaluates them. If `probe` is set, each member first
+    /// sends a test write and test messages to its peers, to expose faults that an idle cluster hides.
     pub async fn check_health(&self, probe: bool) -> v1::HealthResponse {
         let mut members = self.other_members();
         let mut digests = Vec::new();
@@ -148,7 +152,8 @@ impl Monitor {
         self.evaluate_with(digests).0
     }
 
-    /// Returns how far the leader was behind each linked cluster at the last poll, in milliseconds.
+    /// Returns, for each remote cluster that this cluster imports services from, how far the import lagged
+    /// behind at the last poll, in milliseconds.
     pub fn last_link_lags(&self) -> BTreeMap<String, u64> {
         self.observed().link_lags.clone()
     }
@@ -216,7 +221,8 @@ impl Monitor {
         }
     }
 
-    /// Stores the replication lag of each link, and drops the data of removed members.
+    /// Completes a poll of the other members: stores `link_lags`, the lag of the import from each remote
+    /// cluster, and drops the observations and metrics of removed members.
     fn finish_poll(&self, link_lags: BTreeMap<String, u64>, metrics: &PeerMetrics) {
         let members = self.other_members();
         let mut observed = self.observed();
@@ -234,7 +240,8 @@ impl Monitor {
         }
     }
 
-    /// Asks `member` to run its probes. Returns `None` if it is unreachable.
+    /// Asks `member` to probe its disk and network with test traffic, and waits until it finishes or the
+    /// request times out. Returns `None` if the member is unreachable, and otherwise its id.
     async fn probe_member(&self, member: MemberId) -> Option<MemberId> {
         let probed = async {
             self.collect_report(member).await?;

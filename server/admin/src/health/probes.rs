@@ -19,7 +19,8 @@ use super::{PROBE_TIMEOUT, REPORT_TIMEOUT};
 
 /// How often the network paths to peers are probed in the background, between health checks.
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(10);
-/// Minimum pause between probe rounds, which limits the load that clients can cause.
+/// The minimum pause between two rounds of probes. Every health check can request a round, so this limits the
+/// load caused by clients that check health frequently.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The size in bytes of the probe that detects dropped large packets. It needs at least two Ethernet frames.
 const PACKETS_BYTES: usize = 4 << 10;
@@ -56,8 +57,8 @@ impl Monitor {
         let _ = timeout(PROBE_TIMEOUT, rounds.subscribe().wait_for(|rounds| rounds.completed > before)).await;
     }
 
-    /// Collects the members' state digests at a common log index. Returns an empty list if the `DigestMark`
-    /// command that selects that index cannot be committed in time.
+    /// Commits a `DigestMark` command, at which every member records the digest of its state, and returns
+    /// those digests. Returns an empty list if that is not possible in time.
     pub(super) async fn probe_digests(&self) -> Vec<v1::MemberDigest> {
         if !self.is_writable() {
             return Vec::new();

@@ -13,12 +13,14 @@ use super::Monitor;
 
 /// How often progress is sampled, in addition to the sample taken for each report.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
-/// Once this member's writes have stalled for this long, a test write is sent with each periodic sample to
-/// detect recovery.
+/// Once this member's writes have stalled for this long, the monitor periodically sends a test write, so that
+/// it notices a recovery even if the clients have stopped writing.
 const RETEST_AFTER: Duration = Duration::from_millis(900);
-/// A backlog is reported when the proposal queue stays non-empty, or a commit is pending, for this long.
+/// This member's health report shows a backlog once the proposal queue has been non-empty for this long, or
+/// once uncommitted entries have waited this long without the commit index advancing.
 const BACKLOG: Duration = Duration::from_millis(1_500);
-/// The minimum time between two recorded log positions, and therefore the resolution of the replication lag.
+/// The minimum interval at which the leader records its last log index with the current time. Replication lag
+/// is computed from these records, so this is also its resolution.
 const HISTORY_STEP: Duration = Duration::from_millis(500);
 /// Maximum number of log positions kept for measuring replication lag. If a member is behind the oldest of
 /// them, its lag is underestimated.
@@ -29,7 +31,8 @@ const HISTORY_MAX: usize = 128;
 struct Sample {
     /// The replication progress, if this member is the leader.
     leader: Option<LeaderProgress>,
-    /// Whether this member's writes are expected to complete.
+    /// Whether this member is serving and the leader is not rejecting all writes. Pending writes count as
+    /// stalled only while this is true.
     is_writable: bool,
     has_pending_writes: bool,
     completed_writes: u64,
@@ -96,13 +99,15 @@ impl Monitor {
         self.sample_with(false)
     }
 
-    /// Takes a sample right after a test write was proposed. That write counts as pending, although no client
-    /// waits for it.
+    /// Samples the progress counters right after a test write was proposed, and returns how long each kind of
+    /// work has stalled. The test write is counted as pending explicitly, because only writes that have a
+    /// waiting caller are tracked.
     pub(super) fn sample_after_test_write(&self) -> Stalls {
         self.sample_with(true)
     }
 
-    /// Returns whether this member's writes are expected to complete.
+    /// Returns whether writes through this member should succeed: it is serving, and the leader is not
+    /// rejecting all writes.
     pub(super) fn is_writable(&self) -> bool {
         self.is_serving() && self.coordinator().replica().write_rejection().is_none()
     }

@@ -174,8 +174,9 @@ impl Peer {
     }
 }
 
-/// Turns a status into a health report by removing the backups and addresses, which every member already has.
-/// The report then fits in one packet, so it arrives even if the network drops large packets.
+/// Shrinks a status response into a health report for other members by clearing what they already know: the
+/// list of backups, the cluster's unique id and the members' addresses. The report then fits in one packet,
+/// so it arrives even if the network drops large packets.
 pub(super) fn into_report(mut status: v1::StatusResponse) -> v1::StatusResponse {
     status.backups.clear();
     status.unique_id.clear();

@@ -17,7 +17,8 @@ pub fn many_small_blocks() -> Vec<Box<[u8]>> {
     (0..ALLOCATED / 256).map(|number| vec![number as u8; 256].into()).collect()
 }
 
-/// Frees all but one block per megabyte, so that almost no mimalloc segment becomes empty.
+/// Frees all of `blocks` except one per megabyte. The remaining blocks keep almost every mimalloc segment in
+/// use, so that mimalloc cannot simply release whole segments.
 pub fn free_nearly_all(blocks: &mut Vec<Box<[u8]>>) {
     let mut number = 0;
     blocks.retain(|_| {

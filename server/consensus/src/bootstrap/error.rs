@@ -33,7 +33,8 @@ pub enum BootstrapError {
         /// The data directory.
         directory: String,
     },
-    /// The directory is not empty, but has no bootstrap file.
+    /// The data directory is not empty, but lacks the file that records which member and cluster it belongs
+    /// to.
     #[error(
         "{directory}: the directory is not empty, and its file \"founding\" is missing, so it is not a \
          valid data directory. Choose an empty directory, or, if this one belonged to a member, replace \
@@ -59,7 +60,7 @@ pub enum BootstrapError {
     /// The bootstrap file cannot be read or written.
     #[error(transparent)]
     File(#[from] BootstrapFileError),
-    /// The boot counter file cannot be read or written.
+    /// The file that counts how often this member has started cannot be read or written.
     #[error(transparent)]
     BootCounter(#[from] BootCounterFileError),
     /// The directory was rolled back to an older copy.
@@ -76,10 +77,11 @@ pub enum BootstrapError {
         member: u64,
         /// The data directory.
         directory: String,
-        /// The latest boot number that the peers have recorded.
+        /// How many times this member has started, according to its peers' records.
         known: u64,
     },
-    /// Another member was restored from a backup of this cluster.
+    /// A peer now belongs to a new cluster that was restored from a backup of this one. If both clusters ran,
+    /// each would accept writes that the other never sees.
     #[error(
         "the member at {address} was restored from a backup of this cluster: it now belongs to cluster \
          {restored:032x}, while this member ({member}) still belongs to cluster {cluster:032x}. Each \

@@ -1,6 +1,7 @@
-//! The `Hello` protocol, with which a member that has an empty disk queries its peers before Raft starts.
+//! The `Hello` protocol, with which a member that has an empty disk asks its peers whether it may bootstrap
+//! or join the cluster. It runs before Raft starts.
 //!
-//! The [parent module](super) lists the outcomes, and stores them in the data directory.
+//! The [parent module](super) documents the possible outcomes, and persists the result in the data directory.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -39,14 +40,16 @@ const ROUNDS_PER_LOG_LINE: u32 = 50;
 pub enum Hello {
     /// The responder has an empty disk and is bootstrapping the cluster.
     Bootstrap {
-        /// The responder's incarnation id.
+        /// The responder's incarnation id: a random number generated when its data directory was first used.
         incarnation_id: IncarnationId,
-        /// The incarnation ids that the responder has collected, including its own.
+        /// The incarnation ids (random ids of data directories) that the responder has collected from the
+        /// initial members so far, including its own. Keyed by member id.
         incarnation_ids: BTreeMap<u64, IncarnationId>,
     },
     /// The responder is a member of a running cluster.
     Member {
-        /// The incarnation ids of the initial members.
+        /// For each initial member, the random id of the data directory with which it bootstrapped the
+        /// cluster.
         incarnation_ids: BTreeMap<u64, IncarnationId>,
         /// The current members: `true` for a voter, `false` for a learner.
         members: BTreeMap<u64, bool>,
@@ -71,7 +74,8 @@ pub(super) struct Bootstrap {
     /// The latest handshake response of each peer.
     handshakes: Mutex<BTreeMap<u64, HandshakeResponse>>,
     name: String,
-    /// Set when this member is admitted as a learner; see [`super::Bootstrapped::earlier_boot`].
+    /// The latest process start that the cluster has recorded for this member's id. Set when this member is
+    /// admitted as a learner; see [`super::Bootstrapped::earlier_boot`].
     pub earlier_boot: OnceLock<Boot>,
 }
 
@@ -116,11 +120,12 @@ impl Bootstrap {
         })
     }
 
-    /// Queries the peers until this member may take part. Returns the cluster id and the initial members'
-    /// incarnation ids.
+    /// Queries the peers repeatedly until this member has bootstrapped or joined the cluster. Returns the
+    /// cluster id and each initial member's incarnation id (the random id of its data directory).
     ///
     /// # Errors
-    /// [`BootstrapError`] if the member may not take part.
+    /// Returns a [`BootstrapError`] if this member has lost its disk, or if a peer disagrees about the
+    /// cluster's name or initial members.
     pub async fn wait_for_admission(
         &self,
         switch: &PeerSwitch,
@@ -145,8 +150,8 @@ impl Bootstrap {
         }
     }
 
-    /// Returns the error for a disk that was rejected before. Queries the peers once, only to suggest an
-    /// unused member id.
+    /// Builds the `DiskLost` error again for a member that an earlier start already found to have lost its
+    /// data. Queries the peers once, only so that the error can suggest an unused member id.
     pub async fn repeat_rejection(&self, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> BootstrapError {
         let result = match self.joins() {
             true => self.join_round().await,
@@ -158,8 +163,8 @@ impl Bootstrap {
         }
     }
 
-    /// Runs one bootstrap round. Returns `None` when bootstrap is complete, otherwise what this member is
-    /// waiting for.
+    /// Makes one attempt to bootstrap the cluster by sending `Hello` to the other initial members. Returns
+    /// `None` if bootstrap is complete, and otherwise a message that says what this member is waiting for.
     async fn bootstrap_round(&self) -> Result<Option<String>, BootstrapError> {
         let mut complete = true;
         let mut pending_peers = Vec::new();
@@ -214,7 +219,9 @@ impl Bootstrap {
         )))
     }
 
-    /// Runs one join round. Returns `None` once this member is a learner, otherwise what it is waiting for.
+    /// Makes one attempt to join a running cluster by sending `Hello` to the configured peers. Returns `None`
+    /// if the cluster lists this member as a learner, and otherwise a message that says what this member is
+    /// waiting for.
     async fn join_round(&self) -> Result<Option<String>, BootstrapError> {
         let mut has_quorum = true;
         for (peer, address) in &self.others {
@@ -284,7 +291,7 @@ impl Bootstrap {
         }
     }
 
-    /// Asks `peer` for the latest boot that the cluster has recorded for this member's id.
+    /// Asks `peer` for the cluster's record of the last time that a process started with this member's id.
     async fn recorded_boot(&self, peer: u64, address: &str, cluster: u128) -> Result<Boot, PeerError> {
         let envelope = Envelope { cluster, from: self.member, to: peer };
         let own = Greeting { cluster: handshake::id_bytes(cluster), ..handshake::base_message(self.member) };
@@ -294,8 +301,9 @@ impl Bootstrap {
         })
     }
 
-    /// Returns whether peer `member` has reported its cluster id in a handshake. Always true for a peer on
-    /// release 0.1.0, whose id can be derived from the cluster name.
+    /// Returns whether the handshake with peer `member` has revealed that peer's cluster id. A peer on
+    /// release 0.1.0 reports no id but counts as having done so, because its cluster id is a hash of the
+    /// cluster name.
     fn has_reported_id(&self, member: u64) -> bool {
         match self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).get(&member) {
             Some(HandshakeResponse::Greeting(theirs)) => !theirs.cluster.is_empty(),
@@ -304,8 +312,9 @@ impl Bootstrap {
         }
     }
 
-    /// Returns the cluster id that a peer has reported, or else derives it from the initial members. If a
-    /// peer runs release 0.1.0, the id is derived from the name alone.
+    /// Returns the cluster id. If no peer has reported one, it is computed from the cluster name and the
+    /// random ids of the initial members' data directories, or from the name alone if a peer runs release
+    /// 0.1.0.
     fn id(&self) -> Result<u128, BootstrapError> {
         let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
         let incarnation_ids = self.known_incarnation_ids();

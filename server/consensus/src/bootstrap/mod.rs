@@ -52,24 +52,26 @@ use hello::Bootstrap;
 pub struct Bootstrapped {
     /// The cluster's id.
     pub cluster: u128,
-    /// The incarnation ids of the initial members.
+    /// For each initial member, the random id of the data directory with which it bootstrapped the cluster.
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// Whether the disk has no Raft state yet.
     pub is_new: bool,
-    /// Whether the data directory is known not to be an old copy of a voter's directory. That holds if this
-    /// process created it, or if a quorum has just confirmed that the member is a learner.
+    /// Whether it is certain that this member is not a voter running on an outdated copy of its data
+    /// directory. True if this process initialized the directory, or if a quorum has just confirmed that the
+    /// member is a learner.
     pub is_verified: bool,
-    /// The latest boot that the cluster recorded for this member id before the member got its current disk.
-    /// Set only for a member that has just joined.
+    /// The last process start that the cluster recorded for this member id while the member was still using a
+    /// previous disk. Set only for a member that has just joined.
     pub earlier_boot: Option<Boot>,
     /// The versions that peers reported during the bootstrap or join. Empty after a restart.
     pub peer_versions: Vec<MemberVersion>,
 }
 
-/// Reads the bootstrap file. If the disk is empty, queries the peers until this member may take part.
+/// Returns the cluster identity that this member needs to start Raft. An existing member reads it from its
+/// data directory. A new member queries its peers until it has bootstrapped or joined the cluster.
 ///
 /// # Errors
-/// [`BootstrapError`] if the member may not take part, or on a disk error.
+/// Returns a [`BootstrapError`] if the member may not take part in the cluster, or if disk I/O fails.
 pub async fn bootstrap_or_join(
     config: &ReplicaConfig,
     environment: &Environment,
@@ -134,10 +136,12 @@ pub async fn bootstrap_or_join(
     }
 }
 
-/// Reads the boot counter from disk. On a new disk, initializes the counter first.
+/// Reads the boot counter, which records how often this member has started. On a new disk, initializes the
+/// counter first.
 ///
 /// # Errors
-/// A peer reported during an earlier boot that this disk had been rolled back to an older copy.
+/// Fails on an I/O error, or if an earlier start found that the data directory had been replaced with an
+/// older copy.
 pub fn read_boot_counter(
     file: &BootCounterFile,
     member: u64,
@@ -154,7 +158,8 @@ pub fn read_boot_counter(
     }
 }
 
-/// Writes a new incarnation id into a directory that is empty or was left by a member that never took part.
+/// Generates a new incarnation id (the random id of a data directory) and writes it to the bootstrap file.
+/// The directory must be empty, or left over from a member that never took part in the cluster.
 fn create_record(
     config: &ReplicaConfig,
     cluster: u128,
@@ -178,8 +183,9 @@ fn never_took_part(record: &BootstrapRecord, cluster: u128) -> bool {
     !record.is_member && record.cluster == cluster
 }
 
-/// Returns whether `record` holds an earlier rejection: the cluster knows this member under another
-/// incarnation id.
+/// Returns whether `record` shows that an earlier start was rejected because this member had lost its disk.
+/// In that case, the cluster knows the member by a different incarnation id (the random id of a data
+/// directory).
 fn was_rejected(record: &BootstrapRecord) -> bool {
     record
         .incarnation_ids
