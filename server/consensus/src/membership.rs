@@ -36,8 +36,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader may take to reset a learner's replication progress.
 const RESET_LEARNER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long the removal of a member waits for its id to appear in [`PUBLISHED`]. The leader updates that
-/// znode twice per second.
+/// How long the removal of a member waits for the leader to list the member's id as used in the znode
+/// [`PUBLISHED`], which prevents reuse of the id. The leader updates that znode twice per second.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the removal of a member checks whether its id has appeared in [`PUBLISHED`].
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -45,7 +45,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The path of the znode in which the leader publishes the membership.
 pub const PUBLISHED: &str = "/zookeeper/config";
 
-/// Parses the set of all member ids ever used from the published membership.
+/// Parses the text of the `/zookeeper/config` znode, and returns the member ids on its `used=` line: all ids
+/// that the cluster has ever used.
 pub fn used_ids(published: &str) -> BTreeSet<u64> {
     let line = published.lines().find_map(|line| line.strip_prefix("used="));
     line.unwrap_or_default().split(',').filter_map(|id| id.parse().ok()).collect()
@@ -94,7 +95,7 @@ pub enum MembershipChange {
 pub enum IfHealthy {
     /// Reject the replacement.
     Reject,
-    /// Replace the member anyway, as the operator has requested.
+    /// Replace the member even though it is healthy, because the operator has explicitly asked for that.
     MayGo,
 }
 
@@ -332,8 +333,9 @@ impl Inner {
         Ok(())
     }
 
-    /// Fails if a running member other than `replaced` has the peer address of a new member. The address of an
-    /// unreachable member may be reused, because its successor often runs on the same machine.
+    /// Checks that a new member's peer address is not in use by a running member. The address may be that of
+    /// the member being `replaced` or of an unreachable member, because a replacement often runs on the same
+    /// machine.
     async fn check_address_free(
         &self,
         address: &MemberAddress,
@@ -355,7 +357,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Returns all member ids ever used, as published in the tree.
+    /// Returns all member ids that the cluster has ever used, as listed in the `/zookeeper/config` znode.
     pub(crate) fn ids_used(&self) -> BTreeSet<u64> {
         used_ids(&self.local.with_state(|state| state.published_members()))
     }
@@ -382,8 +384,8 @@ impl Inner {
         }
     }
 
-    /// Waits until a member's id is listed as used in [`PUBLISHED`]. If the member were removed before that,
-    /// nothing would prevent the reuse of its id.
+    /// Waits until the znode [`PUBLISHED`] includes `member` in its list of all ids ever used. That list
+    /// prevents the reuse of ids, so a member must not be removed before it is listed.
     async fn wait_published(&self, member: u64) -> Result<(), Error> {
         let published = async {
             while !self.ids_used().contains(&member) {

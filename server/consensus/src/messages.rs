@@ -45,32 +45,36 @@ pub enum PeerRequest {
     PreVote(VoteRequest<TypeConfig>),
     /// Asks the recipient to take over leadership.
     TransferLeader(TransferLeaderRequest<TypeConfig>),
-    /// Asks the leader for the index to apply before serving a read.
+    /// Asks the leader for a read index: the log index that the sender must apply before it serves a read.
     ReadIndex,
     /// Sends session heartbeats to the leader.
     Touch(Vec<(SessionId, AttachEpoch)>),
     /// Requests the recipient's [`MemberStatus`].
     Status,
-    /// Requests the state digest that the recipient recorded when it applied a `DigestMark` command.
+    /// Requests the digest (hash) of the recipient's state at a `DigestMark` command, a no-op in the log at
+    /// which every member records its digest for comparison.
     Digest {
-        /// The ticket (call id) that identifies the `DigestMark` command.
+        /// Identifies the `DigestMark` log command at which the digest was recorded, by the id of the call
+        /// that proposed it.
         mark: u64,
-        /// Whether to also recompute the digest from all records.
+        /// Whether the recipient should also recompute its state digest from scratch, by hashing its whole
+        /// state.
         recompute: bool,
     },
     /// Asks the leader to change the membership.
     Membership(crate::membership::MembershipChange),
-    /// Orders the recipient to stop if its state digest at a `DigestMark` command differs from the
-    /// majority's.
+    /// Orders the recipient to stop if its state has diverged from the majority's. The states are compared by
+    /// the digests (hashes) that the members recorded when they applied the same `DigestMark` command.
     StopIfDiverged {
-        /// The ticket (call id) that identifies the `DigestMark` command.
+        /// Identifies the `DigestMark` log command at which the digests were recorded, by the id of the call
+        /// that proposed it.
         mark: u64,
-        /// The state digest that the majority recorded at the `DigestMark` command.
+        /// The digest (hash) of the state that a majority of the members agree on.
         majority: u128,
     },
     /// Asks whether the sender, whose disk is empty, may bootstrap or join.
     Hello {
-        /// The sender's incarnation id.
+        /// The random id that the sender generated when it first used its empty data directory.
         incarnation_id: quorate_storage::bootstrap_file::IncarnationId,
         /// Whether the sender is an initial member rather than a joining one.
         is_initial_member: bool,
@@ -90,9 +94,10 @@ pub enum PeerRequest {
     },
     /// Asks a voter to confirm the sender's leadership: the voter must not have stored a higher Raft vote.
     Confirm(Vote),
-    /// Requests the leader's lag behind each linked cluster.
+    /// Asks the leader how far it lags behind each remote cluster from which this cluster imports services.
     LinkLags,
-    /// Requests the unreplicated details that the recipient has about the listed sessions.
+    /// Requests what only the recipient knows about the listed sessions, such as the client's identities or
+    /// the time since its last heartbeat.
     Sessions(Vec<SessionId>),
     /// Requests a health report: a protobuf `ReportRequest`.
     Report(Bytes),
@@ -112,15 +117,17 @@ pub enum PeerResponse {
     Vote(VoteResponse<TypeConfig>),
     /// The result of a leadership transfer, with any rejection as text.
     TransferLeader(Result<(), String>),
-    /// The index to apply before serving the read.
+    /// The read index: the log index that the requester must apply before it serves a read.
     ReadIndex(u64),
     /// The request succeeded and has no result.
     Done,
     /// The responder's status.
     Status(Box<MemberStatus>),
-    /// The state digest at the requested `DigestMark` command, and the recomputed digest if requested.
+    /// The digest (hash) of its state that the responder recorded at the requested point in the log. The
+    /// second value is a digest recomputed from scratch, if the request asked for one.
     Digest(u128, Option<u128>),
-    /// The responder's bootstrap state or membership.
+    /// Tells a member with an empty disk whether the responder is still bootstrapping the cluster or already
+    /// belongs to a running one.
     Hello(crate::bootstrap::Hello),
     /// The membership change failed, or its outcome is unknown.
     Failed(Error),
@@ -130,9 +137,10 @@ pub enum PeerResponse {
     Handshake(Bytes),
     /// Whether the responder confirms the sender's leadership, because it has stored no higher Raft vote.
     Confirmed(bool),
-    /// The replication lag behind each linked cluster, in milliseconds.
+    /// How far the leader lags behind each remote cluster from which it imports services, in milliseconds.
     LinkLags(BTreeMap<String, u64>),
-    /// The responder's local details of the requested sessions.
+    /// What the responder knows about the requested sessions beyond the replicated state, such as the
+    /// client's identities.
     Sessions(BTreeMap<SessionId, SessionDetails>),
     /// A health report: a protobuf `StatusResponse`.
     Report(Bytes),
@@ -147,7 +155,8 @@ pub enum PeerResponse {
 /// The leader's acknowledgement of session heartbeats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TouchResponse {
-    /// The index to apply before acknowledging the heartbeats to clients.
+    /// The log index that the requesting member must apply before it acknowledges the heartbeats to its
+    /// clients.
     pub index: u64,
     /// The sessions that the leader is already expiring, and whose heartbeats it has therefore ignored, in
     /// request order.
@@ -188,7 +197,7 @@ pub struct MemberStatus {
 /// The first message of a snapshot stream; chunks of the file follow.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct SnapshotOffer {
-    /// The leader's vote.
+    /// The sender's Raft vote (its term and leader id), with which the receiver detects a deposed leader.
     pub vote: Vote,
     /// The snapshot's last log id and membership.
     pub meta: SnapshotMeta,

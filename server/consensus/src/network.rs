@@ -1,9 +1,11 @@
 //! Implements openraft's network traits over a [`PeerTransport`].
 //!
-//! Entries are pipelined on one stream per peer, with responses in order. A request that only advances the
-//! commit index gets no response. The transport detects lost connections; this module also abandons a stream
-//! whose peer is alive but has stopped reading. Every failure is reported as `Unreachable`, so that openraft
-//! backs off instead of spinning.
+//! Log entries are pipelined on one stream per peer, and the responses arrive in order. A request that only
+//! advances the commit index gets no response.
+//!
+//! The transport detects lost connections. In addition, this module closes a stream if the peer is still
+//! connected but has stopped reading. Every failure is reported to openraft as `Unreachable`, because
+//! openraft then backs off instead of retrying at once.
 
 use std::future::Future;
 use std::pin::Pin;

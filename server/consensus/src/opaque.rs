@@ -1,14 +1,16 @@
-//! A shared pointer that hides its contents from the compiler's `Send` and `Sync` checks.
+//! A shared pointer that reduces compile times by hiding its contents behind a trait object.
 //!
-//! The compiler cannot cache its proof that openraft's types are `Send`, and repeats it for every future that can
-//! reach them, in every crate above this one. A trait object ends the proof, at the cost of one virtual call per
-//! access. docs/decisions/0025-server-crates.md gives the effect on the build time.
+//! The compiler does not cache the result of checking that openraft's types are `Send` and `Sync`. It repeats
+//! the check for every future that refers to them, in every crate that depends on this one. The check does
+//! not look inside a trait object, so this pointer avoids that work, at the cost of one virtual call per
+//! access. See docs/decisions/0025-server-crates.md for the effect on the build time.
 
 use std::borrow::Borrow;
 use std::ops::Deref;
 use std::sync::Arc;
 
-/// Works like `Arc<T>`.
+/// Works like `Arc<T>`, but stores `T` as a trait object. This reduces compile times, because the compiler
+/// need not check again for every future that `T` is `Send` and `Sync`.
 pub(crate) struct Opaque<T>(Arc<dyn Borrow<T> + Send + Sync>);
 
 impl<T: Send + Sync + 'static> Opaque<T> {

@@ -90,8 +90,9 @@ impl PeerService {
         Envelope { to: envelope.from, from: self.inner.member.0, ..*envelope }
     }
 
-    /// Confirms the membership with a quorum and resets the joining member's replication progress. Returns
-    /// whether both succeeded.
+    /// Prepares for a member with an empty disk to join. Waits on a read barrier, so that this member's view
+    /// of the membership is current, and then has the leader reset the joiner's replication progress. Returns
+    /// whether both steps succeeded.
     async fn prepare_join(&self, joiner: u64) -> bool {
         let begun = async {
             self.inner.read_barrier().await?;

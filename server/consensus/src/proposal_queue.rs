@@ -15,17 +15,20 @@ use crate::fair_queue::{FairQueue, is_large};
 use crate::proposer::{ENTRY_BYTES, Group};
 use crate::window::ENTRIES_IN_FLIGHT;
 
-/// The maximum number of command groups in the proposal queue. When it is full, session writes wait and
-/// writes without a session are rejected.
+/// The capacity of the proposal queue, in groups of commands that were submitted together. When the queue is
+/// full, writes from client sessions wait, and writes made without a session are rejected.
 const QUEUE_GROUPS: usize = 8192;
-/// The maximum total size of the proposal queue, in bytes. When it is full, session writes wait and writes
-/// without a session are rejected.
+/// The capacity of the proposal queue, in bytes. When the queue is full, writes from client sessions wait,
+/// and writes made without a session are rejected.
 const QUEUE_BYTES: usize = 64 << 20;
-/// The maximum number of queued leader-only commands. Beyond this, the caller retries later.
+/// The maximum number of queued commands that the leader has issued itself, such as session expiries. Further
+/// ones are rejected, and the caller retries later.
 const QUEUE_LEADER_ONLY: usize = 8192;
-/// The maximum number of command groups dequeued at once.
+/// The maximum number of items dequeued at once. Each item is a group of commands that were submitted
+/// together.
 const TAKE_GROUPS: usize = 1024;
-/// The number of command groups dequeued between two checks of the batch size.
+/// The proposer fills a batch by dequeuing this many items (groups of commands) at a time, and checks the
+/// batch's size after each step.
 const TAKE_STEP: usize = 16;
 /// The maximum number of bytes dequeued at once. Further commands stay in the queue, where they count towards
 /// its size limit.
@@ -35,7 +38,8 @@ const TAKE_BYTES: usize = ENTRIES_IN_FLIGHT * ENTRY_BYTES;
 #[derive(Clone, Debug)]
 pub struct ProposalQueue {
     sender: mpsc::Sender<Group>,
-    /// The number of commands that have moved from the channel to the fair queues.
+    /// The number of commands that the receiving end has moved from the channel to its per-tenant queues,
+    /// where they still wait to be proposed.
     in_fair_queue: Arc<AtomicUsize>,
     permits: Arc<Semaphore>,
     leader_only: mpsc::Sender<LeaderCommand>,
@@ -45,9 +49,11 @@ pub struct ProposalQueue {
 /// The queue's receiving end.
 pub struct ProposalReceiver {
     pub(super) groups: Groups,
-    /// Per-tenant queues, used only while quotas exist or large commands are waiting.
+    /// Per-tenant queues that keep one tenant's commands, or large commands, from delaying all others. They
+    /// are bypassed when no quotas exist and no large command is waiting.
     queues: FairQueue,
-    /// Queue bytes held by commands waiting in the per-tenant queues.
+    /// The bytes of the proposal queue's capacity that are taken up by commands waiting in the per-tenant
+    /// queues.
     held: usize,
     tenants: watch::Receiver<Arc<Tenants>>,
     /// The free capacity of the proposal queue, as one permit per byte. Dequeuing commands releases their
@@ -56,16 +62,18 @@ pub struct ProposalReceiver {
     pub(super) leader_only: mpsc::Receiver<LeaderCommand>,
 }
 
-/// The receiver of the channel that carries groups of commands to the proposer. Its wakeup is deferred (see
-/// [`Handoff`]) until the sending worker thread has run its other ready tasks, so that writes from many
-/// sessions share one log entry.
+/// The receiving end of the channel that carries groups of commands to the proposer.
+///
+/// A send does not wake the proposer at once. The sending thread first runs its other ready tasks (see
+/// [`Handoff`]), which may send more commands. Writes from many sessions can thus share one log entry.
 pub(super) struct Groups {
     channel: mpsc::Receiver<Group>,
     handoff: Arc<Handoff>,
     in_fair_queue: Arc<AtomicUsize>,
 }
 
-/// A leader-only command, fenced by the term in which the leader decided on it.
+/// A command that the leader has issued itself, such as a session expiry, and the term in which it did so.
+/// The command is dropped unless this member is still the leader in that term.
 pub struct LeaderCommand {
     pub(super) term: u64,
     pub(super) command: Bytes,
@@ -111,7 +119,8 @@ impl ProposalQueue {
         Ok(())
     }
 
-    /// Queues a leader-only command for `term` without waiting.
+    /// Queues a command that this member has issued as the leader of `term`, such as a session expiry. Does
+    /// not wait.
     ///
     /// # Errors
     /// `Overloaded` if the queue is full. The caller should check later whether the command is still needed.
@@ -128,7 +137,8 @@ impl ProposalQueue {
         })
     }
 
-    /// Returns the number of waiting groups, plus the commands in the fair queues.
+    /// Returns the length of the queue: the number of command groups in the channel, plus the number of
+    /// commands that have moved on to the per-tenant queues.
     pub fn depth(&self) -> usize {
         self.sender.max_capacity() - self.sender.capacity() + self.in_fair_queue.load(Ordering::Relaxed)
     }
@@ -181,7 +191,8 @@ impl ProposalReceiver {
 }
 
 impl Groups {
-    /// Waits for a group and adds it to `taken`, unless the fair queues already hold commands. Returns false if the
+    /// Waits until there are commands to propose. Returns at once if the per-tenant queues hold any;
+    /// otherwise receives one group of commands from the channel and adds it to `taken`. Returns false if the
     /// channel is closed.
     ///
     /// # Cancel safety

@@ -20,8 +20,9 @@ impl Replica {
         self.inner.queue.try_push(vec![command])
     }
 
-    /// Queues a leader-only command, fenced by `term`: it is dropped unless this member still leads in that
-    /// term when it is dequeued. Fails with `Overloaded` if the queue is full.
+    /// Queues a command that this member has issued as the leader of `term`, such as a session expiry. The
+    /// command is dropped if the member is no longer the leader of that term when it is dequeued. Fails with
+    /// `Overloaded` if the queue is full.
     pub fn try_propose_as_leader(&self, term: u64, command: Bytes) -> Result<(), Error> {
         self.inner.queue.try_push_as_leader(term, command)
     }

@@ -1,13 +1,13 @@
 //! The proposer: batches commands into log entries on the leader, or forwards them to the leader.
 //!
-//! One task serves one queue. On the leader it batches the waiting commands, bounded by bytes and count, adds
-//! a header with time and entropy, and submits them to Raft as one entry. The [window](crate::window) limits the
-//! entries in flight. A follower forwards commands to the leader
-//! in order, on one stream.
+//! A single task drains the proposal queue. On the leader, it batches the waiting commands up to a size and
+//! count limit, adds a header with a timestamp and random bytes, and submits the batch to Raft as one entry.
+//! The [window](crate::window) module limits how many entries are in flight. On a follower, the task forwards
+//! the commands to the leader in order, on one stream.
 //!
-//! Callers get their results when the entry is applied, not from Raft's response. When commands may have been
-//! lost (a broken stream, a leader that stepped down), the `lost` counter increases, and the coordinator
-//! proposes the unapplied commands again.
+//! Callers get their results when the entry is applied, not from Raft's response. Commands may be lost when a
+//! stream breaks or a leader steps down. The proposer then increments its `lost` counter, which tells the
+//! request-handling layer to propose its unapplied commands again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -41,8 +41,8 @@ use crate::throttle::Throttle;
 use crate::window::{APPLY_WAIT, Window};
 use crate::{Leadership, QuorateRaft};
 
-/// The maximum number of leader-only commands dequeued at once. Each may delete a session with all its
-/// ephemeral nodes.
+/// The maximum number of the leader's own commands, such as session expiries, that are dequeued at once. They
+/// can be expensive to apply: each may delete a session with all its ephemeral nodes.
 const TAKE_LEADER_ONLY: usize = 256;
 /// The maximum size of the commands batched into one log entry, in bytes. A larger command gets an entry of
 /// its own.
@@ -51,8 +51,9 @@ pub(super) const ENTRY_BYTES: usize = 512 << 10;
 const FORWARD_DEPTH: usize = 16;
 /// The pause before retrying after the leader rejected proposals or was unreachable.
 const RETRY: Duration = Duration::from_millis(10);
-/// The pause before forwarding resumes after the leader has reported a full disk. If the leader then does not
-/// reject the new stream within the same time, its disk is no longer considered full.
+/// How long a follower waits before it reopens its proposal stream to a leader that has reported a full disk.
+/// If the leader does not reject the reopened stream within the same duration, the follower assumes that the
+/// disk has space again.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
 
 /// Commands that are proposed together, in order.
@@ -89,7 +90,8 @@ pub struct Proposer {
     pub(super) throttle: Throttle,
 }
 
-/// Why leading or forwarding ended.
+/// Why the proposer left its current loop, in which it either proposes commands as the leader or forwards
+/// them as a follower.
 enum Exit {
     /// The leader has changed or is unknown.
     LeaderChanged,
@@ -269,8 +271,8 @@ impl Proposer {
         Some(())
     }
 
-    /// Appends an entry only if this member is still the leader of `term`. The check is needed because Raft
-    /// may already be in a later term than `leadership` shows.
+    /// Submits one entry to Raft, which appends it only if this member is still the leader of `term`. The
+    /// condition is needed because the proposer's view of the current term may lag behind Raft's.
     async fn propose(&self, term: u64, payload: Payload) -> Option<InFlight> {
         let (responder, response) = ProgressResponder::complete_only();
         let leader = CommittedLeaderId { term, node_id: self.envelope.from };

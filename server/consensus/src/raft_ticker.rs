@@ -17,8 +17,8 @@ use crate::lease::Lease;
 #[derive(Debug)]
 pub struct RaftTicker {
     heartbeat: Duration,
-    /// The leader's lease. Only heartbeats that Raft has accepted renew it, because a deposed leader may keep
-    /// sending heartbeats.
+    /// Tracks how long this follower still considers the leader alive. Only heartbeats that Raft has accepted
+    /// renew the lease, so the heartbeats of a deposed leader do not.
     lease: Lease,
 }
 

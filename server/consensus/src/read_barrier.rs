@@ -1,8 +1,9 @@
-//! The read barrier: one quorum round, shared by all reads that wait at that moment.
+//! The read barrier for linearizable reads. All waiting reads share one round of Raft's ReadIndex protocol.
 //!
-//! Reads that arrive while a round is in flight wait for the next one, because a round that began earlier may
-//! miss a write. The leader confirms its leadership with a majority (`leadership_check`). A follower requests
-//! the read index from the leader, which batches the requests of all members into its own rounds.
+//! Reads that arrive while a round is in flight wait for the next one, because a round that began before a
+//! read arrived may miss a write that the read must see. On the leader, a round confirms the leadership with
+//! a majority (see `leadership_check`). On a follower, a round requests the read index from the leader, which
+//! serves the requests of all members from its own shared rounds.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -34,7 +35,8 @@ pub struct Barrier {
 }
 
 impl Barrier {
-    /// Returns the log index to apply before serving a read that arrived before this call.
+    /// Waits for a read index and returns it. Once this member has applied the log up to that index, it may
+    /// serve any read that arrived before this call.
     ///
     /// # Cancel safety
     /// Cancel safe: other waiting reads are not affected.

@@ -29,15 +29,17 @@ const WAITING_MAX: usize = 16;
 /// may fail until the leader has reached a quorum.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A membership change. It is resolved against the membership at execution time, so concurrent changes cannot
-/// undo each other, or together leave the cluster without a quorum.
+/// A membership change, expressed as a difference. The new membership is computed and checked only when the
+/// change is executed, so concurrent changes cannot undo each other, or together leave the cluster without a
+/// quorum.
 #[derive(Debug)]
 pub(super) enum Change {
     /// Adds a learner.
     AddLearner { member: u64, address: MemberAddress },
     /// Promotes a learner, removes a voter or learner, or both at once.
     Members { promote: Option<u64>, remove: Option<u64> },
-    /// Records the addresses at which the leader of `term` has reached members.
+    /// Stores the new addresses of the members in `moved`. The change is skipped if the Raft term is no
+    /// longer `term`, in which the leader verified those addresses.
     Addresses { term: u64, moved: BTreeMap<u64, MemberAddress> },
 }
 

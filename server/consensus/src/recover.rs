@@ -51,7 +51,7 @@ pub struct LogEnd {
     pub unconfirmed: u64,
     /// The zxid of the last transaction.
     pub zxid: Zxid,
-    /// The cluster time of the recovered state.
+    /// The timestamp of the recovered state, according to the leader's clock as recorded in the log entries.
     pub time: Timestamp,
 }
 

@@ -75,7 +75,8 @@ pub(crate) struct Inner {
     pub(crate) lost: watch::Sender<u64>,
     pub(crate) incarnation_ids: BTreeMap<u64, IncarnationId>,
     pub(crate) peer_table: Arc<PeerTable>,
-    /// The latest boot of each member that was found in the unapplied log at startup.
+    /// The latest process start of each member that is recorded in the log entries that were still unapplied
+    /// when this member started. It is used to detect a member whose disk was rolled back.
     pub(crate) boots_in_log: BTreeMap<u64, Boot>,
     pub(crate) boot_counter_file: BootCounterFile,
     /// A cluster id derived from the cluster's name alone. Members use it while they bootstrap or join.
@@ -95,9 +96,9 @@ pub(crate) struct Inner {
     pub(crate) timeouts: Timeouts,
     pub(crate) serving: ServingState,
     pub(crate) suspension: Arc<Suspension>,
-    /// A lease that is valid while parts of an incomplete append request keep arriving. On a slow link, a
-    /// large append delays the heartbeats, but it also shows that the leader is alive. While the lease is
-    /// valid, this member neither starts an election nor grants pre-votes.
+    /// A timer that is renewed whenever another part of a large append request arrives. On a slow link, such
+    /// a request delays the leader's heartbeats, but it also shows that the leader is alive. Until the timer
+    /// expires, this member neither starts an election nor grants pre-votes.
     pub(crate) append_arriving: lease::Lease,
     /// How long the current log write has been stalled.
     pub(crate) disk_stall: watch::Sender<Duration>,
@@ -121,13 +122,15 @@ pub struct Wiring {
     pub workers: Executor,
     /// The manager of checkpoints and snapshot transfers.
     pub snapshots: Arc<Snapshots>,
-    /// The incarnation ids of the initial members.
+    /// The random id that each initial member generated when it first used its empty data directory, by
+    /// member id.
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// A cluster id derived from the cluster's name alone. Members use it while they bootstrap or join.
     pub name_id: u128,
     /// The handshake state and addresses of each peer.
     pub peer_table: Arc<PeerTable>,
-    /// The latest boot of each member that is recorded in the unapplied log.
+    /// The latest process start of each member that is recorded in the log entries not yet applied. It is
+    /// used to detect a member whose disk was rolled back.
     pub boots_in_log: BTreeMap<u64, Boot>,
     /// The file with this member's boot counter.
     pub boot_counter_file: BootCounterFile,
@@ -257,12 +260,14 @@ impl Replica {
         PeerService { inner: Arc::clone(&self.inner) }
     }
 
-    /// Returns this member's estimate of the current cluster time.
+    /// Returns this member's estimate of the current cluster time, which is the clock that the leader uses to
+    /// timestamp log entries.
     pub fn time(&self) -> Timestamp {
         self.inner.clock.time(&self.inner.voters())
     }
 
-    /// Returns how far each known member's wall clock is ahead of cluster time, in milliseconds.
+    /// Returns how far each known member's wall clock is ahead of the clock that timestamps log entries (the
+    /// cluster time), in milliseconds.
     pub fn clocks_ahead(&self) -> BTreeMap<u64, i64> {
         self.inner.clock.ahead(self.inner.member.0, &self.inner.voters())
     }

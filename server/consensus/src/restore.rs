@@ -1,9 +1,9 @@
-//! Offline restore: creates the data directory of a *new* single-member cluster from a snapshot file or
-//! another state.
+//! Offline restore: creates the data directory of a *new* single-member cluster, from a snapshot file or from
+//! the state recovered from a surviving member's disk.
 //!
-//! The data directory must be absent or empty. The result is what an initial member has after its first
-//! checkpoint: an incarnation id, a purged log, and a durable checkpoint whose membership is this member
-//! alone. Further members are added as to any running cluster.
+//! The data directory must be absent or empty. Afterwards it looks like that of a freshly bootstrapped member
+//! after its first checkpoint: it has a new random incarnation id, an empty log, and a durable checkpoint
+//! whose membership is this member alone. Further members are added as to any running cluster.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -36,11 +36,12 @@ pub struct Restored {
     pub zxid: u64,
 }
 
-/// Creates a data directory from a snapshot file.
+/// Creates the data directory of a new single-member cluster from a snapshot file.
 ///
 /// # Errors
-/// The snapshot is corrupt; the error names the file and the offset. No member can start from a partially
-/// restored directory.
+/// Fails if the directory is not empty or cannot be written, or if the snapshot is corrupt, in which case the
+/// error names the file and the offset. A failed restore never leaves a directory from which a member could
+/// start.
 pub fn restore(
     config: &ReplicaConfig,
     snapshot: &Path,
@@ -49,12 +50,13 @@ pub fn restore(
     begin(config, environment, || read(config, snapshot), cluster_id::by_name(&config.cluster_name))
 }
 
-/// Creates the data directory of a new cluster from another cluster's state, which the `state` callback
-/// loads. `old` is the other cluster's id, used if the state does not record it.
+/// Creates the data directory of a new cluster that starts with the data of an old cluster. The `state`
+/// callback loads that data. `old` is the old cluster's id, and is used only if the data does not include the
+/// id.
 ///
 /// # Errors
-/// The data directory is not empty or cannot be written, or the `state` callback fails. What was written is
-/// removed, so that the restore can be repeated.
+/// Fails if the data directory is not empty or cannot be written, or if the `state` callback fails. Any files
+/// already written are removed, so that the restore can be repeated.
 pub fn begin(
     config: &ReplicaConfig,
     environment: &Environment,

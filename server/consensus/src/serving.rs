@@ -100,8 +100,8 @@ impl Timeouts {
 #[derive(Debug)]
 pub(super) struct ServingState {
     state: watch::Sender<Serving>,
-    /// The latest instant for which this member is known to have applied everything that was committed by
-    /// then.
+    /// The most recent time at which this member is known to have been up to date: it has applied everything
+    /// that was committed before that time.
     current_at: watch::Sender<Option<Instant>>,
     /// Whether the leader's last read index response said that this member is not in the membership.
     pub is_removed: watch::Sender<bool>,

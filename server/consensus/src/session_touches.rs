@@ -25,8 +25,11 @@ pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
 
 impl Replica {
     /// Sends session heartbeats to the leader. Returns after the leader has recorded them and then confirmed
-    /// its leadership with a quorum. A session is alive if the response does not list it as `ending`, and it
-    /// is still attached after this member has applied the returned index.
+    /// its leadership with a quorum.
+    ///
+    /// The caller must then wait until this member has applied the log index in the response. It may
+    /// acknowledge a heartbeat if the session is still attached to its connection at that point, and is not
+    /// in the response's `ending` list of sessions that are being expired.
     ///
     /// # Errors
     /// `Unavailable` if there is no leader or quorum, or the leader changed. The caller may retry.

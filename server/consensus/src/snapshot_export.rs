@@ -12,7 +12,8 @@ use crate::{Replica, snapshots};
 /// How long a snapshot export waits for a new checkpoint to become durable.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a snapshot of a new cluster waits for the cluster id to be stored in the state.
+/// How long a snapshot export waits for a newly bootstrapped cluster to store its id in the replicated state,
+/// so that the snapshot includes the id.
 const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The interval at which a snapshot request polls for a durable checkpoint.
@@ -41,8 +42,8 @@ impl Replica {
         self.inner.snapshots.export().await.map_err(unavailable)
     }
 
-    /// Returns the payloads of log entries `first..=last`, limited to the size of one message, and the last
-    /// index covered.
+    /// Reads log entries `first..=last`, stopping early at about the size of one message. Returns the index
+    /// and payload of each entry that carries commands, and the index of the last entry read.
     ///
     /// # Errors
     /// `WatchGap` if entry `first` has been purged.
@@ -56,8 +57,9 @@ impl Replica {
         Ok((commands.collect(), through))
     }
 
-    /// Waits briefly for a new cluster to store its id in the state, so that a cluster restored from the
-    /// snapshot knows its origin.
+    /// Waits briefly for a newly bootstrapped cluster to store its id in the replicated state. A snapshot
+    /// should include the id, because a cluster that is restored from the snapshot records which cluster it
+    /// came from.
     async fn wait_for_id(&self) {
         let mut progress = self.inner.local.progress();
         let is_stored = || self.inner.local.cluster().id != 0;

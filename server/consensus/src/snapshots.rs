@@ -1,17 +1,16 @@
-//! The durable checkpoint, as Raft's snapshot.
+//! Manages checkpoints, the durable copies of the state that serve as Raft's snapshots.
 //!
-//! ```text
-//!   state machine ── freeze at exact index X ──▶ local state keeps the view while writes go on
-//!        │
-//!        ▼
-//!   checkpoint thread: drains the view in slices into sled, or into run files, synced: X is durable
-//!        │
-//!        ▼
-//!   the log is purged up to the *previous* checkpoint, unless a snapshot transfer holds it
-//! ```
-//! Raft's "snapshot" is the checkpoint. A snapshot file is built only for an export, or for a peer that needs
-//! purged entries. The checkpoint thread builds it, so the checkpoint cannot change meanwhile. The receiver
-//! verifies each chunk, writes a new checkpoint next to its own, and then switches to it.
+//! A checkpoint is written in three steps:
+//!
+//! 1. The state machine freezes a point-in-time view of the state at one log index. Writes continue
+//!    meanwhile.
+//! 2. The checkpoint thread copies that view to the checkpoint store, one chunk at a time, and syncs it.
+//! 3. The log is purged up to the *previous* checkpoint, except for entries that a peer needs after receiving
+//!    a snapshot.
+//!
+//! A snapshot file is built from the checkpoint only for an export, or for a peer that needs purged entries.
+//! The checkpoint thread builds the file, so the checkpoint cannot change meanwhile. A peer that receives the
+//! file verifies each chunk, writes a new checkpoint next to its own, and then switches to it.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -48,17 +47,18 @@ const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
 /// The approximate number of log bytes read at once.
 const ENTRIES_BYTES: usize = 1 << 20;
 
-/// Limits the log that is retained for a peer that is installing a snapshot. The log may grow by at most this
-/// multiple of [`Checkpoints::log_bytes`].
+/// Limits how much log the leader retains for a peer that is installing a snapshot, as a multiple of
+/// [`Checkpoints::log_bytes`]. Once the log has grown by more than that, it is purged anyway, and the peer
+/// needs a newer snapshot.
 const HELD_MAX: u64 = 16;
-/// While the whole tree is being imported, a checkpoint is due after this multiple of
-/// [`Checkpoints::log_bytes`]. The tree then grows so fast that nearly every checkpoint is followed by a
-/// compaction of the whole store, which costs as much as the import itself.
+/// The factor by which [`Checkpoints::log_bytes`], the amount of log between checkpoints, is multiplied
+/// during a bulk import of the whole znode tree. The tree then grows so fast that nearly every checkpoint
+/// triggers a compaction of the checkpoint store, and those compactions cost as much as the import itself.
 const IMPORT_FACTOR: u64 = 4;
 
-/// Building a snapshot file for an export must leave `reserve / EXPORT_RESERVE_DIVISOR` bytes of disk space
-/// free, where `reserve` is the configured disk reserve. This keeps the free space above `reserve / 4`, below
-/// which all writes are rejected.
+/// Determines how much disk space must remain free when a snapshot file is built for an export: the
+/// configured disk reserve divided by this number. An export thus cannot push the free space below a quarter
+/// of the reserve, where all writes are rejected.
 const EXPORT_RESERVE_DIVISOR: u64 = 3;
 /// Building a snapshot file for a peer must leave `reserve / PEER_RESERVE_DIVISOR` bytes of disk space free.
 /// It may use more of the disk reserve than an export, because the quorum may depend on that peer.
@@ -144,8 +144,9 @@ impl Snapshots {
         }
     }
 
-    /// Freezes the local state for a checkpoint at `meta`. Returns false if a checkpoint is in progress or
-    /// there is nothing to write. No entry may be applied during the call.
+    /// Takes a point-in-time view of the local state, to be written as the checkpoint that `meta` describes.
+    /// Returns false if a checkpoint is already in progress or there is nothing to write. The caller must
+    /// ensure that no log entry is applied during the call.
     pub fn freeze(&self, meta: &SnapshotMeta) -> bool {
         let Some(applied) = meta.last_log_id.filter(|_| lock(&self.frozen).is_none()) else { return false };
         // Do not hold `frozen` while waiting for the state, because the consensus thread reads it.
@@ -253,8 +254,8 @@ impl Snapshots {
         Ok(Export { applied_index: meta.applied.index, zxid: meta.zxid.0, digest: meta.digest.0, chunks })
     }
 
-    /// Builds and opens a snapshot file. At least `1 / divisor` of the configured disk reserve must stay
-    /// free.
+    /// Builds a snapshot file from the durable checkpoint, and opens it as a stream of chunks. Fails if that
+    /// would leave less than `disk_reserve_bytes / divisor` bytes of free disk space.
     async fn open_file(&self, divisor: u64) -> Result<(CheckpointMeta, Chunks), CheckpointError> {
         let (files, reserve) = (self.files.clone(), self.disk_reserve_bytes);
         let built = self.checkpointer.run(move |store| {
@@ -308,7 +309,8 @@ impl Snapshots {
     }
 }
 
-/// Gives the checkpoint thread the frozen view, locking the state for one chunk at a time.
+/// Lets the checkpoint thread read the point-in-time view of the state that it is to write. The state is
+/// locked for only one chunk at a time.
 impl FrozenSource for Snapshots {
     fn begin(&self) -> Option<CheckpointMeta> {
         lock(&self.frozen).clone()

@@ -91,7 +91,8 @@ pub struct Disk {
     pub checkpoints: OpenCheckpoints,
     /// Whether the log is written on its own thread or inline.
     pub writer: WriterMode,
-    /// Whether checkpoints are written on their own thread or inline.
+    /// Whether checkpoints are written on a dedicated thread, or synchronously by the caller as in the
+    /// simulator.
     pub work: WorkMode,
     /// Overrides the log's default segment sizes.
     pub segments: Option<SegmentSizes>,
@@ -135,7 +136,8 @@ pub struct Started {
     pub raft: QuorateRaft,
     /// The manager of checkpoints and snapshot transfers.
     pub snapshots: Arc<Snapshots>,
-    /// The latest boot of each member that is recorded in the unapplied log.
+    /// The latest process start of each member that is recorded in the log entries not yet applied. It is
+    /// used to detect a member whose disk was rolled back.
     pub boots_in_log: BTreeMap<u64, Boot>,
     /// A reader of Raft's log.
     pub log: LogReader,
@@ -245,8 +247,9 @@ pub async fn start_raft(
     Ok(Started { raft, snapshots, boots_in_log, log: tail, suspension })
 }
 
-/// Returns each member's latest boot in the log after `applied`. Uncommitted entries count too, because a
-/// member writes a boot to its disk before proposing it.
+/// Scans the log after index `applied` for the commands that record a member's process start, and returns the
+/// latest start of each member. Uncommitted entries count too: a member writes the start to its own disk
+/// before proposing it, so a disk that lacks it was rolled back.
 async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Boot>, StorageError> {
     let mut boot_counter = BTreeMap::new();
     let mut next = applied + 1;

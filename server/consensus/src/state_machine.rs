@@ -62,8 +62,9 @@ impl StateMachine {
         SnapshotMeta { last_log_id: self.applied, last_membership: self.membership.clone() }
     }
 
-    /// Applies entries from the start of `batch` on this thread, as long as each takes only microseconds, and
-    /// removes them. Returns the contents of the first remaining entry if it has been decoded.
+    /// Applies the leading entries of `batch` on the current thread, and removes them from the batch. Stops
+    /// at the first entry that cannot be applied within microseconds. If that entry has already been decoded,
+    /// returns its contents so that the caller need not decode it again.
     fn apply_small(&self, batch: &mut Vec<EntryResponder<TypeConfig>>) -> Option<Decoded> {
         let (mut applied, mut declined) = (0, None);
         for (entry, _) in batch.iter() {
@@ -119,7 +120,8 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Freezes the state for a checkpoint. Also returns whether there is anything to write.
+    /// Takes a point-in-time view of the state for a checkpoint. Returns the builder that writes the
+    /// checkpoint, and whether there is anything to write.
     async fn freeze(&self) -> (CheckpointBuilder, bool) {
         let (snapshots, meta) = (self.snapshots.clone(), self.meta());
         let frozen = self.local.on_state_thread(move |_| {
@@ -130,7 +132,8 @@ impl StateMachine {
     }
 }
 
-/// Decodes an entry that is small enough for the thread that runs Raft. Errors are left to [`decode`].
+/// Decodes an entry if it is small enough to be applied on the thread that runs Raft. Also returns `None` for
+/// a malformed entry, whose error is reported later by [`decode`].
 fn decode_if_small(entry: &Entry) -> Option<Decoded> {
     match &entry.payload {
         EntryPayload::Normal(payload) if payload.0.len() <= SMALL_ENTRY_BYTES => {

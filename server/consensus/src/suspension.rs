@@ -11,8 +11,9 @@ use crate::serving::StaleReason;
 /// The maximum number of peers whose requests are recorded between two polls of the watchdog.
 const PEERS_MAX: usize = 1024;
 
-/// Suspends this member's outgoing appends, heartbeats and vote requests, so that the others elect a new leader.
-/// A suspended member still votes, and accepts entries.
+/// Tracks whether this member is suspended because of a fault that would block writes. A suspended member
+/// sends no appends, heartbeats or vote requests, so the others elect a new leader. It still votes and
+/// accepts entries.
 #[derive(Debug, Default)]
 pub struct Suspension {
     reason: watch::Sender<Option<StaleReason>>,

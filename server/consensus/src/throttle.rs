@@ -1,9 +1,10 @@
 //! Enforces write rate quotas. The leader applies them, so each limit holds for the whole cluster.
 //!
-//! An unauthorized write must not use up a path's quota. It is still proposed, because a write in flight may
-//! be about to grant the permission. So each quota has a second token bucket of the same size for
-//! unauthorized writes. When that bucket is empty, they are rejected with the authorization error that they
-//! would get in the leader's current state.
+//! A write that appears unauthorized must not use up a path's quota. But it cannot simply be rejected either,
+//! because an earlier write that is still in flight may grant the missing permission. Each quota therefore
+//! has a second token bucket of the same size for such writes. They are proposed while that bucket has
+//! tokens, and otherwise rejected with the authorization error that they would get in the leader's current
+//! state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

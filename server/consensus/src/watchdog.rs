@@ -1,17 +1,20 @@
 //! Detects when this member blocks the cluster's writes even though its heartbeats still get through.
 //!
-//! | symptom | on | recovered when |
-//! |---|---|---|
-//! | a write to the log does not complete | any member | it completes |
-//! | followers respond to heartbeats, but no quorum receives entries | the leader | a quorum receives a large probe |
-//! | followers respond to heartbeats, but none can connect | the leader | the others have had time to elect |
-//! | the leader responds to small requests, but receives no forwarded writes | a follower | a quorum receives a large probe |
+//! The watchdog detects these faults:
 //!
-//! A leader in such a state cannot transfer its leadership: the target lacks entries that only the leader has. It
-//! would also win the next election. So it is [suspended](crate::suspension) until it recovers, provided that the
-//! other voters can form a quorum without it.
+//! - On the leader: a write to the log does not complete.
+//! - On the leader: followers respond to heartbeats, but log entries do not reach a quorum.
+//! - On the leader: followers respond to heartbeats, but too few of them can open a connection to the leader.
+//! - On a follower: the leader responds to small requests, but does not receive forwarded writes.
 //!
-//! Durations are counted in polls, so that a paused process does not mistake its own pause for a stall.
+//! A leader with such a fault cannot transfer its leadership, because the target lacks entries that only the
+//! leader has. It would also win the next election. So it is [suspended](crate::suspension) from sending Raft
+//! messages, provided that the other voters can form a quorum without it. A suspension lasts long enough for
+//! an election, and then until the log write completes or, for a network fault, a large test message reaches
+//! a quorum.
+//!
+//! Durations are measured by counting polls, so that a paused process does not mistake its own pause for a
+//! stall.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -75,7 +78,7 @@ struct Follower {
 struct Sample {
     has_responded: bool,
     has_requested: bool,
-    /// The follower's matched index, if it lacks entries.
+    /// The last log index that the follower is known to have, or `None` if it has the leader's whole log.
     behind_at: Option<u64>,
     acknowledged: u64,
 }
@@ -138,7 +141,8 @@ fn diagnose(
     }
 }
 
-/// Publishes how long the current log write has been stalled.
+/// Periodically measures how long the current log write has been stalled, and stores the result in
+/// `Inner::disk_stall`.
 pub(super) async fn monitor_disk(inner: Arc<Inner>, log: LogReader) {
     let mut stall = Stall::default();
     loop {

@@ -30,7 +30,8 @@ impl Inner {
         }
     }
 
-    /// Returns each known peer's candidate addresses: announced, from the membership, and from the
+    /// Returns the addresses at which to try each known peer, in this order: the address that the peer
+    /// announced in its handshake, the one in the Raft membership, and the one in this member's
     /// configuration.
     pub(super) fn others(&self) -> BTreeMap<u64, Vec<String>> {
         let mut others: BTreeMap<u64, Vec<String>> = BTreeMap::new();
@@ -61,7 +62,8 @@ impl Inner {
         others
     }
 
-    /// On the leader, writes changed and verified member addresses into the membership.
+    /// Updates the Raft membership for members that announce a new address, once they have been reached at
+    /// that address. Does nothing unless this member is the leader.
     pub(super) async fn update_addresses(&self) {
         let leadership = *self.leadership.borrow();
         if leadership.leader != Some(self.member) {

@@ -1,12 +1,15 @@
-//! Counts this member's boots, to detect a data directory that was rolled back to an older copy.
+//! Counts this member's boots (process starts), to detect a data directory that was rolled back to an older
+//! copy.
 //!
-//! Once a majority of the voters has accepted its handshake, the member increments its boot counter: first on
-//! disk, then through the Raft log. A rollback goes undetected if the copy was made since the latest boot, or
-//! if the peers have not learned of that boot; see docs/operations.md.
+//! After each start, once a majority of the voters has accepted its handshake, the member increments its boot
+//! counter: first on disk, then through the Raft log. If a peer knows of a later boot than the disk does, the
+//! disk was rolled back. A rollback goes undetected if the copy was made since the latest boot, or if the
+//! peers have not learned of that boot; see docs/operations.md.
 //!
-//! A directory with no recorded boot comes from an interrupted bootstrap, or is a copy made during bootstrap.
-//! Unless this process created the directory, the member exchanges no Raft messages until enough peers have
-//! responded that every possible quorum contains one of them.
+//! A directory with no recorded boot is ambiguous: the bootstrap may have been interrupted, or the directory
+//! may be an old copy made during bootstrap. Unless this process created the directory, the member therefore
+//! exchanges no Raft messages until so many peers have responded that one of them would know of any committed
+//! boot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,12 +26,13 @@ use crate::bootstrap::BootstrapError;
 /// The interval between attempts to commit the record of this member's boot. They continue until the record
 /// has been applied locally.
 const BOOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum pause before rechecking whether the cluster version supports boot records.
+/// The minimum pause before checking again whether the cluster version is new enough for this member to
+/// record its restart in the Raft log.
 const VERSION_POLL_DELAY: Duration = Duration::from_millis(20);
 
 impl LocalMember {
-    /// Returns whether the cluster has recorded a boot that is missing from this disk, which indicates a
-    /// rollback.
+    /// Returns whether this member's disk was rolled back to an older copy. That is the case if the disk has
+    /// no record of `known`, the latest start of this member that the cluster has recorded.
     fn is_rolled_back(&self, known: Boot) -> bool {
         let found = self.latest_boot();
         known.mark != self.mark && known != found && known.number >= found.number
@@ -44,7 +48,8 @@ impl LocalMember {
     }
 
     /// Returns how many peers must accept this member's handshake before it exchanges Raft messages with any
-    /// peer.
+    /// peer. This is zero unless the data directory may be an old copy made during bootstrap, which only the
+    /// peers can detect.
     pub(super) fn peers_required(&self) -> usize {
         if self.is_verified || self.boot_counter != BootCounter::Bootstrapped {
             return 0;
@@ -57,14 +62,16 @@ impl LocalMember {
 }
 
 impl Inner {
-    /// Returns the latest known boot of `member`.
+    /// Returns the most recent process start of `member` that is recorded in the applied state, or that was
+    /// found in the log when this member started.
     pub(super) fn latest_boot(&self, member: u64) -> Boot {
         let applied = self.local.cluster().boots.get(&member).copied();
         applied.max(self.boots_in_log.get(&member).copied()).unwrap_or_default()
     }
 
-    /// Checks that this member's disk contains the boot `known`, which the cluster has recorded. If not,
-    /// permanently marks the disk as rolled back and fails.
+    /// Checks that this member's disk was not rolled back to an older copy. `known` is the latest start of
+    /// this member that the cluster has recorded. If the disk has no record of that start, this permanently
+    /// marks the disk as rolled back and fails.
     pub(super) fn check_rollback(&self, known: Boot) -> Result<(), BootstrapError> {
         if !self.peer_table.own.is_rolled_back(known) {
             return Ok(());
@@ -74,8 +81,9 @@ impl Inner {
     }
 }
 
-/// Records this member's current boot. Waits until a majority of the voters has accepted its handshake, then
-/// writes the incremented boot counter to disk, and then proposes it to the Raft log.
+/// Records that this member has started, so that a later rollback of its disk can be detected. Waits until a
+/// majority of the voters has accepted the member's handshake, writes the incremented boot counter to disk,
+/// and then proposes the counter to the Raft log.
 pub(crate) async fn record_boot(inner: Arc<Inner>) {
     let mut changes = inner.peer_table.changes.subscribe();
     while !inner.is_accepted_by_majority() {

@@ -1,12 +1,13 @@
 //! Sends and handles handshakes, and records their results in the peer table.
 //!
-//! ```text
-//!   booting member ── handshake{cluster id, boot counter on disk, addresses} ──▶ every other member
-//!        peer knows a later boot             → the disk was rolled back: the member stops
-//!        peer was restored from this cluster → the member does not serve until the operator chooses
-//!        peer is in another cluster          → no messages are exchanged, both ids are logged
-//!        otherwise                           → the two may exchange Raft messages
-//! ```
+//! A starting member sends every other member a handshake with its cluster id, its addresses, and the boot
+//! counter (number of starts) stored on its disk. There are four outcomes:
+//!
+//! - The peer knows of a later boot. The member's disk was rolled back to an older copy, so the member stops.
+//! - The peer was restored from a backup of this cluster, and now forms a new one. The member fails to start,
+//!   and the operator must choose which of the two clusters to keep.
+//! - The peer belongs to another cluster. The two exchange no messages, and both cluster ids are logged.
+//! - Otherwise, the two may exchange Raft messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -67,8 +68,9 @@ impl Inner {
         Ok(response.encode_to_vec().into())
     }
 
-    /// Rejects a bootstrapping or joining member whose release does not support the cluster version, before
-    /// it receives entries that it cannot decode.
+    /// Rejects a bootstrapping or joining member whose release is too old to decode the cluster's log
+    /// entries. A member that has sent no handshake is assumed to run release 0.1.0, which supports only the
+    /// first cluster version.
     pub(crate) fn check_release(&self, member: u64) -> Result<(), PeerError> {
         let cluster_version = self.local.cluster().cluster_version;
         if cluster_version == ClusterVersion::FIRST || self.peer_table.has_handshake(member) {
@@ -245,9 +247,11 @@ impl Inner {
         trusting * 2 > voters.len() || voters.is_empty()
     }
 
-    /// Checks that Raft messages from `member` may be accepted, which normally requires a completed handshake
-    /// with it. No handshake can be sent to a member whose address is unknown, so such a sender is accepted
-    /// once a majority of the known voters has accepted this member's handshake.
+    /// Checks that this member may accept Raft messages from `member`, which normally requires a completed
+    /// handshake with it.
+    ///
+    /// If the address of `member` is unknown, no handshake can be sent to it. In that case it is enough that
+    /// a majority of the known voters has accepted this member's handshake.
     pub(crate) async fn check_sender(&self, member: u64) -> Result<(), PeerError> {
         match self.peer_table.check(member).await {
             Err(_) if self.is_accepted_by_majority() && !self.others().contains_key(&member) => Ok(()),

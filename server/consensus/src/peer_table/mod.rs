@@ -34,8 +34,8 @@ pub struct LocalMember {
     pub cluster: u128,
     /// The boot counter found on disk.
     pub boot_counter: BootCounter,
-    /// Whether the data directory is known not to be an old copy of a voter's; see
-    /// [`Bootstrapped::is_verified`](crate::bootstrap::Bootstrapped::is_verified).
+    /// Whether a rollback of the data directory has been ruled out, for example because this process created
+    /// the directory. See [`Bootstrapped::is_verified`](crate::bootstrap::Bootstrapped::is_verified).
     pub is_verified: bool,
     /// A random value that identifies this boot.
     pub mark: u64,
@@ -63,7 +63,7 @@ pub struct AdvertisedAddress {
 pub struct PeerTable {
     own: LocalMember,
     others: Mutex<BTreeMap<u64, Peer>>,
-    /// A counter that increases when `others` changes, to wake waiting tasks.
+    /// A counter that is incremented to wake waiting tasks when a peer's entry in the table changes.
     changes: watch::Sender<u64>,
 }
 
@@ -133,7 +133,8 @@ impl PeerTable {
             .is_some_and(|other| other.has_handshake)
     }
 
-    /// Treats `member` as running release 0.1.0 until its next handshake.
+    /// Forgets that `member` has sent a handshake, because it was downgraded to release 0.1.0, which has no
+    /// handshakes. It is treated as running that release until it sends a handshake again.
     pub fn forget_handshake(&self, member: u64) {
         self.update(member, |other| other.has_handshake = false);
     }
@@ -143,7 +144,8 @@ impl PeerTable {
         self.own.is_verified || self.of(member).has_accepted && self.peers_missing() == 0
     }
 
-    /// Returns how many more peers must accept this member's handshake; see [`LocalMember::peers_required`].
+    /// Returns how many more peers must accept this member's handshake before it may exchange Raft messages.
+    /// See [`LocalMember::peers_required`].
     fn peers_missing(&self) -> usize {
         let others = self.others.lock().unwrap_or_else(PoisonError::into_inner);
         self.own.peers_required().saturating_sub(others.values().filter(|other| other.has_accepted).count())
