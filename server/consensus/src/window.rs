@@ -1,21 +1,23 @@
-//! Limits the leader's log entries that are proposed but not yet applied.
+//! Limits how many log entries the leader has in flight (proposed but not yet applied).
 //!
-//! An entry normally keeps its slot until the leader has applied it, which makes batches larger. But one entry can
-//! take long to apply on the leader alone, for example because its clients have many watches. Small entries then get
-//! extra slots, so that the clients of other members can still write.
+//! The limit is normally low, so that commands accumulate into larger batches. But one entry can take long to
+//! apply on the leader alone, for example because the leader's clients have many watches. The limit then
+//! rises as long as the entries are small, so that the clients of other members can still write.
 
 use std::time::Duration;
 
 /// The usual number of entries in flight: one being synced and one being sent, while new commands accumulate. A
 /// higher limit would produce more and smaller entries, and each entry has a fixed cost on every member.
 pub(super) const ENTRIES_IN_FLIGHT: usize = 2;
-/// How long all slots of the window must be held by committed but unapplied entries before an extra slot is
-/// added.
+/// How long the leader waits at its limit of entries in flight before it allows one more. It does so only if
+/// all of those entries are committed, and are just waiting to be applied.
 pub(super) const APPLY_WAIT: Duration = Duration::from_millis(10);
-/// The maximum number of slots.
+/// The maximum number of log entries in flight (proposed but not yet applied), however slowly they are
+/// applied.
 const SLOTS_MAX: usize = 512;
-/// Limits the bytes proposed while the window stays full. Beyond this, the window gains no extra slot, so
-/// that a backlog waits in the proposal queue, which schedules clients fairly.
+/// The leader stops raising its limit of entries in flight once it has proposed this many bytes since it was
+/// last below the usual limit. Further commands then wait in the proposal queue, which schedules clients
+/// fairly.
 const EXTRA_BYTES_MAX: usize = 512 << 10;
 
 /// The limit on the leader's log entries in flight (proposed but not yet applied). Each entry takes one slot.
@@ -36,7 +38,8 @@ impl Window {
         in_flight < self.slots
     }
 
-    /// Returns whether the window is full, and may gain a slot.
+    /// Returns whether `in_flight` entries reach the current limit, and that limit may still be raised by
+    /// one.
     pub fn can_grow(&self, in_flight: usize) -> bool {
         (self.slots..SLOTS_MAX).contains(&in_flight) && self.bytes < EXTRA_BYTES_MAX
     }

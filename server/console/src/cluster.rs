@@ -30,7 +30,7 @@ pub struct ClusterJson {
     pub has_quorum: bool,
     /// The zxid of the last transaction that this member applied.
     pub zxid: u64,
-    /// The cluster time, in milliseconds since the Unix epoch.
+    /// The time on the cluster's replicated clock, in milliseconds since the Unix epoch.
     pub time_ms: i64,
     /// The current cluster version, and the highest version that this member supports.
     #[serde(rename = "rules")]
@@ -43,8 +43,9 @@ pub struct ClusterJson {
     pub disk: [u64; 2],
     /// All members, in id order.
     pub members: Vec<MemberJson>,
-    /// The latest restorable point of each backup. A record that was inherited through a restore describes
-    /// another cluster, and appears only among the findings.
+    /// The latest restorable point of each of this cluster's backups. If the cluster was restored from
+    /// another one, the backup records that it inherited are omitted here, and are reported only in
+    /// `findings`.
     pub backups: Vec<BackupJson>,
     /// Links to other clusters.
     pub links: Vec<LinkJson>,
@@ -81,7 +82,8 @@ pub struct LinkJson {
     /// The link's connection status.
     #[serde(flatten)]
     pub stored: StoredStatus,
-    /// The numbers of imported services, imported instances and stale services.
+    /// The numbers of services and of instances imported from the linked cluster, and the number of those
+    /// services that are marked stale because that cluster was unreachable.
     pub counts: [usize; 3],
     /// The time since the latest update from the linked cluster, in milliseconds.
     pub lag_ms: Option<u64>,
@@ -102,7 +104,7 @@ pub struct MemberJson {
     pub client_address: String,
     /// The address that other members connect to.
     pub peer_address: String,
-    /// How far the member's clock is ahead of the cluster time, in milliseconds.
+    /// How far the member's wall clock is ahead of the cluster's replicated clock, in milliseconds.
     pub clock_ahead_ms: Option<i64>,
     /// The round-trip time of the last poll, in microseconds.
     #[serde(rename = "answered_us")]

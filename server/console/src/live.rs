@@ -26,7 +26,7 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 struct Subscription {
     next: Next,
     head: Parts,
-    /// The response body of the latest poll. It is taken out when it is compared with `last_sent`.
+    /// The response body of the latest poll, or `None` once it has been sent or found to equal `last_sent`.
     polled: Option<Bytes>,
     last_sent: Bytes,
     poll_duration: Duration,

@@ -115,8 +115,11 @@ pub async fn me(principal: Principal, frontend: ConsoleFrontend) -> JsonResult<M
 type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 
 /// Logs in with the credential in the request body, and sets the login cookie. The credential is a token or
-/// `name:password`. If it matches no token or account, it is treated as a ZooKeeper `digest` credential. A
-/// wrong password therefore succeeds, but yields an identity to which no ACL or role refers.
+/// `name:password`.
+///
+/// A `name:password` that matches no account is treated as a ZooKeeper `digest` credential, which is never
+/// verified. So a login with a wrong password succeeds, but yields an identity to which no ACL or role
+/// refers.
 pub async fn log_in(
     principal: Principal,
     frontend: ConsoleFrontend,

@@ -126,8 +126,8 @@ impl Principal {
         named.map(|identity| format!("{}:{}", identity.scheme, identity.id)).collect()
     }
 
-    /// Authenticates a login, which is a token or the `name:password` of an account or digest. Returns its
-    /// identities.
+    /// Authenticates a credential from the login form, and returns the resulting identities. The credential
+    /// is either a token or `name:password`, which may be for an account or for ZooKeeper's `digest` scheme.
     ///
     /// # Errors
     /// `AuthFailed` if the credential is invalid.

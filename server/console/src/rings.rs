@@ -1,7 +1,8 @@
 //! The API for a service's hash ring. It draws the ring, finds the owner of a key, and estimates how many
 //! keys a weight change would move. The caller must be allowed to read all instances of the service.
 //!
-//! The largest rings take seconds to build, so every use of a ring is [`long_work`].
+//! The largest rings take seconds to build, so the handlers use [`long_work`] to avoid blocking other
+//! connections.
 
 use std::sync::Arc;
 
@@ -19,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::request::{ApiError, JsonResult, Principal};
 
-/// The number of sample hashes used to estimate key movement. The hashes are evenly spaced, not random, so
-/// that the estimate agrees with the shares shown in the ring's picture.
+/// The number of hashes sampled to estimate how many keys a weight change would move. They are evenly spaced,
+/// not random, so that the estimate agrees with each instance's share in the console's drawing of the ring.
 const SAMPLE_HASHES: u64 = 10_000;
 /// The number of fallback instances listed after a key's owner.
 const FALLBACKS: usize = 2;
@@ -55,7 +56,8 @@ pub struct MovesQuery {
 pub struct OwnerJson {
     /// The key's owner, followed by its fallbacks in order.
     owners: Vec<String>,
-    /// A draining instance that must hand over the key before the new owner may use it.
+    /// The id of the draining instance, if any, that is still responsible for the key. The key's new owner
+    /// must not take it over until that instance has deregistered.
     handing_over: Option<String>,
 }
 

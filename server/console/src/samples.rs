@@ -26,7 +26,7 @@ pub struct Samples(Arc<Mutex<VecDeque<Sample>>>);
 /// The average rates and latencies during one sampling interval.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Sample {
-    /// The cluster time at the end of the interval.
+    /// The end of the interval on the cluster's replicated clock, in milliseconds since the Unix epoch.
     time_ms: i64,
     /// Transactions per second in the whole cluster.
     writes: f64,

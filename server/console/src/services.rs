@@ -172,7 +172,8 @@ pub struct PolicyQuery {
     service: String,
 }
 
-/// Updates a service's policy from a [`PolicyJson`] body. Policy fields that it lacks keep their values.
+/// Updates a service's policy from a [`PolicyJson`] body. Policy fields that `PolicyJson` does not define
+/// keep their values.
 pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes) -> JsonResult<WriteJson> {
     let name = ServiceName::new(&query.namespace, &query.service)?;
     principal.discovery().check_readable(&name, &principal.identities)?;

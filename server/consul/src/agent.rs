@@ -1,8 +1,8 @@
-//! Consul's non-blocking read endpoints. They list what the calling host (its Consul node) has registered,
-//! and describe that node and the cluster.
+//! The read endpoints of Consul's API that do not support blocking queries. They list the services and checks
+//! that the calling host has registered, and describe that host (as a Consul node) and the cluster.
 //!
-//! The lists contain only the caller's own instances, because clients such as Nomad deregister listed instances that
-//! they do not know.
+//! The lists contain only the caller's own instances, because clients such as Nomad deregister listed
+//! instances that they do not know.
 
 use std::collections::BTreeMap;
 
@@ -104,10 +104,11 @@ pub fn datacenters(call: &Call<'_>) -> Response {
     Json([call.datacenter()]).into_response()
 }
 
-/// Handles `status/leader`: the leader's peer address, or an empty string if this member is stale.
+/// Handles `status/leader`. Returns the leader's peer address, or an empty string if this member is not up to
+/// date.
 ///
-/// Clients use this as a health check and send no token. So a caller without the reader role is not rejected, but
-/// gets the leader's name instead of its address.
+/// Clients use this endpoint as a health check and send no token. So a caller without the reader role is not
+/// rejected, but gets the leader's name instead of its address.
 pub fn leader(call: &Call<'_>) -> Response {
     let (coordinator, admin) = (call.coordinator(), &call.components.backend.admin);
     let leader = admin.leader().filter(|_| coordinator.serving() == Serving::Current);

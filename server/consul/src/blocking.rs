@@ -26,12 +26,12 @@ use crate::views::{Encoded, View};
 const WAIT: Duration = Duration::from_secs(5 * 60);
 /// Consul's maximum for `wait`. A longer one is lowered to it.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
-/// How long a blocking query that accepts stale data is held once this member is stale (out of date). The
-/// delay limits the request rate of a client that has no other member to move to.
+/// How much longer a blocking query that accepts stale data waits after this member has become out of date.
+/// Without this delay, a client that cannot switch to another member would repeat its query in a tight loop.
 const STALE_WAIT: Duration = Duration::from_secs(1);
-/// When a registry change wakes a blocking query but leaves its result the same, the query pauses for this
-/// multiple of the time spent recomputing the result, clamped to [`PAUSE`]. This limits the cost of queries
-/// over a large registry that changes constantly.
+/// Scales the pause of a blocking query after a registry change that left its result the same. The pause is
+/// this factor times the time spent recomputing the result, clamped to [`PAUSE`]. This limits the cost of
+/// queries over a large registry that changes constantly.
 const PAUSE_FACTOR: u32 = 10;
 /// The minimum and maximum pause of a blocking query after a registry change that left its result the same.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
@@ -73,8 +73,8 @@ pub async fn respond(call: &Call<'_>, query: &Query) -> Result<Response, Failure
     Ok(([(header::CONTENT_TYPE, "application/json")], headers, body).into_response())
 }
 
-/// Waits until the result differs from the one at `index`, `wait` has passed, the caller's roles change or this
-/// member is stale.
+/// Blocks a query, and then returns its current result. The wait ends when the result differs from the one at
+/// `index`, when `wait` has passed, when the caller's roles change, or when this member becomes out of date.
 async fn wait_for_change(
     call: &Call<'_>,
     query: &Query,
@@ -119,7 +119,8 @@ fn too_many(limit: usize) -> Failure {
     Failure::new(StatusCode::TOO_MANY_REQUESTS, message)
 }
 
-/// Resolves with the first result that is newer than `index` and has different content.
+/// Waits until `query` has a result that is newer than the client's result at `index` and differs from it in
+/// content, and returns the new result.
 async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) -> Encoded {
     let mut changes = Changes::subscribe(call.discovery(), query);
     // The digest of the client's result. It is unknown while `index` is ahead of this member.
@@ -142,8 +143,9 @@ async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) ->
     }
 }
 
-/// Resolves soon after this member has become stale, so that the client can repeat its query on another member.
-/// Fails if this member can no longer provide the consistency that the request asks for.
+/// Resolves soon after this member has become out of date. That ends a blocking query, so that the client can
+/// repeat it on another member. Fails if this member can no longer provide the consistency that the request
+/// asks for.
 async fn until_stale(call: &Call<'_>) -> Result<(), Failure> {
     call.coordinator().until_stale().await;
     if call.consistency()? != Consistency::Linearizable {

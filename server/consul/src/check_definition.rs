@@ -1,7 +1,8 @@
-//! Converts a check definition into a health check.
+//! Converts a check definition from Consul's API into one of the registry's health checks.
 //!
-//! Consul's agent probes from the instance's host, and may probe any target. Here the leader probes, and only the
-//! instance's own address, so a definition contributes just the port and the protocol's settings.
+//! In Consul, an agent on the instance's host runs the check, and may probe any target. In Quorate, the
+//! leader runs it, and probes only the instance's own address. So only the port and the protocol settings of
+//! the definition's target are used, not its host.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -124,7 +125,8 @@ fn http_request(fields: &mut Fields) -> Result<HttpProbe, Failure> {
     Ok(request)
 }
 
-/// Returns the port of `target`, whose host must be the instance's `address` or refer to the instance's own host.
+/// Returns the port of a check's `target`, which is `HOST:PORT`. Fails unless `HOST` is the instance's
+/// `address` or means the local machine, as `localhost` does.
 fn port_of(fields: &Fields, name: &str, target: &str, address: &str) -> Result<u16, Failure> {
     let parts = target.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
     let Some((host, port @ 1..)) = parts else {

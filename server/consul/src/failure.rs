@@ -47,7 +47,8 @@ impl Failure {
         Failure::new(StatusCode::NOT_FOUND, message)
     }
 
-    /// Returns the `outcome` label of `quorate_requests_total`, which is a gRPC status code in every protocol.
+    /// Returns this failure's `outcome` label for the `quorate_requests_total` metric. The label is the name
+    /// of a gRPC status code, even for HTTP requests.
     pub fn outcome(&self) -> &'static str {
         match self.status.as_u16() {
             403 => "permission_denied",

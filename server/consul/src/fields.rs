@@ -9,11 +9,13 @@ use serde_json::Value;
 use crate::duration;
 use crate::failure::{Failure, quoted};
 
-/// The fields of an object that have not been taken yet.
+/// A JSON object that is being parsed. Reading a field removes it, so that unknown fields are left at the
+/// end.
 pub struct Fields {
     /// The object's path with a trailing dot, for error messages. Empty for the request body.
     prefix: String,
-    /// The keys as given and their values, by normalized key.
+    /// The fields not yet read. Maps each key, in lowercase and without underscores, to its original spelling
+    /// and its value.
     remaining: BTreeMap<String, (String, Value)>,
 }
 
@@ -42,12 +44,13 @@ impl Fields {
         Failure::invalid(format!("{}{name} {reason}", self.prefix))
     }
 
-    /// Takes a field of any type.
+    /// Removes the field `name` and returns its JSON value, or `None` if it is absent or `null`.
     pub fn value(&mut self, name: &str) -> Option<Value> {
         self.remaining.remove(&normalized(name)).map(|(_, value)| value).filter(|value| !value.is_null())
     }
 
-    /// Takes a field, or returns its type's default if it is absent. `expected` describes the type.
+    /// Removes the field `name` and deserializes it, or returns `T::default()` if it is absent. `expected`
+    /// describes the type in the error message.
     pub fn take<T: DeserializeOwned + Default>(&mut self, name: &str, expected: &str) -> Result<T, Failure> {
         let Some(value) = self.value(name) else { return Ok(T::default()) };
         serde_json::from_value(value).map_err(|_| self.invalid(name, &format!("must be {expected}")))
@@ -65,7 +68,8 @@ impl Fields {
         self.take(name, "an integer from 0 to 65535")
     }
 
-    /// Takes a duration, given as text or in nanoseconds. Returns whole milliseconds, rounded up, or 0 if absent.
+    /// Removes the field `name` and parses it as a duration, given as text or as a number of nanoseconds.
+    /// Returns whole milliseconds, rounded up, or 0 if the field is absent.
     pub fn milliseconds(&mut self, name: &str) -> Result<u32, Failure> {
         let duration = match self.value(name) {
             None => Duration::ZERO,
@@ -91,7 +95,7 @@ impl Fields {
         Ok(())
     }
 
-    /// Rejects any field that has not been taken.
+    /// Ends parsing. Fails with an "unknown field" error if any field has not been read.
     pub fn finish(self) -> Result<(), Failure> {
         let Some((key, _)) = self.remaining.values().next() else { return Ok(()) };
         let field = quoted(&format!("{}{key}", self.prefix));

@@ -1,5 +1,5 @@
-//! Encodes the successive results of one query. The result for a service is a list with a run of items for each
-//! instance, so only the instances that have changed are encoded again.
+//! Encodes the successive results of one catalog or health query as JSON. For a query about one service, it
+//! keeps each instance's part of the JSON list, and encodes again only the instances that have changed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,12 +15,13 @@ use crate::record::Record;
 #[derive(Default)]
 pub struct Items(Vec<Item>);
 
-/// What one instance contributes to a result.
+/// One service instance, and its encoded part of a query's JSON result.
 struct Item {
     entry: Arc<Entry>,
     /// The instance's node and id, by which the result is sorted.
     order: (String, String),
-    /// List elements, separated by commas. Shares the memory of the last result.
+    /// The instance's elements of the result's JSON array, separated by commas. This is a slice of the last
+    /// response body, not a copy.
     json: Bytes,
     digest: u128,
 }
@@ -50,7 +51,8 @@ impl Items {
         self.join()
     }
 
-    /// Builds the list, and makes the items refer to it, which releases the previous one.
+    /// Joins the items into a JSON array, and returns it with its digest. Each item's `json` becomes a slice
+    /// of the new array, so that the previous array can be freed.
     fn join(&mut self) -> (Bytes, u128) {
         let length: usize = self.0.iter().map(|item| item.json.len() + 1).sum();
         let (mut body, mut digest) = (Vec::with_capacity(length + 2), Xxh3::new());
@@ -86,8 +88,8 @@ impl Item {
     }
 }
 
-/// Hashes JSON, ignoring its `ModifyIndex` values. They also increase with changes that the response does not
-/// show, which must not count as a new result.
+/// Hashes a JSON result, ignoring its `ModifyIndex` values. Those values can increase while the rest of the
+/// result stays the same, and such an increase must not count as a new result.
 fn digest_of(json: &str) -> u128 {
     let mut digest = Xxh3::new();
     for part in json.split("\"ModifyIndex\":") {

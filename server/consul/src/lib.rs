@@ -1,14 +1,16 @@
 //! Serves the service discovery part of Consul's HTTP API from Quorate's registry.
 //!
-//! Consul expects an agent on every host, and scopes ids to it. Here any member acts as the agent of the host that
-//! calls it: the caller's address is its [`node`].
+//! Consul expects an agent on every host, and its service and check ids are unique only per agent. Here any
+//! member acts as the agent of the host that calls it, and derives that host's Consul [`node`] from the
+//! caller's address.
 //!
-//! - [`routes`] selects the endpoint, [`request`] authenticates and parses a request, and [`failure`] reports errors;
-//! - [`registration`] changes the registry, as described by a [`service_definition`] or a [`check_definition`],
-//!   which are parsed with [`fields`] and [`duration`];
+//! - [`routes`] selects the endpoint, [`request`] authenticates and parses a request, and [`failure`] reports
+//!   errors;
+//! - [`registration`] changes the registry, as described by a [`service_definition`] or a
+//!   [`check_definition`], which are parsed with [`fields`] and [`duration`];
 //! - [`agent`] lists the caller's own instances, and describes the cluster;
-//! - [`query`] encodes the catalog and health results from [`record`]s, [`items`] reuses their unchanged parts,
-//!   [`views`] shares them between callers, and [`blocking`] waits until they change.
+//! - [`query`] encodes the catalog and health results from [`record`]s, [`items`] reuses their unchanged
+//!   parts, [`views`] shares them between callers, and [`blocking`] waits until they change.
 //!
 //! KV, sessions, Connect and filter expressions are deliberately absent.
 

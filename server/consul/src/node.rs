@@ -19,7 +19,7 @@ const SHARED: &str = "shared";
 pub struct Node {
     /// The node's name. Service ids and check ids are unique within it.
     pub name: String,
-    /// The address of instances that register without one.
+    /// The host's address. It is the default for instances whose registration gives no address.
     pub address: String,
 }
 
@@ -65,7 +65,7 @@ fn client_address(settings: &ConsulSettings, remote: IpAddr, headers: &HeaderMap
     Ok(address)
 }
 
-/// Returns the host at which other members reach this one, unless it is a loopback address.
+/// Returns the host part of this member's peer address, or `None` if it is a loopback address.
 fn member_host(backend: &Backend) -> Option<String> {
     let own = backend.admin.members().into_iter().find(|member| member.id == backend.coordinator.member())?;
     let host = own.address.peer.rsplit_once(':')?.0.trim_matches(['[', ']']);

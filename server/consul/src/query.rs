@@ -9,12 +9,14 @@ use serde::Serialize;
 use crate::node;
 use crate::record::{CheckJson, NodeJson, Record, ServiceJson, health_name};
 
-/// Everything that determines a result, apart from the registry and the caller's permissions.
+/// A Consul catalog or health query. Equal queries have the same result, given the same registry contents and
+/// caller permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Query {
     pub namespace: String,
     pub selection: Selection,
-    /// Whether the query selects nodes by their metadata. Nodes have none, so nothing matches.
+    /// Whether the query filters by Consul node metadata. Quorate stores no such metadata, so nothing
+    /// matches.
     pub needs_node_meta: bool,
 }
 
@@ -73,8 +75,9 @@ impl Query {
         }
     }
 
-    /// Drops entries that cannot affect the result, so that a small result over a large registry is cheap to encode.
-    /// The list of services needs just one instance for each combination of service name and tags.
+    /// Removes from `entries` the instances that cannot affect this query's result, so that a small result
+    /// over a large registry is cheap to encode. For example, a query that lists all services needs just one
+    /// instance for each combination of service name and tags.
     pub fn retain_relevant(&self, service: &ServiceName, entries: &mut Vec<Arc<Entry>>) {
         match &self.selection {
             Selection::Services => {
@@ -161,8 +164,9 @@ fn tags_by_service<'a>(records: &'a [Record<'a>]) -> BTreeMap<&'a str, BTreeSet<
     services
 }
 
-/// Builds the response that lists one node's instances by id. An instance that was not registered through
-/// Consul's API may share its id with one of another service, so a repeated id becomes `SERVICE/ID`.
+/// Builds the response that lists one Consul node's instances, keyed by id. Instances of different services
+/// can have the same id if they were not registered through Consul's API. A repeated id gets the key
+/// `SERVICE/ID`.
 fn node_services<'a>(records: &'a [Record<'a>], datacenter: &'a str) -> NodeServicesJson<'a> {
     let mut services = BTreeMap::new();
     for record in records {

@@ -1,7 +1,8 @@
 //! Presents an instance as Consul's node, service and check objects.
 //!
-//! An instance that was registered through another API has no Consul names (`Alias`). Its address serves as
-//! its node name, and one synthetic check reports its health.
+//! Only an instance that was registered through Consul's API stores a Consul node name and service id
+//! (`Alias`). For any other instance, its address serves as the node name, and one synthetic check reports
+//! its health.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +21,7 @@ pub fn parse_health(text: &str) -> Option<Health> {
         .find(|health| health_name(*health) == text)
 }
 
-/// Returns the status of a check with this health.
+/// Returns Consul's check status string for `health`, such as `passing`.
 pub fn health_name(health: Health) -> &'static str {
     match health {
         Health::Passing => "passing",
@@ -105,7 +106,8 @@ pub struct CatalogJson<'a> {
     modify_index: u64,
 }
 
-/// A check, without its definition: the headers of an HTTP probe may be secret.
+/// A health check in Consul's JSON format. Its `Definition` is left empty, because the headers of an HTTP
+/// probe may contain secrets.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct CheckJson<'a> {

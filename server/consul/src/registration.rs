@@ -67,7 +67,8 @@ fn is_registered(call: &Call<'_>, service: &ServiceName, instance: &Instance) ->
     instance == *existing && may_write() && existing.alias().is_some_and(is_only)
 }
 
-/// Rejects check ids that another instance of the node uses, because a heartbeat names only the check.
+/// Fails if another instance on the Consul node `node` already uses the id of one of `checks`. Check ids must
+/// be unique per node, because a TTL update names only the check, not its instance.
 async fn check_ids_are_free(
     call: &Call<'_>,
     node: &Node,

@@ -29,9 +29,11 @@ use crate::{Components, Shared, duration};
 const BODY_BYTES_MAX: usize = 128 << 10;
 /// How long a client may take to send a request body.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the rest of an oversized body is discarded. Most clients read the response only after sending all of it.
+/// How long the server keeps reading and discarding an oversized request body before it responds with an
+/// error. Most clients read the response only after they have sent the whole body.
 const DISCARD_TIMEOUT: Duration = Duration::from_secs(1);
-/// Query parameters that would change the result, and what Quorate lacks to honour them.
+/// The query parameters that are rejected, because ignoring them would give a wrong result. Each is paired
+/// with the name of the missing feature, for the error message.
 const UNSUPPORTED: [(&str, &str); 4] = [
     ("filter", "filter expressions; use the tag or passing query parameter instead"),
     ("peer", "cluster peering; instances imported from linked clusters are listed with the local ones"),

@@ -12,7 +12,8 @@ use crate::failure::{Failure, quoted};
 use crate::fields::{Fields, is_empty};
 use crate::node::Node;
 
-/// Parses a service registration from the host `node`. Returns the instance and its Consul names.
+/// Parses a service registration sent by the host `node`. Returns the instance, and an `Alias` with the
+/// service name, service id and node name by which Consul clients know it.
 pub fn parse(mut fields: Fields, node: &Node) -> Result<(Instance, Alias), Failure> {
     let name = fields.text("Name")?;
     if name.is_empty() {
@@ -71,7 +72,8 @@ fn metadata(fields: &mut Fields) -> Result<BTreeMap<String, String>, Failure> {
     Ok(metadata.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect())
 }
 
-/// Takes `Check` and `Checks`, and gives the checks Consul's default ids and names.
+/// Consumes the `Check` and `Checks` fields of a registration, and returns their health checks. A check
+/// without an id or a name gets Consul's default for it.
 fn checks(fields: &mut Fields, alias: &Alias, address: &str) -> Result<Vec<HealthCheck>, Failure> {
     let single = fields.value("Check").map(|check| ("Check".to_owned(), check));
     let listed = fields.take::<Vec<Value>>("Checks", "a list of objects")?.into_iter().enumerate();

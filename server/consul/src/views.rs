@@ -1,12 +1,15 @@
-//! Caches the encoded result of each query, so that one encoding serves all callers that may see the same instances.
+//! Caches the encoded result of each query, so that one encoding serves all callers that may see the same
+//! instances.
 //!
 //! Invariants:
-//! - A result's index is a zxid at which the query had that result, so it means the same on every member.
-//! - The index stays the same while the result does, unless a client presents a later index. That index comes from
-//!   another member, and may identify a result that this member skipped.
-//! - Permissions only add to what an anonymous caller may read. So each caller is checked only against the
-//!   *restricted* instances, which such a caller may not read.
-//! - An instance is examined again only if it, an ACL or the roles have changed, or if its service has imports.
+//! - A result's index (`X-Consul-Index`) is a zxid at which the query had that result, so it means the same
+//!   on every member.
+//! - The index changes only when the result does, or when a client presents a later index. Such an index
+//!   comes from another member, and may identify an intermediate result that this member never computed.
+//! - Every caller may read what an anonymous caller may read. So a caller's permissions are checked only for
+//!   the remaining, *restricted* instances.
+//! - Whether an instance is restricted is determined again only if the instance, an ACL or the roles have
+//!   changed, or if its service has instances imported from another cluster.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -41,11 +44,12 @@ const RESULTS_MAX: usize = 64;
 /// The cache of the results of recent queries, with one `View` per query.
 #[derive(Default)]
 pub struct Views {
-    /// Each view, and when it was last seen in use.
+    /// The cached results of each query, and when they were last seen in use.
     by_query: Mutex<HashMap<Query, (Arc<View>, Instant)>>,
-    /// The bytes added since the last eviction of all unused views.
+    /// The bytes added to the cache since it last evicted all queries that no request was using.
     growth: AtomicUsize,
-    /// The roles that the last request saw, and the zxid at which a request first saw them.
+    /// The most recently seen roles, and the zxid at which they were first seen. Used to detect role changes,
+    /// which can alter a query's result.
     roles: Mutex<Option<(Arc<Access>, Zxid)>>,
 }
 
@@ -82,7 +86,9 @@ struct Loaded {
     /// The instances that every caller may read, without those that are irrelevant to the query.
     public: Vec<Arc<Entry>>,
     restricted: Vec<Arc<Entry>>,
-    /// Whether an instance is imported. Its node can be recreated with another ACL while its entry stays the same.
+    /// Whether any instance is imported from another cluster. The znode of such an instance can be recreated
+    /// with a different ACL while its `Entry` stays the same, so its readability must be checked again on
+    /// every update.
     has_imports: bool,
 }
 
@@ -94,14 +100,15 @@ pub struct Encoded {
     /// Equal for two results that have the same content.
     pub digest: u128,
     pub body: Bytes,
-    /// Counts `body` towards the member's backlog while it is being sent.
+    /// Counts `body` once towards the member's limit on unsent response bytes, however many clients it is
+    /// being sent to.
     pub charge: SharedCharge,
-    /// The version of the data that was encoded.
+    /// The version of the registry and permissions from which `body` was encoded, as a zxid.
     version: u64,
 }
 
 impl Views {
-    /// Returns the view of a query.
+    /// Returns the cache entry for `query`, creating an empty one if there is none.
     pub fn get(&self, query: &Query) -> Arc<View> {
         let mut views = lock(&self.by_query);
         if self.growth.load(Ordering::Relaxed) > GROWTH_BYTES_MAX {
@@ -116,7 +123,7 @@ impl Views {
         view.clone()
     }
 
-    /// Periodically evicts the views that have not been used for [`RETENTION`].
+    /// Periodically evicts the cached results of queries that have not been used for [`RETENTION`].
     pub async fn run_eviction(&self) {
         loop {
             sleep(RETENTION / 2).await;
@@ -237,8 +244,9 @@ impl Loaded {
         loaded
     }
 
-    /// Loads another version of the service, given that the permissions are the same. Examines only the instances
-    /// that have changed.
+    /// Returns a copy of `self` updated to `service`, a newer version of the same service. Where possible, it
+    /// examines only the instances that have changed, so the ACLs and roles must be the same as when `self`
+    /// was loaded.
     fn updated(&self, discovery: &Discovery, query: &Query, service: Arc<Service>) -> Loaded {
         let delta = service.since(&self.service);
         let (mut public, mut restricted) = (self.public.clone(), self.restricted.clone());

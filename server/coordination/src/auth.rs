@@ -31,7 +31,8 @@ impl std::fmt::Debug for SecretDigest {
     }
 }
 
-/// The scheme of HTTP's Basic authentication, which cannot say whether it means an account or a digest.
+/// The scheme for credentials from HTTP Basic authentication. Such a `name:password` may be meant for either
+/// an account or ZooKeeper's `digest` scheme.
 pub const BASIC: &str = "basic";
 
 /// Maximum number of identities per caller. It is limited because each write stores all of the caller's
@@ -141,9 +142,9 @@ impl Authenticator {
         coordinator.with_state(|state| Token::authenticate(state, credential, now))
     }
 
-    /// Authenticates an HTTP Basic credential as an account, or else as a ZooKeeper digest. A digest that
-    /// holds a role takes precedence over an account of the same name, so that adding the account cannot lock
-    /// an admin out.
+    /// Authenticates an HTTP Basic credential as an account, or else as a ZooKeeper `digest` credential. If
+    /// the credential's digest identity has been granted a role, it takes precedence over an account of the
+    /// same name. Creating that account thus cannot lock out an admin who logs in by digest.
     async fn basic(
         &self,
         coordinator: &Coordinator,

@@ -56,7 +56,8 @@ pub struct Connect {
     pub timeout_ms: u32,
     /// The last transaction that the client has seen.
     pub last_zxid_seen: Zxid,
-    /// The client has received the replies to all writes up to this number.
+    /// The sequence number, within the session, up to which the client has received the replies to all its
+    /// writes.
     pub acknowledged: WriteNumber,
     /// The identities that the client has authenticated so far.
     pub identities: Vec<Identity>,
@@ -202,7 +203,8 @@ impl Coordinator {
         }
     }
 
-    /// Records that the session's client is alive, even if its requests are still waiting.
+    /// Records that the session's client is alive, so that the session does not expire. Unlike a heartbeat,
+    /// this sends no response.
     pub fn touch(&self, session: SessionId, epoch: AttachEpoch) {
         self.shared.heartbeats.touch(session, epoch);
     }
@@ -249,7 +251,9 @@ struct SessionLoop {
     submitted: WriteNumber,
 }
 
-/// Signals that the connection has lost its session. The frontend gets the reason from the outbox.
+/// The error that ends a session's request loop when the session is no longer attached to its connection. It
+/// carries no reason, because the protocol frontend reads that from the connection's response queue
+/// (`Outbox`).
 struct Detached;
 
 impl SessionLoop {
@@ -481,7 +485,8 @@ impl SessionLoop {
     }
 }
 
-/// Returns whether a read can run between two pipelined writes of its session, without draining the pipeline.
+/// Returns whether a read can be pipelined with its session's writes, instead of waiting for them all to be
+/// applied. That holds for single-node reads that need only session consistency.
 fn is_between_writes(request: &ReadRequest, consistency: Consistency) -> bool {
     let is_of_one_node =
         matches!(request, ReadRequest::Get { .. } | ReadRequest::Exists { .. } | ReadRequest::GetAcl { .. });

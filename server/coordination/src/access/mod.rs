@@ -1,8 +1,8 @@
-//! Enforces the access policy on this member, and ends access when it is taken away.
+//! Enforces the access policy on this member, and ends streams and sessions whose access has been revoked.
 //!
 //! - [`passwords`]: verifies passwords off the serving threads, with a rate limit;
 //! - [`revocation`]: rechecks open streams and sessions;
-//! - [`Auditor`]: reports to the audit log what never reaches the Raft log.
+//! - [`Auditor`]: audits requests that never enter the Raft log, such as reads and failed logins.
 //!
 //! [`crate::auth`] turns credentials into identities, and the state machine decides what they may do.
 
@@ -24,7 +24,8 @@ use tokio::sync::watch;
 use self::passwords::Passwords;
 use crate::Coordinator;
 
-/// Receives the events for the audit log that the state machine does not see. Implementations must not block.
+/// Receives audit events for requests that never enter the Raft log, such as reads and failed logins.
+/// Implementations must not block.
 pub trait Auditor: Send + Sync + Debug {
     /// Returns whether reads are audited.
     fn has_reads(&self) -> bool;
@@ -40,11 +41,12 @@ pub trait Auditor: Send + Sync + Debug {
     fn rejected_write(&self, operation: &Operation, caller: &[Identity], rejection: &Error);
 }
 
-/// This member's part of access control.
+/// The access control state that is local to this member, such as its audit log and its password hasher.
 #[derive(Debug, Default)]
 pub(crate) struct AccessControl {
     auditor: OnceLock<Arc<dyn Auditor>>,
-    /// Whether this member has joined an existing cluster, and may not have applied its policy yet.
+    /// Whether this member has joined an existing cluster and may not yet have applied that cluster's access
+    /// policy from the log. While this is set, clients are held back.
     awaits_policy: AtomicBool,
     /// Whether any caller has authenticated with a password or token since this member started.
     has_revocable_callers: AtomicBool,
@@ -86,7 +88,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Returns whether [`Coordinator::wait_policy_known`] has nothing left to wait for.
+    /// Returns whether this member is known to have applied the cluster's access policy, in which case
+    /// [`Coordinator::wait_policy_known`] returns immediately.
     pub fn is_policy_known(&self) -> bool {
         !self.shared.access.awaits_policy.load(Ordering::Relaxed)
     }
@@ -127,9 +130,9 @@ impl Coordinator {
         }
     }
 
-    /// Records a read of the service registry in the audit log, if reads are audited. The record has the path
-    /// that `path` returns, and whether roles let the caller read it. Must not be called while the state is
-    /// locked.
+    /// Records a read of the service registry in the audit log, if reads are audited. `path` returns the
+    /// znode path to record. The record also says whether the caller's roles allow reading that path. Must
+    /// not be called while the state is locked.
     pub fn audit_registry_read(&self, path: impl FnOnce() -> String, caller: &[Identity]) {
         if let Some(auditor) = self.auditor().filter(|auditor| auditor.has_reads()) {
             let path = path();
@@ -139,7 +142,7 @@ impl Coordinator {
         }
     }
 
-    /// Audits a write that is not proposed.
+    /// Records in the audit log a write that this member rejected before proposing it to Raft.
     pub(crate) fn audit_rejected_write(&self, operation: &Operation, caller: &[Identity], rejection: &Error) {
         if let Some(auditor) = self.auditor() {
             auditor.rejected_write(operation, caller, rejection);

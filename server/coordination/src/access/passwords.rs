@@ -4,8 +4,8 @@
 //! bounded queue. Results are cached, so a client that sends its password with every call pays only once.
 //!
 //! Attempts are rate-limited per client address and account, and each new guess is counted before it is
-//! verified. Over the limit, even the right password is rejected. Otherwise the cache would let a client test
-//! guesses at no cost.
+//! verified. Over the limit, even a correct password that is in the cache is rejected. If it were accepted, a
+//! throttled client could keep guessing, and would see which guess succeeds.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -20,14 +20,15 @@ use tokio::time::Instant;
 
 /// How many wrong passwords one address may try for one account without waiting.
 const GUESSES_BURST: u32 = 5;
-/// After the burst, one more guess is allowed per interval.
+/// Once a client address has used up its initial password guesses for an account, it may make one more per
+/// interval.
 const GUESS_INTERVAL: Duration = Duration::from_secs(2);
 /// The maximum number of cached verification results, and also of (address, account) pairs whose wrong
 /// guesses are tracked.
 const ENTRIES_MAX: usize = 10_000;
 /// The maximum number of hashes that wait or run. Further requests get `Overloaded`.
 const QUEUED_MAX: usize = 128;
-/// The share of the queue that one address may fill.
+/// The maximum number of password hashes that may be waiting or running for one client address.
 const QUEUED_PER_ADDRESS_MAX: usize = 8;
 
 /// The key by which password attempts are rate-limited: the client's address and the account name. All
@@ -190,7 +191,8 @@ impl Drop for Queued<'_> {
     }
 }
 
-/// Returns the address to which limits apply. An IPv6 host usually controls a whole /64 network.
+/// Returns the address under which a client's password attempts are rate-limited. An IPv6 address is
+/// truncated to its /64 network, because one host usually controls all of that network.
 fn network(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,

@@ -26,14 +26,14 @@ const ROLES_INTERVAL: Duration = Duration::from_millis(100);
 /// It determines which changes of roles end the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dependency {
-    /// Nothing else: each of its requests is authorized separately.
+    /// The stream relies on no role or rule, because each of its requests is authorized separately.
     None,
     /// The caller's built-in role. The stream ends when the caller is demoted.
     Role,
     /// The path rules of the caller's roles. The stream ends when the caller loses a rule.
     Rules,
-    /// The exact set of the caller's path rules, because the stream's content was filtered by them. The
-    /// stream ends when the caller loses or gains a rule.
+    /// The stream's content was filtered by the path rules of the caller's roles, so it relies on exactly
+    /// those rules. The stream ends when the caller loses or gains a rule.
     View,
 }
 
@@ -46,7 +46,8 @@ pub struct Grant {
     pub identities: Vec<Identity>,
     /// What the stream depends on.
     pub dependency: Dependency,
-    /// The result of [`Coordinator::access`] from before the stream was authorized.
+    /// The roles and policy against which later changes are detected. Take them from [`Coordinator::access`]
+    /// before authorizing the stream, so that no change is missed.
     pub access: Arc<Access>,
 }
 
@@ -63,9 +64,9 @@ impl Coordinator {
         self.with_state(|state| accounts::check_current(state, identities, now))
     }
 
-    /// Resolves when a stream must end, with the error for its client. That is `AuthFailed` for a revoked
-    /// credential. After a change of roles it is `Unavailable`, so that the client opens the stream again and is
-    /// authorized again.
+    /// Waits until the stream that `grant` describes must end, and returns the error to send to its client.
+    /// The error is `AuthFailed` if a credential was revoked. It is `Unavailable` if the caller's roles have
+    /// changed, so that the client reopens the stream and is authorized again.
     pub async fn until_revoked(&self, mut grant: Grant) -> Error {
         let mut changed = self.shared.access.changed.subscribe();
         let is_revocable = accounts::are_revocable(&grant.identities);
@@ -150,7 +151,8 @@ impl Coordinator {
         }
     }
 
-    /// Records that a caller has authenticated with a password or token. Until then, sessions are not rechecked.
+    /// Records that a caller has authenticated with a password or token. The first call enables the periodic
+    /// check of all sessions for revoked credentials.
     pub(crate) fn note_revocable_caller(&self) {
         self.shared.access.has_revocable_callers.store(true, Ordering::Relaxed);
     }
