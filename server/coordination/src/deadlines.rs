@@ -101,8 +101,9 @@ impl Deadlines {
         expiries
     }
 
-    /// Restarts all timers within the same term. Sessions whose expiry was already proposed may still expire,
-    /// so their heartbeats continue to get no response.
+    /// Gives every session its full timeout again, within the same Raft term. The exception is a session
+    /// whose expiry was already proposed: that proposal may still commit, so the session's heartbeats
+    /// continue to get no response.
     pub(super) fn restart(&self) {
         let mut timers = self.lock();
         timers.by_session.retain(|_, timer| timer.ending.is_some());

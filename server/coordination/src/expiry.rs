@@ -23,13 +23,14 @@ use crate::next_due::NextDue;
 
 /// How often the leader checks for timed-out sessions.
 const SESSION_TICK: Duration = Duration::from_millis(200);
-/// A leader that gets no response from a quorum within this time assumes that it has lost the quorum, and
-/// expires nothing.
+/// How long the leader waits for a quorum to respond before it expires sessions or nodes. If this times out,
+/// the leader assumes that it has lost the quorum, and expires nothing.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often TTL nodes are checked.
 const TTL_TICK: Duration = Duration::from_secs(1);
-/// How often followers update the ages of TTL and container nodes. A node that changed just before a leader
-/// change may therefore expire this much later.
+/// How often a follower scans the TTL and container nodes for changes. A member measures a node's age from
+/// when it saw the change, so a follower that becomes the leader may expire the node up to this much too
+/// late.
 const FOLLOWER_TICK: Duration = Duration::from_secs(10);
 /// How often containers are checked.
 const CONTAINER_TICK: Duration = Duration::from_secs(60);
@@ -192,7 +193,8 @@ impl Coordinator {
             || matches!(timeout(QUORUM_TIMEOUT, self.shared.replica.touch(Vec::new())).await, Ok(Ok(_)))
     }
 
-    /// Proposes the removal of due nodes. Returns `false` if some are left for a later scan.
+    /// Proposes the removal of the expired TTL nodes in `due`, and also of its container nodes if
+    /// `with_containers` is set. Returns `false` if some removals had to be left for a later scan.
     async fn expire_nodes(&self, term: u64, due: Vec<ExpirableNode>, with_containers: bool) -> bool {
         let is_container = |node: &ExpirableNode| matches!(node.kind, Expirable::Container { .. });
         let (mut containers, mut with_ttl): (Vec<_>, Vec<_>) = due.into_iter().partition(is_container);

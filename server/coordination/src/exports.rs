@@ -1,5 +1,5 @@
-//! Authorizes changes to this cluster's exports to linked clusters, and checks what an import from a linked
-//! cluster may create here.
+//! Permission checks for sharing services and configuration values with linked clusters: who may export data
+//! from this cluster, and what data imported from another cluster may create here.
 //!
 //! An export is recorded in an ordinary znode, but it exposes a service or configuration values that are
 //! stored elsewhere. Writing that znode therefore also requires permission to change the exported data.
@@ -48,8 +48,9 @@ impl Coordinator {
         self.with_state(|state| state.check_role_permissions(path, requested, identities).is_ok())
     }
 
-    /// Rejects a write that starts or stops an export of something that the caller may not change. Admins may
-    /// change all exports.
+    /// Rejects a write that starts or stops exporting a service or configuration values to a linked cluster,
+    /// unless the caller has permission to change that service or those values. Admins may change all
+    /// exports.
     pub(super) fn authorize_export_changes(
         &self,
         operation: &Operation,

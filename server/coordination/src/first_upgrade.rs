@@ -1,4 +1,5 @@
-//! Validates writes of roles and links, and holds them back until a new cluster has set its cluster version.
+//! Validates writes to the znodes that define roles and links to other clusters. In a newly created cluster,
+//! these writes wait until the cluster version (which enables features such as roles) has been set.
 
 use std::time::Duration;
 
@@ -15,15 +16,17 @@ use crate::Coordinator;
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Coordinator {
-    /// Authorizes and validates a write to roles or cluster links. The member must authorize it here at
-    /// cluster version 1, because the state machine then lets every client write those nodes.
+    /// Authorizes and validates a write to the znodes that define roles or links to other clusters. At
+    /// cluster version 1, the state machine lets every client write those znodes, so the member checks the
+    /// caller here.
     ///
-    /// In a newly created cluster, the write first waits until the cluster version has been set (the first
-    /// upgrade), so that a role is enforced by the time its write returns.
+    /// In a newly created cluster, the write first waits until the cluster version has been set, so that a
+    /// role is already enforced when its write returns.
     ///
     /// # Errors
-    /// `Unavailable` if the first upgrade does not complete in time; `NoAuth` if the caller is not an admin
-    /// and the operator has not upgraded the cluster yet; the errors of [`validation::check_write`].
+    /// Returns `Unavailable` if the cluster version is not set in time, and `NoAuth` if the cluster is still
+    /// at version 1 and the caller lacks a required `admin` role. Also returns the errors of
+    /// [`validation::check_write`].
     pub(super) async fn authorize_role_write(
         &self,
         operation: &Operation,

@@ -1,11 +1,13 @@
 //! Leader-only work, fenced by term.
 //!
-//! What a leader decides from its own observations (imports, health checks, the published membership) is valid only in
-//! its term, because the next leader may already have decided otherwise. Such work runs on a *fenced* [`Coordinator`]:
-//! every write through that handle is appended to the log in that term or not at all. It is never forwarded to another
-//! leader and never resent.
+//! The leader makes some decisions from its own observations, such as the results of health checks, the data
+//! to import from linked clusters and the membership to publish. These are valid only in its term, because
+//! the next leader may already have decided otherwise. Such work runs on a *fenced* [`Coordinator`]: every
+//! write through that handle is appended to the log in that term or not at all. It is never forwarded to
+//! another leader and never resent.
 //!
-//! [`write`](mod@crate::write) attaches the term, and the proposer in [`quorate_consensus`] enforces it.
+//! The [`write`](mod@crate::write) module attaches the term to each write, and the proposer in
+//! [`quorate_consensus`] enforces it.
 
 use std::time::Duration;
 
@@ -14,7 +16,8 @@ use quorate_core::error::{Error, ErrorKind};
 
 use crate::Coordinator;
 
-/// Backoff after the read barrier rejected a new leader's first read.
+/// How long a new leader waits before it retries a failed read barrier (read index check). The barrier must
+/// succeed before leader-only work starts.
 const BARRIER_RETRY: Duration = Duration::from_millis(100);
 
 impl Coordinator {

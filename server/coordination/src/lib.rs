@@ -50,7 +50,8 @@ use crate::limits::Limits;
 #[derive(Clone, Debug)]
 pub struct Coordinator {
     shared: Arc<Shared>,
-    /// The only term in which writes through this handle may be appended; see `leader`.
+    /// If set, writes through this handle are appended to the log only while this member is the leader of
+    /// this Raft term. See the `leader` module.
     fence: Option<u64>,
 }
 
@@ -66,7 +67,7 @@ struct Shared {
     metrics: Metrics,
     /// Whether this member is ready for clients.
     is_ready: watch::Sender<bool>,
-    /// Allows one long read of the tree at a time.
+    /// Ensures that only one slow read, such as counting all descendants of a znode, runs at a time.
     long_read: Semaphore,
     /// The last ticket (call id) issued. The counter starts at a random value, so that a restarted member
     /// does not mistake a call from before the restart for a new one.
@@ -111,12 +112,13 @@ impl Coordinator {
         &self.shared.limits
     }
 
-    /// Returns the budget to which frontends charge the requests that they receive.
+    /// Returns the memory budget for incoming client requests. Protocol frontends charge each request that
+    /// they receive to it.
     pub fn request_budget(&self) -> &client_memory::RequestBudget {
         self.shared.local.request_budget()
     }
 
-    /// Returns the count of the bytes that wait in queues and send buffers.
+    /// Returns the counter of the bytes that wait in the queues and send buffers of all client connections.
     pub fn backlog(&self) -> &client_memory::Backlog {
         self.shared.local.backlog()
     }
@@ -136,7 +138,8 @@ impl Coordinator {
         &self.shared.metrics
     }
 
-    /// Returns a new ticket, which identifies one call of this member in the log.
+    /// Returns a new id for a write without a session. The id is stored in the write's log entry, so that
+    /// this member can pass the result to the waiting caller when it applies the entry.
     pub fn next_ticket(&self) -> u64 {
         self.shared.ticket.fetch_add(1, Ordering::Relaxed) + 1
     }

@@ -34,8 +34,9 @@ pub struct Limits {
     pub session_write_bytes: usize,
     /// The addresses that health checks may connect to.
     pub check_targets: CheckTargets,
-    /// Whether administration requires a role. If so, writing roles, links and quotas requires the `admin`
-    /// role at every cluster version.
+    /// Whether administrative operations are limited to clients that have a role. If set, only the `admin`
+    /// role may change roles, quotas and links to other clusters, even at a cluster version whose state
+    /// machine does not enforce this.
     pub requires_roles: bool,
 }
 

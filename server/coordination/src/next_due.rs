@@ -13,7 +13,7 @@ pub(super) struct NextDue {
 }
 
 impl NextDue {
-    /// Starts a scan at `index`, with no deadline yet.
+    /// Creates the value for a new scan of the state at log index `index`. It has no deadline yet.
     pub fn at(index: u64) -> NextDue {
         NextDue { index: Some(index), deadline: None }
     }

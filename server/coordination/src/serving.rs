@@ -11,15 +11,16 @@ use crate::Coordinator;
 pub use quorate_consensus::serving::{Serving, StaleReason};
 use quorate_runtime::log_throttle::StateLog;
 
-/// How long a stale member waits for its own recovery before it rejects a request. The wait lets requests
-/// succeed at the end of an outage, and slows down clients that retry without backoff.
+/// How long a stale member (one that cannot confirm that it is up to date) waits to recover before it rejects
+/// a request. The wait lets requests succeed at the end of an outage, and slows down clients that retry
+/// without backoff.
 const RECOVERY_GRACE: Duration = Duration::from_millis(300);
-/// How often this member's readiness is recomputed. At the same interval, a stale member disconnects any
-/// session that has added a watch in the meantime.
+/// How often this member recomputes whether it is ready for clients. While the member is stale (possibly out
+/// of date), it also disconnects the sessions that have watches or writes in flight at this interval.
 const REFRESH: Duration = Duration::from_secs(1);
 
 impl Coordinator {
-    /// Returns the serving state.
+    /// Returns whether this member is up to date and serves clients, or else the reason why it is stale.
     pub fn serving(&self) -> Serving {
         self.shared.replica.serving_now()
     }
@@ -90,7 +91,9 @@ impl Coordinator {
         self.shared.is_ready.subscribe()
     }
 
-    /// Disconnects waiting clients while this member is stale, and publishes and logs its readiness.
+    /// Runs the background task that publishes and logs whether this member is ready for clients. While the
+    /// member is stale (possibly out of date), the task also fails pending writes, and disconnects the
+    /// sessions that have a watch or a write in flight.
     pub async fn run_serving(self) {
         let (mut serving, mut log) = (self.shared.replica.serving(), StateLog::default());
         loop {

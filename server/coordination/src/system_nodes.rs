@@ -1,4 +1,5 @@
-//! Reads and writes of the nodes that the server itself maintains: the registry, links and status nodes.
+//! Helpers to read and write the znodes that the server itself maintains, such as those of the service
+//! registry, of links to other clusters, and of status reports.
 
 use bytes::Bytes;
 use quorate_core::acl::{AclEntry, Identity};
@@ -48,14 +49,14 @@ impl Coordinator {
         }
     }
 
-    /// Writes `data` to the node that holds a client's latest report. Skips the write if another write has
-    /// set the node since this call began.
+    /// Writes `data` to the znode at `path`, which holds the latest status that a client has reported. Skips
+    /// the write if another write has set the znode since this call began.
     ///
-    /// A partitioned member forwards its queued writes when it reconnects. By then the client may have sent a
-    /// newer report through another member, so the write is conditional on the node's version.
+    /// This keeps an old status from overwriting a newer one: a partitioned member forwards its queued writes
+    /// when it reconnects, and by then the client may have reported again through another member.
     ///
     /// # Errors
-    /// `NoNode` if the node does not exist; otherwise the same as [`Coordinator::write`].
+    /// Returns `NoNode` if the znode does not exist. The other errors are those of [`Coordinator::write`].
     pub async fn set_status_node(
         &self,
         path: &str,

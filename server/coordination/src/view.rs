@@ -44,7 +44,8 @@ impl Coordinator {
         former
     }
 
-    /// Returns this member's estimate of the cluster time.
+    /// Returns this member's estimate of the current cluster time, which is the clock that the leader uses to
+    /// timestamp log entries.
     pub fn cluster_time(&self) -> Timestamp {
         self.shared.replica.time()
     }

@@ -44,8 +44,8 @@ impl Watcher {
         self.reader.take(limit).await
     }
 
-    /// Returns the position up to which the caller has received all events, or `None` while events are still
-    /// queued.
+    /// Returns the position (zxid and event index) up to which the caller has received all watch events, or
+    /// `None` while events are still queued.
     pub fn delivered_through(&self) -> Option<Position> {
         self.coordinator.local().delivered_through(self.id)
     }

@@ -1,11 +1,12 @@
-//! Turns a request into a command, and proposes the command until this member has applied it or it has
-//! failed.
+//! Turns a client's write request into a command for the Raft log, and proposes the command until this member
+//! has applied it or it has failed.
 //!
-//! The local state keeps a session's writes until they are applied. [`Coordinator::run_resends`] proposes
-//! them again, in order, after a leader change, a gap in the write numbers or a period without progress. This
-//! is safe because the state machine deduplicates by write number. A write without a session is proposed
-//! again only if it has a request id; otherwise a leader change fails it with `OutcomeUnknown`. A write
-//! through a fenced handle (see `leader`) is neither forwarded nor resent.
+//! Each write of a session has a sequence number, and the member keeps the write until it is applied.
+//! [`Coordinator::run_resends`] proposes the pending writes again, in order, after a leader change, a gap in
+//! the sequence numbers or a period without progress. This is safe because the state machine deduplicates by
+//! sequence number. A write without a session is proposed again only if it has a request id; otherwise a
+//! leader change fails it with `OutcomeUnknown`. A write that is tied to one leader's term (see the `leader`
+//! module) is neither forwarded nor resent.
 //!
 //! The proposer in [`quorate_consensus`] sends the commands to the leader.
 
@@ -77,7 +78,8 @@ impl Coordinator {
         Ok(())
     }
 
-    /// Rejects a bulk write that exceeds one of the limits of ordinary writes.
+    /// Checks a bulk write (one transaction that changes many znodes) against the limits of ordinary writes:
+    /// the number of operations, and the size of each path, ACL and data value.
     fn check_bulk(&self, write: &BulkWrite) -> Result<(), Error> {
         let limits = &self.shared.limits;
         limits.check_operations(write.operations.len())?;
@@ -179,9 +181,9 @@ impl Coordinator {
         self.shared.replica.try_propose(Command { origin, identities: Vec::new(), operation }.encoded())
     }
 
-    /// Proposes a session's next write. If the write is rejected, a command that carries the error is
-    /// proposed instead, so that the session's write numbers have no gap. Returns `false` if the connection
-    /// has lost the session.
+    /// Proposes a session's next write. If this member rejects the write, it proposes a command that carries
+    /// the error instead, so that the sequence numbers of the session's writes have no gap. Returns `false`
+    /// if nothing was proposed, for example because the session has moved to another connection.
     pub(super) async fn write_for_session(
         &self,
         (session, epoch): (SessionId, AttachEpoch),
@@ -209,7 +211,8 @@ impl Coordinator {
             && self.shared.replica.propose(vec![encoded]).await.is_ok()
     }
 
-    /// Proposes possibly lost writes again, until the member stops.
+    /// Runs the background task that resends pending writes when they may have been lost, for example after a
+    /// leader change. Returns when the member stops.
     pub async fn run_resends(self) {
         let mut leadership = self.shared.replica.leadership();
         let mut lost = self.shared.replica.lost();

@@ -19,16 +19,17 @@ impl Discovery {
         let _ = self.coordinator.wait_first_upgrade().await;
     }
 
-    /// Checks an instance's fields, the cluster version that they need, and the targets of its checks.
+    /// Validates a service instance: its fields must be valid, the current cluster version must support the
+    /// features that it uses, and its health checks may connect only to permitted addresses.
     pub(crate) fn check_acceptable(&self, instance: &Instance) -> Result<(), Error> {
         registration::validate(instance)?;
         registration::check_supported(instance, self.is_extended())?;
         self.coordinator.limits().check_targets.check(instance)
     }
 
-    /// Checks that the caller has the READ and WRITE permissions needed to update an instance's record. Use
-    /// this for changes that are deferred or may cause no write, since the state machine does not authorize
-    /// those for the caller.
+    /// Checks that the caller has the READ and WRITE permissions needed to update an instance's record. The
+    /// state machine checks permissions only when it applies a write, so call this for a request whose write
+    /// is deferred, or which may need no write at all.
     pub(crate) fn check_changeable(
         &self,
         service: &ServiceName,

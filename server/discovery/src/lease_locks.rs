@@ -1,12 +1,14 @@
-//! Runs the registrations that share a lease one at a time.
+//! Serializes the registrations of service instances that share a lease.
 //!
-//! Each registration attaches to the lease's session, which would fail an earlier one with `SessionMoved`.
+//! A lease is backed by a session, and each registration takes over that session in order to write. An
+//! earlier registration that was still in progress would then fail with `SessionMoved`.
 
 use quorate_core::id::SessionId;
 use quorate_runtime::weak_table::WeakTable;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A session's id and password. The password keeps other callers out of the lease's queue.
+/// Identifies a lease by its session's id and password. The password is part of the key so that a caller who
+/// knows only the id cannot block the lease's owner.
 type Lease = (SessionId, [u8; 16]);
 
 /// A queue for each lease that has a registration in progress on this member.
@@ -16,7 +18,8 @@ pub(crate) struct LeaseLocks {
 }
 
 impl LeaseLocks {
-    /// Waits for the earlier callers with this lease. The next one proceeds when the result is dropped.
+    /// Locks `lease`, waiting for earlier callers to release it. Dropping the returned permit releases the
+    /// lock.
     pub(crate) async fn acquire(&self, lease: Lease) -> OwnedSemaphorePermit {
         let queue = self.queues.get_or_create(lease, || Semaphore::new(1));
         queue.acquire_owned().await.expect("the semaphore is never closed")

@@ -1,10 +1,13 @@
 //! Service discovery, built on the coordinator's reads, writes and sessions.
 //!
-//! - [`directory`]: this member's view of the registry, which all frontends share;
-//! - [`registrar`]: registers and removes instances; [`reports`]: the load and health that instances report;
-//! - `admission`: what the cluster accepts; `maintenance`: the modes of instances; `routes`: policies with routes;
-//! - [`checks`]: the leader's health checks; [`demand`]: requests that wait for a service;
-//! - [`links`]: imports and exports between linked clusters.
+//! - [`directory`] holds this member's in-memory copy of the service registry, which all frontends share.
+//! - [`registrar`] registers and removes instances, and [`reports`] stores the load and health that they
+//!   report.
+//! - `admission` validates instances, and `maintenance` changes their mode, for example to draining.
+//! - `routes` writes a service's traffic policy together with its routes.
+//! - [`checks`] runs health checks on the leader.
+//! - [`demand`] counts the requests that are waiting for a service, for scaling it up from zero.
+//! - [`links`] imports services and configuration from linked clusters, and exports them to such clusters.
 
 mod admission;
 pub mod checks;

@@ -90,7 +90,8 @@ impl Discovery {
         self.change_current_entry(service, id, identities, change).await
     }
 
-    /// Waits until a leader has recorded the heartbeat, and a quorum has confirmed afterwards that it still leads.
+    /// Sends a TTL check's heartbeat to the leader. Retries until the leader has recorded the heartbeat and a
+    /// quorum has then confirmed that the same member is still the leader.
     async fn deliver(&self, heartbeat: Heartbeat) {
         let leadership = self.coordinator.replica().leadership();
         loop {

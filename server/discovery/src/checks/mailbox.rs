@@ -36,8 +36,9 @@ impl<Request, Response> Mailbox<Request, Response> {
         response.await.ok()
     }
 
-    /// Serves requests with `handle`, which returns one response per request. At most `batches_max` batches are
-    /// in flight. Only the first call has an effect.
+    /// Passes the queued requests in batches to `handle`, which returns one response per request. At most
+    /// `batches_max` batches are in flight. A mailbox can be served only once: calling this method again
+    /// returns immediately.
     pub(super) async fn serve<F>(&self, batches_max: usize, handle: impl Fn(Vec<Request>) -> F)
     where
         F: Future<Output = Vec<Response>>,

@@ -1,18 +1,20 @@
-//! Runs the health checks of service instances, and removes instances whose drain window has ended.
+//! Runs the health checks of service instances. Also removes draining instances (those that are shutting
+//! down) if they do not deregister in time.
 //!
 //! Only the leader schedules checks. It writes an instance's record only when a check's health changes. A new
-//! leader starts from the stored records and restarts all timers, so a leader change alone changes nothing.
-//! Checks continue while results are being written, so a slow log does not make an instance look unhealthy.
+//! leader starts from the stored records and restarts all timers, so a leader change alone does not affect
+//! any instance. Checks continue while results are being written, so a slow Raft log does not make an
+//! instance look unhealthy.
 //!
-//! - `scheduler`: the leader's state, which decides what to probe and to write; `tracked`: its state per instance;
-//! - `removal`: when instances are removed, and the protection against removing many at once;
-//! - `probe_queue`: shares the concurrent probes between namespaces and services;
-//! - `probing`: runs a probe, and has other members confirm a failure;
-//! - `heartbeats`: TTL checks; `operations`: adds and removes checks, and reads their results;
-//! - `peers`: the requests between members; `mailbox`: batches them.
+//! - `scheduler` decides what the leader probes and writes, and `tracked` holds its state per instance.
+//! - `removal` decides when instances are removed, and protects against removing many at once.
+//! - `probe_queue` shares the limit on concurrent probes fairly between namespaces and services.
+//! - `probing` runs a probe, and has other members confirm a failure.
+//! - `heartbeats` handles TTL checks. `operations` adds and removes checks, and reads their results.
+//! - `peers` defines the requests between members, and `mailbox` batches them.
 //!
-//! The runtime provides the time, and a [`Prober`] the network, so that tests and the simulator can drive
-//! both. Jitter is a hash of the instance and the check's number, not random.
+//! Time comes from the async runtime and network access from a [`Prober`], so that tests and the simulator
+//! can control both. Jitter is not random, but a hash of the instance and the check's number.
 
 mod heartbeats;
 mod mailbox;
@@ -65,8 +67,9 @@ type InstanceKey = (ServiceName, String);
 /// This member's state for health checks.
 #[derive(Debug)]
 pub(crate) struct Checks {
-    /// Present while this member runs the checks as the leader. The directory is read while this lock is held, so
-    /// that the scheduler sees the versions of a service in order.
+    /// The health check scheduler, or `None` unless this member runs the checks as the leader. Services are
+    /// read from the registry while this lock is held, so that the scheduler sees each service's versions in
+    /// order.
     scheduler: Mutex<Option<Scheduler>>,
     /// Heartbeats on their way to the leader. The response is whether the leader has recorded the heartbeat.
     heartbeats: Mailbox<Heartbeat, bool>,
@@ -107,8 +110,10 @@ impl Drop for TermGuard<'_> {
 }
 
 impl Discovery {
-    /// Runs health checks and ends drain windows whenever this member is the leader. On every member, also
-    /// forwards heartbeats, and repeats probes for the leader. At most `probes_max` probes run at once.
+    /// Runs this member's health check tasks. While the member is the leader, it checks the service
+    /// instances, and removes those that have been draining for too long. Every member also forwards the
+    /// heartbeats of TTL checks to the leader, and repeats failed probes when the leader asks. At most
+    /// `probes_max` probes run at once.
     pub async fn run_checks(self, prober: Arc<dyn Prober>, probes_max: usize) {
         let prober: Arc<dyn Prober> = Arc::new(LimitedProber::new(prober, probes_max));
         let _handler = self.serve_peers(prober.clone());
@@ -167,7 +172,9 @@ impl Discovery {
         }
     }
 
-    /// Passes the registry's changes to the scheduler, and queues the updates that are overdue.
+    /// Runs one periodic scan: passes changed services to the scheduler, and queues the writes that are due,
+    /// such as the removal of an instance that has been failing for too long. `delay` is how late this scan
+    /// started.
     fn scan(&self, changes_seen: &mut Option<u64>, now: Instant, delay: Duration) {
         self.shared.checks.with_scheduler(|scheduler| {
             if delay >= PAUSE_MIN {
@@ -197,7 +204,8 @@ impl Discovery {
     }
 
     /// Writes new health check states to an instance's record. If the instance has never passed its checks,
-    /// also marks it as withheld, so that load balancers do not use it even in panic mode.
+    /// also sets the flag that keeps it out of load balancing even in panic mode (when too few instances are
+    /// healthy, and unhealthy ones get traffic too).
     async fn write_states(
         &self,
         (service, id): &InstanceKey,

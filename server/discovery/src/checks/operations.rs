@@ -32,7 +32,8 @@ pub struct LastResult {
     pub output: String,
     /// The time since the result, in milliseconds.
     pub age_ms: u64,
-    /// Whether the check would remove the instance, but a mass failure suspends removals.
+    /// Whether the leader is postponing the removal of the instance for failing this check, because most
+    /// instances are failing at once.
     pub is_removal_suspended: bool,
 }
 
@@ -104,9 +105,9 @@ impl Discovery {
         self.change_entry(service, id, identities, change).await
     }
 
-    /// Returns the checks of each of a service's `entries`, with the leader's last results. The caller has
-    /// [checked](Discovery::visible) that its client may read the entries. The stored states alone need no request
-    /// to the leader: see [`Instance::checks`].
+    /// Returns the health checks of each instance in `entries`, with their latest results, which are fetched
+    /// from the leader. The caller must have [checked](Discovery::visible) that the client may read these
+    /// instances. To get only the stored states, without a request to the leader, use [`Instance::checks`].
     pub async fn check_results(
         &self,
         service: &ServiceName,

@@ -64,7 +64,8 @@ impl Discovery {
         })
     }
 
-    /// Sends a request to another member. Returns `None` if the member's release does not know such requests.
+    /// Sends a request to another member and returns its response. Returns `Ok(None)` if that member runs an
+    /// older release that does not support health check requests.
     pub(super) async fn call_peer<T: DeserializeOwned>(
         &self,
         member: MemberId,

@@ -22,7 +22,8 @@ const CONFIRMATION_TIMEOUT_MS: u32 = 5_000;
 /// Maximum number of batches in flight that ask other members to repeat failed probes. Further probes join
 /// the next batch.
 const BATCHES_MAX: usize = 16;
-/// How many other members repeat a failed probe. With two, one of them may be down or share the leader's fault.
+/// How many other members repeat a probe that failed on the leader, to confirm the failure. Two are asked
+/// because one of them may be down, or may have the same network problem as the leader.
 const CONFIRMING_MEMBERS: usize = 2;
 
 /// The result of one probe.
@@ -49,8 +50,9 @@ pub trait Prober: Send + Sync + Debug + 'static {
     fn probe<'a>(&'a self, address: &'a str, check: &'a HealthCheck) -> BoxFuture<'a, ProbeResult>;
 }
 
-/// A prober that skips probes beyond a limit, because each one holds a file descriptor. The limit covers this
-/// member's own probes, and those that it repeats for the leader.
+/// A prober that limits the number of concurrent probes, because each probe holds a file descriptor. Probes
+/// beyond the limit are skipped. The limit covers both this member's own probes and those that it repeats for
+/// the leader.
 #[derive(Debug)]
 pub(super) struct LimitedProber {
     inner: Arc<dyn Prober>,
@@ -123,8 +125,9 @@ impl Discovery {
         (probe, overruling.unwrap_or(result))
     }
 
-    /// Serves the queue of probes that failed on the leader, by asking other members to repeat them. Each
-    /// request gets `None` if the failure counts, or else the result that replaces it.
+    /// Takes the probes that failed on the leader from their queue, and asks other members to repeat them.
+    /// The caller that queued a probe receives `None` if the leader's failed result stands, or else the
+    /// result to use instead.
     pub(super) async fn request_confirmations(&self, probes_max: usize) {
         // Each batch occupies one of the calls to a peer. Their limit also follows from the limit on open files,
         // and this leaves half of them to others.

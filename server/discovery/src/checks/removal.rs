@@ -1,10 +1,11 @@
-//! Decides when the leader removes an instance: after its drain window, or after a check has been critical for
-//! its `remove_after_ms`.
+//! Decides when the leader removes a service instance: when it has been draining (shutting down) for longer
+//! than its `window_ms`, or when one of its health checks has been critical for that check's
+//! `remove_after_ms`.
 //!
-//! When most instances fail at once, the network or a shared dependency is the likelier cause. Removing them
-//! would do lasting harm, because persistent instances do not register again by themselves. So during a mass
-//! failure, removal is suspended for a long time and then proceeds slowly. When the mass failure eases or
-//! ends, the removal timers restart.
+//! When most instances fail at once, the network or a shared dependency is the likelier cause. Removing the
+//! instances would do lasting harm, because persistent instances do not register again by themselves. So
+//! during such a mass failure, removal is suspended for a long time and then proceeds slowly. When the mass
+//! failure eases or ends, the removal timers restart.
 
 use std::time::Duration;
 
@@ -18,9 +19,11 @@ use super::tracked::{TrackedCheck, TrackedInstance};
 const SERVICE_FAILURES_MIN: usize = 2;
 /// The fewest failing instances that make a mass failure of the whole registry.
 const REGISTRY_FAILURES_MIN: usize = 3;
-/// How much longer an instance stays during a mass failure, if another instance of its service still passes.
+/// The extra delay before a failing instance is removed during a mass failure (most instances failing at
+/// once), if another instance of its service still passes its health checks.
 const PARTIAL_FAILURE_DELAY: Duration = Duration::from_secs(10 * 60);
-/// How much longer an instance stays during a mass failure, if no instance of its service passes.
+/// The extra delay before a failing instance is removed during a mass failure (most instances failing at
+/// once), if no instance of its service passes its health checks.
 const TOTAL_FAILURE_DELAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The minimum time between two removals from a service during a mass failure.
 const REMOVAL_INTERVAL: Duration = Duration::from_secs(60);
@@ -37,7 +40,8 @@ pub(super) struct Failures {
 }
 
 impl Failures {
-    /// Returns what one instance contributes to the counts.
+    /// Returns the failure counts for a single instance, so each count is 0 or 1. All are 0 if the instance
+    /// has never passed its health checks.
     pub(super) fn of(instance: &TrackedInstance) -> Failures {
         if !instance.is_established() {
             return Failures::default();
@@ -72,10 +76,12 @@ impl Failures {
 /// Limits the removal of one service's instances.
 #[derive(Debug, Default)]
 pub(super) struct RemovalGuard {
-    /// During a mass failure, the time by which it delays removals.
+    /// The extra delay before a failing instance is removed. It is set only during a mass failure, when most
+    /// instances fail at once.
     delay: Option<Duration>,
-    /// When `delay` last changed. This restarts the removal timers, so that the first instance to recover does not
-    /// cause the removal of those that recover a moment later.
+    /// When `delay` last changed. The timers for removing failing instances restart at this time. Otherwise
+    /// the first instances to recover would shorten `delay`, and those about to recover would be removed
+    /// immediately.
     changed_at: Option<Instant>,
     last_removal: Option<Instant>,
 }
@@ -101,7 +107,8 @@ impl RemovalGuard {
         }
     }
 
-    /// Returns whether to remove the instance now.
+    /// Returns whether the instance is due for removal, because it has been draining or failing a health
+    /// check for too long. Records the time of a removal for failure, in order to rate-limit later ones.
     pub(super) fn admit(&mut self, instance: &TrackedInstance, now: Instant) -> bool {
         if let Some((Mode::Draining { window_ms }, since)) = instance.draining_since
             && now >= since + milliseconds(window_ms)

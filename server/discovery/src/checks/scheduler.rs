@@ -1,9 +1,10 @@
-//! The leader's schedule of health checks. It decides what to probe and what to write, and performs no I/O.
+//! The leader's schedule of health checks. It decides which instances to probe and which updates to write to
+//! their records, and performs no I/O.
 //!
 //! Invariants:
-//! - `due` has exactly one element for each tracked check that has a due time;
-//! - an instance is recounted after each change of its record or of a check's last result;
-//! - an instance has at most one update queued or in flight. Results that arrive meanwhile are written next.
+//! - `Scheduler::due` has exactly one element for each check that has a next probe time or a TTL deadline.
+//! - A service's failure counts are updated whenever an instance's record or a check's last result changes.
+//! - An instance has at most one update queued or in flight. Results that arrive meanwhile are written next.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -30,7 +31,8 @@ const OVERLOAD_BACKOFF: Duration = Duration::from_secs(1);
 pub(super) struct Scheduler {
     services: BTreeMap<ServiceName, TrackedService>,
     due: DueChecks,
-    /// The instances that have an update to write. For a removal, also the zxid of the record that caused it.
+    /// The instances whose record must be updated or removed. A removal carries the zxid of the record's last
+    /// change, so that it can be skipped if the record changes again.
     updates: VecDeque<(InstanceKey, Option<Zxid>)>,
     /// After a write was rejected as `Overloaded`, updates are paused until the first scan after this time.
     backoff_until: Option<Instant>,
@@ -46,12 +48,14 @@ struct TrackedService {
     instances: BTreeMap<String, TrackedInstance>,
     /// The ids of the instances that each periodic scan [must examine](TrackedInstance::needs_attention).
     watched: BTreeSet<String>,
-    /// The sum of the counts of all instances.
+    /// The counts of this service's failing instances, which are used to detect that most of them fail at
+    /// once.
     failures: Failures,
     guard: RemovalGuard,
 }
 
-/// A probe to run, with the instance's record and the check as of its start.
+/// A health probe that is due. It holds the instance's record and the check as they were when the probe
+/// became due.
 #[derive(Clone, Debug)]
 pub(super) struct DueProbe {
     pub(super) key: InstanceKey,
@@ -69,7 +73,8 @@ pub(super) enum Update {
 }
 
 impl Scheduler {
-    /// Returns when the loop must wake up if no probe or write completes first.
+    /// Returns when the scheduler must next run: when the earliest health check is due, or at `next_scan` if
+    /// that is sooner.
     pub(super) fn wake(&self, next_scan: Instant) -> Instant {
         self.due.first().map_or(next_scan, |(due, ..)| next_scan.min(*due))
     }
@@ -300,7 +305,8 @@ impl TrackedService {
         }
     }
 
-    /// Removes an instance and its scheduled checks. The returned checks keep their due times.
+    /// Stops tracking an instance, removes its checks from the `due` schedule, and returns its state. The
+    /// checks in that state keep their due times, so that the caller can schedule them again.
     fn untrack(&mut self, key: &InstanceKey, due: &mut DueChecks) -> Option<TrackedInstance> {
         let instance = self.instances.remove(&key.1)?;
         self.failures.subtract(instance.counted);

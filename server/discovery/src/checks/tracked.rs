@@ -9,17 +9,19 @@ use tokio::time::Instant;
 use super::ProbeResult;
 use super::removal::Failures;
 
-/// An instance that has health checks or a drain window.
+/// The leader's in-memory state for a service instance that has health checks, or that is draining (shutting
+/// down) and must be removed after a deadline.
 #[derive(Debug)]
 pub(super) struct TrackedInstance {
     pub(super) entry: Arc<Entry>,
     pub(super) checks: Vec<TrackedCheck>,
     /// Whether an update for this instance is queued or being written.
     pub(super) has_pending_update: bool,
-    /// The instance's draining mode, which includes the drain window, and when draining began. Changes of
-    /// health or load do not restart the window.
+    /// If the instance is draining (shutting down): its `Mode::Draining` value, which says how long it may
+    /// drain, and when the leader first saw that mode. Changes of health or load do not reset this time.
     pub(super) draining_since: Option<(Mode, Instant)>,
-    /// What the instance has contributed to its service's counts.
+    /// This instance's current share of its service's failure counts. It is subtracted from them when the
+    /// instance changes or is removed.
     pub(super) counted: Failures,
 }
 
@@ -37,7 +39,8 @@ pub(super) struct TrackedCheck {
     pub(super) last: Option<(CheckState, Instant)>,
     /// A new state that has not been written yet.
     pub(super) unwritten: Option<CheckState>,
-    /// When the check's removal timer started.
+    /// Since when the check has been critical, or `None` if it is not, or if the time does not count (as in
+    /// maintenance mode). The instance is removed if the check stays critical for its `remove_after_ms`.
     pub(super) critical_since: Option<Instant>,
 }
 
@@ -49,8 +52,10 @@ pub(super) struct ConsecutiveResults {
 }
 
 impl TrackedInstance {
-    /// Creates the state for a new version of an instance's record, keeping what still applies of `earlier`.
-    /// Returns `None` if the leader has nothing to do for this instance.
+    /// Creates the leader's state for a new version of an instance's record. Timers and check results that
+    /// are still valid are carried over from `earlier`, the state for the previous version. Returns `None` if
+    /// the instance is imported from another cluster, or has neither health checks nor a deadline for
+    /// draining.
     pub(super) fn new(entry: &Arc<Entry>, earlier: Option<TrackedInstance>, now: Instant) -> Option<Self> {
         let instance = &entry.instance;
         let is_draining = matches!(instance.mode, Mode::Draining { window_ms: 1.. });
@@ -93,8 +98,9 @@ impl TrackedInstance {
         !self.checks.is_empty() && !self.entry.instance.has_never_passed()
     }
 
-    /// Returns whether the instance may become due for removal or for withholding, so that the leader's periodic
-    /// scans must examine it.
+    /// Returns whether the leader's periodic scans must examine the instance. That is the case if it may
+    /// become due for removal, or if it has never passed its checks and must still be flagged as excluded
+    /// from load balancing.
     pub(super) fn needs_attention(&self) -> bool {
         self.draining_since.is_some()
             || self.entry.instance.awaits_withholding()
@@ -123,7 +129,8 @@ impl TrackedCheck {
 }
 
 impl ConsecutiveResults {
-    /// Records a probe result, and returns whether the check's health must change to the result's.
+    /// Records a probe result. Returns whether the check must now take on the health that `result` implies,
+    /// given its `rise` and `fall` thresholds for consecutive results.
     pub(super) fn count(&mut self, check: &HealthCheck, result: &ProbeResult) -> bool {
         let current = check.state.health;
         match result.state().map(|state| state.health) {

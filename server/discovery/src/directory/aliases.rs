@@ -1,8 +1,9 @@
-//! Finds instances by their [alias](quorate_core::registry::Alias). Consul's agent API names an instance or a check
-//! only by an id that is unique on the caller's node.
+//! Finds service instances by their [alias](quorate_core::registry::Alias): the node name and ids under which
+//! they were registered through the Consul API. This index is needed because Consul's agent API identifies an
+//! instance or a check only by an id that is unique on the caller's node.
 //!
-//! The index is derived from the instances' records, so all members agree on it. Lookups ignore ASCII case, and
-//! do not check permissions: pass their results to [`Discovery::visible`].
+//! The index is derived from the instances' records, so all members agree on it. Lookups ignore ASCII case,
+//! and do not check permissions: pass their results to [`Discovery::visible`].
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,7 +20,8 @@ pub type Found = (ServiceName, Arc<Entry>);
 /// The instances are sorted by service name and instance id.
 type Index = HashMap<String, HashMap<String, Vec<Found>>>;
 
-/// The local instances that have an alias.
+/// Indexes this cluster's service instances by alias: the node name and ids under which they were registered
+/// through the Consul API.
 #[derive(Debug, Default)]
 pub(super) struct Aliases {
     /// The version of each service that the indexes reflect.

@@ -1,15 +1,16 @@
-//! The service registry on this member: one catalog for all clients, kept up to date by a watch.
+//! This member's in-memory copy of the service registry, called the catalog. All clients share it, and a
+//! watch on the registry's znodes keeps it up to date.
 //!
 //! [`Discovery::service`] returns a service and [`Discovery::subscribe`] subscribes to it. Records are
 //! decoded once and shared by all subscribers. A slow subscriber skips versions, but always gets the latest
 //! one.
 //!
 //! Invariants:
-//! - Events are queued under the state lock, so a refresh after a read barrier includes everything that the
-//!   barrier covers.
-//! - The catalog is read as the superuser. [`Discovery::visible`] applies the caller's permissions when an
+//! - Watch events are queued while the state machine is locked. A refresh of the catalog after a read barrier
+//!   therefore includes every write that the barrier covers.
+//! - The znodes are read as the superuser. [`Discovery::visible`] applies the caller's permissions when an
 //!   instance is delivered, using the ACLs at that time.
-//! - The directory lock is taken before the local state lock.
+//! - The catalog's lock is always taken before the state machine's lock.
 
 mod aliases;
 #[cfg(test)]
@@ -43,7 +44,8 @@ use quorate_state::sessions::outbox::{OutboxReader, OutboxSignal, Outgoing, outb
 
 /// Maximum number of watch events taken in one batch.
 const EVENT_BATCH_MAX: usize = 4096;
-/// How often a member checks whether the registry's root node has been created.
+/// How often a member checks whether the service registry's root znode has been created. The member starts to
+/// watch the registry once that znode exists.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How many times one refresh may reload the catalog after losing its watch. Any further reload is left to
 /// the next refresh.
@@ -61,7 +63,7 @@ pub enum RegistryChange {
     Service(ServiceName),
 }
 
-/// The catalog and its subscribers.
+/// This member's in-memory copy of the service registry, and the subscribers to its changes.
 #[derive(Debug, Default)]
 pub(super) struct Directory {
     inner: Mutex<Inner>,
@@ -75,7 +77,8 @@ struct Inner {
     registry_watch: Option<RegistryWatch>,
     catalog: Catalog,
     aliases: Aliases,
-    /// The last transaction that changed any service, or the zxid of the last full load if that is later.
+    /// The registry's version: the zxid of the last transaction that changed any service, or the zxid at
+    /// which the whole registry was last loaded, if that is later.
     version: Zxid,
     /// The zxid at which the catalog was last loaded in full.
     loaded: Zxid,
@@ -90,7 +93,8 @@ struct Inner {
 #[derive(Debug)]
 struct Subscription {
     now: watch::Sender<Arc<Service>>,
-    /// The last two versions that were compared, and their delta.
+    /// Caches the last result of `Discovery::delta` for this service: the old version, the new version and
+    /// the changes between them.
     compared: Option<(Arc<Service>, Arc<Service>, Arc<Delta>)>,
 }
 
@@ -157,7 +161,8 @@ impl Discovery {
         self.directory().version
     }
 
-    /// Waits until the catalog satisfies `consistency`, and returns the zxid that it has reached.
+    /// Waits until this member's copy of the service registry is fresh enough for a read at `consistency`.
+    /// Returns the zxid that the copy has reached.
     pub async fn wait_directory(&self, consistency: Consistency) -> Result<Zxid, Error> {
         self.coordinator.wait_fresh(consistency).await?;
         let applied = self.coordinator.local().progress_now().zxid;
@@ -264,14 +269,16 @@ impl Discovery {
         })
     }
 
-    /// Returns whether the service has a policy node that the caller may READ.
+    /// Returns whether the service has a znode with a traffic policy, and the caller has READ permission on
+    /// it.
     pub fn may_read_policy(&self, name: &ServiceName, identities: &[Identity]) -> bool {
         let caller = Caller { identities, session: None };
         let exists = ReadRequest::Exists { path: name.policy_path(), watch: None };
         self.coordinator.with_state(|state| state.read(&exists, &caller)).is_ok()
     }
 
-    /// Runs a closure on the up-to-date catalog.
+    /// Brings the catalog (this member's in-memory index of all services) up to date, and runs `inspect` on
+    /// it.
     pub(crate) fn with_catalog<T>(&self, inspect: impl FnOnce(&Catalog) -> T) -> T {
         inspect(&self.directory().catalog)
     }
@@ -283,7 +290,8 @@ impl Discovery {
         is_watching.then(|| self.directory().changes)
     }
 
-    /// Keeps the catalog up to date. Stays idle until the first registration or request.
+    /// Runs the background task that keeps this member's in-memory copy of the service registry up to date.
+    /// The task stays idle until a service is registered or a client queries the registry.
     pub async fn run_directory(self) {
         loop {
             let signal = self.shared.directory.lock().signal();
@@ -312,7 +320,8 @@ impl Discovery {
         self.coordinator.with_state(|state| state.read(&exists, &caller)).is_ok()
     }
 
-    /// Locks the directory and brings it up to date with everything that this member has applied.
+    /// Locks this member's in-memory copy of the service registry, and updates it with all writes that the
+    /// member has applied.
     fn directory(&self) -> MutexGuard<'_, Inner> {
         let mut inner = self.shared.directory.lock();
         let is_first = inner.registry_watch.is_none();

@@ -13,8 +13,8 @@ use quorate_runtime::threads::long_work;
 use crate::Discovery;
 
 impl Discovery {
-    /// Returns the instances that the caller may read, or `None` if all of them are hidden. A list of
-    /// services omits such a service.
+    /// Returns the service's instances that the caller may read. Returns `None` if the service has instances
+    /// but the caller may read none of them, in which case the service should be left out of listings.
     pub fn listed<'a>(&self, service: &'a Service, identities: &[Identity]) -> Option<Vec<&'a Arc<Entry>>> {
         if !service.has_instances() {
             return Some(Vec::new());
@@ -54,11 +54,12 @@ impl Discovery {
         shares.into_iter().map(|(entry, share)| (entry.instance.id.clone(), share)).collect()
     }
 
-    /// Checks that the caller may read a service and all instances in `shown`. An instance that has since
-    /// been removed no longer has an ACL, so it is checked only against the caller's roles.
+    /// Checks that the caller may read the service `name` and all instances in `shown`, which are the
+    /// instances that the response reveals. An instance that is no longer registered has no ACL, so only the
+    /// check of the caller's roles for the service applies to it.
     ///
     /// # Errors
-    /// `NoAuth` if the caller lacks permission.
+    /// Returns `NoAuth` if the caller lacks permission.
     pub fn check_visible(
         &self,
         name: &ServiceName,
@@ -75,11 +76,12 @@ impl Discovery {
         }
     }
 
-    /// Returns `true` if the caller may read all instances in `shown`. Returns `false` if one is not visible
-    /// and `service` is outdated: the instance may simply have been removed, so check the next version.
+    /// Checks that the caller may read all instances in `shown`, and returns `true` if so. Returns `false` if
+    /// the check fails but `service` is no longer the current version. An instance may then simply have been
+    /// removed, so repeat the check with the newer version.
     ///
     /// # Errors
-    /// `NoAuth` if the caller lacks permission.
+    /// Returns `NoAuth` if the check fails and `service` is the current version.
     pub fn confirm_visible(
         &self,
         service: &Service,
@@ -95,7 +97,8 @@ impl Discovery {
     }
 }
 
-/// Builds a service's hash rings outside the worker threads, unless they exist. The largest take seconds.
+/// Builds a service's consistent hash rings, unless they are already cached. A large ring takes seconds to
+/// build, so the work is run without blocking other async tasks.
 pub async fn build_rings(service: &Service) {
     if !service.has_built_rings() && service.has_instances() {
         long_work(|| {

@@ -1,13 +1,15 @@
-//! The importer's side of authorization: what a link accepts, and who may read it.
+//! Decides which services and configuration values this cluster imports from a linked cluster, and which
+//! local clients may read them.
 //!
-//! - A link accepts the services and configuration values that its `accept` list names. With an empty list,
-//!   it accepts whatever the identity `link:NAME` could create in this cluster.
-//! - An item is *restricted* if some clients of the exporting cluster may not read it. In the importing
-//!   cluster, it is readable only through a role.
-//! - A link that was created before cluster version 3 has no list. It imports everything and restricts nothing,
-//!   and its status warns where that differs from the rules above.
+//! - A link accepts the services and values that its `accept` list names. With an empty list, it accepts
+//!   whatever a client with the identity `link:NAME` could create in this cluster.
+//! - A service or value is *restricted* if some clients of the exporting cluster may not read it. In the
+//!   importing cluster, only clients with a role that grants access can then read it.
+//! - A link that was created before cluster version 3 has no `accept` list. It imports everything and
+//!   restricts nothing, and its status shows a warning where that differs from the rules above.
 //!
-//! Roles and ACLs change, so stored imports are reviewed periodically, whether or not the link is connected.
+//! Roles and ACLs can change, so the imported data is rechecked periodically, whether or not the link is
+//! connected.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -28,9 +30,10 @@ use super::Links;
 use super::imports::Change;
 use super::record::Link;
 
-/// The interval between two reviews of the stored imports.
+/// How often the services and values imported from a linked cluster are rechecked against this cluster's
+/// current roles and ACLs.
 const REVIEW_INTERVAL: Duration = Duration::from_secs(4);
-/// A review lets other tasks run after this many items.
+/// The periodic recheck of imported services and values yields to other tasks after this many of them.
 const REVIEW_SLICE: usize = 128;
 
 /// A service or configuration value that is imported through a link. It is displayed in the syntax of the
@@ -86,7 +89,8 @@ pub(super) fn check_pattern(pattern: &str) -> Result<(), String> {
     checked.map_err(|error| error.detail)
 }
 
-/// Applies the importer's rules to what one link receives and has stored.
+/// Decides which services and configuration values this cluster accepts from one linked cluster, and sets
+/// their ACLs. It checks both incoming updates and the data that was imported earlier.
 #[derive(Debug, Default)]
 pub(super) struct Acceptance {
     /// The items that the exporting cluster has sent on the current stream, each with whether it is
@@ -95,8 +99,9 @@ pub(super) struct Acceptance {
     /// The items that the exporting cluster has offered, but that the link does not accept.
     rejected: BTreeSet<Item>,
     reviewed: Option<Instant>,
-    /// A problem with the linked cluster's exports that an operator must resolve, from the most recent check of
-    /// which exports this cluster accepts. If there are several, this is the first.
+    /// A message for the operator about an item that is not imported, or whose permissions need attention. It
+    /// comes from the latest periodic check of the imported data, and describes only one problem if there are
+    /// several.
     pub problem: Option<String>,
 }
 
@@ -136,7 +141,8 @@ impl Acceptance {
         Ok(())
     }
 
-    /// Records an offer, and returns whether it is accepted.
+    /// Records that the linked cluster has sent `item`, and returns whether `link` accepts it. If so, also
+    /// updates the ACL of any stored copy of the item.
     async fn offer(
         &mut self,
         links: &Links,
@@ -204,7 +210,8 @@ impl Links {
         }
     }
 
-    /// Returns whether this cluster's roles and ACLs would let the link's identity create the item.
+    /// Returns whether this cluster's roles and ACLs would let a client with the identity `link:NAME` create
+    /// `item`, a service or configuration value to be imported through `link`.
     fn is_open_to(&self, link: &Link, item: &Item) -> bool {
         let identities = [Identity::of_link(&link.name)];
         match item {
@@ -213,8 +220,8 @@ impl Links {
         }
     }
 
-    /// Returns whether roles restrict access to the item, that is, whether they deny an anonymous client
-    /// READ, WRITE or ADMIN on it.
+    /// Returns whether this cluster's roles restrict access to an imported service or configuration value,
+    /// that is, whether they deny an anonymous client READ, WRITE or ADMIN on it.
     fn is_under_roles(&self, link: &Link, item: &Item) -> bool {
         let path = item.path(link);
         let permissions = [Permissions::READ, Permissions::WRITE, Permissions::ADMIN];
@@ -242,7 +249,8 @@ impl Links {
         ))
     }
 
-    /// Returns the ACL for the nodes of an imported item.
+    /// Returns the ACL for the znodes that store a service or configuration value imported through `link`.
+    /// `is_restricted` says whether some clients of the exporting cluster may not read it.
     pub(super) fn import_acl(&self, link: &Link, item: &Item, is_restricted: bool) -> Vec<AclEntry> {
         if !is_restricted || link.accept.is_none() {
             return AclEntry::readable();
@@ -252,7 +260,9 @@ impl Links {
         acl
     }
 
-    /// Gives the stored nodes of an item the ACL from [`Links::import_acl`].
+    /// Updates the znodes of an imported service or configuration value to the ACL from
+    /// [`Links::import_acl`]. Leaves them unchanged if neither the old nor the new ACL restricts access on
+    /// behalf of the exporting cluster.
     async fn protect(&self, link: &Link, item: &Item, is_restricted: bool) -> Result<(), Error> {
         let (path, acl) = (item.path(link), self.import_acl(link, item, is_restricted));
         // Leave the ACL of an unrestricted item alone, because an admin may have narrowed it.
@@ -300,7 +310,8 @@ impl Links {
     }
 }
 
-/// Returns the ACL entry that marks an import as restricted. It grants no client anything.
+/// Returns the ACL entry that flags imported data as restricted, meaning that some clients of the exporting
+/// cluster may not read it. The entry is only a marker, and grants no client any access.
 pub(super) fn marker(link: &Link) -> AclEntry {
     let Identity { scheme, id } = Identity::of_link(&link.name);
     AclEntry { permissions: Permissions::READ, scheme, id }

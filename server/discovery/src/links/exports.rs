@@ -27,7 +27,8 @@ use crate::directory::RegistryChange;
 const SEND_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum interval between two messages. An empty message serves as a heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(2);
-/// The interval at which access to unchanged services is checked again.
+/// How often the importing cluster's permission to read unchanged services is checked again. This is needed
+/// because a change of a role or an ACL does not change a service's version.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(4);
 
 impl Links {
@@ -99,7 +100,8 @@ pub struct ExportStream {
     /// For each exported service, its version and the part that the importer may see, as last computed. That
     /// part is `None` if the importer may read nothing of the service.
     views: BTreeMap<ServiceName, (Zxid, Option<View>)>,
-    /// The values that the importer has, each with its version and whether it is restricted.
+    /// The configuration values that the importing cluster has, by name. Each has its version, and a flag
+    /// that is set if some clients of this cluster may not read the value.
     sent_values: BTreeMap<String, (Zxid, bool)>,
     notifications: broadcast::Receiver<RegistryChange>,
     last: Instant,
@@ -129,20 +131,23 @@ pub struct View {
 pub struct Exported {
     /// New and changed services.
     pub put: Vec<(ServiceName, Zxid, View)>,
-    /// Services whose current version the importer already has, each with whether it is restricted. Set only in
-    /// the first batch.
+    /// Services whose current version the importing cluster already has. The flag is set if some clients of
+    /// this cluster may not read the service or some of its instances. Only a stream's first batch fills this
+    /// list.
     pub unchanged: Vec<(ServiceName, Zxid, bool)>,
     /// Services that this importer may no longer import.
     pub removed: Vec<ServiceName>,
     /// New and changed configuration values.
     pub values: Vec<(String, Value)>,
-    /// Like `unchanged`, for configuration values.
+    /// Configuration values whose current version the importing cluster already has. The flag is set if some
+    /// clients of this cluster may not read the value. Only a stream's first batch fills this list.
     pub unchanged_values: Vec<(String, Zxid, bool)>,
     /// Configuration values that this importer may no longer import.
     pub removed_values: Vec<String>,
     /// The number of services and values that are exported to the importer, but that it may not read.
     pub withheld: usize,
-    /// Whether everything that is exported to the importer is withheld.
+    /// Whether services or values are exported to the importing cluster, but it lacks permission to read any
+    /// of them.
     pub is_denied: bool,
 }
 

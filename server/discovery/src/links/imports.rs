@@ -17,12 +17,13 @@ use quorate_core::znode::CreateMode;
 
 use super::{Links, delete, parts};
 
-/// Maximum number of import nodes written in one transaction.
+/// Maximum number of znodes that one transaction writes when it stores services imported from a linked
+/// cluster.
 const NODES_MAX: usize = 500;
 /// Maximum bytes of instance data written in one transaction.
 const BYTES_MAX: usize = 1 << 20;
-/// The bytes of the request size limit that are reserved for paths and ACLs. A large imported node may fill
-/// the rest with data.
+/// How many bytes of a write request are reserved for paths and ACLs. The data of an imported service may
+/// fill the rest of the request size limit.
 const REQUEST_OVERHEAD_BYTES: usize = 4096;
 /// Maximum attempts for a transaction that conflicts with concurrent writes.
 const ATTEMPTS_MAX: usize = 8;
@@ -38,7 +39,7 @@ pub enum Change {
     Remove,
     /// Keep the instances, but mark them stale because the linked cluster is unreachable.
     MarkStale,
-    /// Keep the instances and clear the stale mark.
+    /// Keep the instances, and stop marking them as stale, because the linked cluster is reachable again.
     Unmark,
 }
 
@@ -53,7 +54,7 @@ pub struct ImportCounts {
     pub stale_services: usize,
 }
 
-/// A change to one node of an import.
+/// A change to one of the znodes that store a service imported from a linked cluster.
 struct NodeChange {
     service: ServiceName,
     /// The node's name.
@@ -139,7 +140,8 @@ impl Links {
         nodes.filter_map(|node| Some((part(&node.name)?, node.name))).collect()
     }
 
-    /// Splits an import into parts that each fit in a node. Also returns a message if instances are left out.
+    /// Splits the instances of an imported service into numbered parts that each fit in one znode. Also
+    /// returns a warning for the operator if some instances could not be included.
     fn split(
         &self,
         service: &ServiceName,
