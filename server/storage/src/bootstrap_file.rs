@@ -26,8 +26,9 @@ pub struct BootstrapRecord {
     pub id: u64,
     /// The incarnation id of this data directory.
     pub incarnation_id: IncarnationId,
-    /// The incarnation ids of the initial members, by member id. Empty until this member may participate in
-    /// Raft.
+    /// The incarnation ids of the cluster's initial members, by member id. An incarnation id is a random
+    /// number that identifies a data directory. The map is empty until this member is admitted to the Raft
+    /// group.
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// Whether this member may participate in Raft.
     pub is_member: bool,

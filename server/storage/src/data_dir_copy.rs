@@ -18,11 +18,11 @@ pub struct DataDirCopy {
 }
 
 impl DataDirCopy {
-    /// Copies the member's data in `original`, which may be read-only, to a new directory in `scratch`. Returns
-    /// `None` if `original` is not a data directory.
+    /// Copies the member's data in `original`, which may be read-only, to a new directory in `scratch`.
+    /// Returns `None` if `original` is not a data directory.
     ///
     /// # Errors
-    /// A member is running on `original`, or a file cannot be copied.
+    /// Fails if a running member is using `original`, or if a file cannot be copied.
     pub fn create(original: &Path, scratch: &Path) -> Result<Option<DataDirCopy>, DataDirError> {
         let bootstrap = original.join(bootstrap_file::NAME);
         if !bootstrap.try_exists().map_err(DataDirError::io("read", &bootstrap))? {
@@ -56,7 +56,8 @@ impl Drop for DataDirCopy {
     }
 }
 
-/// Keeps a member from starting on `directory` while the returned file is open. Creates no lock file.
+/// Takes a shared lock on the lock file in `directory`, so that no member can start there while the returned
+/// file is open. Returns `None` if there is no lock file, instead of creating one.
 fn lock_shared(directory: &Path) -> Result<Option<fs::File>, DataDirError> {
     let path = directory.join(LOCK);
     let file = match fs::File::open(&path) {

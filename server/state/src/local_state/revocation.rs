@@ -9,8 +9,9 @@ use super::LocalState;
 use super::watches::Watcher;
 
 impl LocalState {
-    /// Revalidates every connection that authenticated with a password or token, with or without a session.
-    /// Closes the connection if `check` returns an error for its identities.
+    /// Revalidates every connection that authenticated with a password or token, whether or not it has a
+    /// session. Calls `check` with each connection's identities, and closes the connection if that returns an
+    /// error.
     pub fn close_watchers(&self, check: impl Fn(&State, &[Identity]) -> Result<(), Error>) {
         let revocable = |watcher: &&Watcher| accounts::are_revocable(&watcher.identities);
         let handles = |watcher: &Watcher| (watcher.identities.clone(), watcher.outbox.clone());

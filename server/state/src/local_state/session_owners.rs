@@ -190,7 +190,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns a member that allows 8 sessions with 8 KiB of replies.
+    /// Returns the state of a member that allows at most 8 sessions, and 8 KiB of cached replies in total.
     fn member() -> LocalState {
         LocalState::new(MemberId(1), State::new(), 0).with_client_memory(32 << 10)
     }
@@ -203,7 +203,8 @@ mod tests {
         local.apply(1, &EntryHeader::default(), &[Command { origin, identities, operation }]);
     }
 
-    /// Runs the admission check on `local`. If it passes, applies a command that opens a session on member 2.
+    /// Opens a session if `local` admits the caller. The session is attached to another member (member 2), so
+    /// `local` only applies the command.
     fn open(local: &LocalState, identities: Vec<Identity>) -> Result<(), Error> {
         local.admit_session(&identities)?;
         let (member, request) = (MemberId(2), None);

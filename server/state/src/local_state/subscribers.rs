@@ -39,8 +39,8 @@ pub struct AttachParams {
     pub acknowledged: WriteNumber,
     /// Notified when one of the session's writes is applied, or the session is detached from this member.
     pub progress: Arc<Notify>,
-    /// Whenever the leader confirms one of the session's heartbeats, this is set to the time at which the
-    /// heartbeat was sent to the leader.
+    /// Publishes the time at which the session's most recently confirmed heartbeat was sent to the leader. It
+    /// is updated whenever the leader confirms a heartbeat.
     pub confirmed_at: watch::Sender<Instant>,
 }
 
@@ -101,8 +101,9 @@ impl LocalState {
         self.lock().calls.remove(&ticket);
     }
 
-    /// Unregisters a call that could not be proposed, and returns the error for its caller. That is `rejection`,
-    /// unless another thread has meanwhile resent the call, which may then take effect.
+    /// Unregisters a call that could not be proposed, and returns the error to report to its caller. This is
+    /// normally `rejection`. It is `OutcomeUnknown` if another thread has meanwhile proposed the call again,
+    /// because the call may then still take effect.
     pub fn withdraw_call(&self, ticket: u64, rejection: Error) -> Error {
         match self.lock().calls.remove(&ticket) {
             Some(call) if !call.was_resent => rejection,
@@ -113,8 +114,10 @@ impl LocalState {
         }
     }
 
-    /// Registers a session's next write before it is proposed. Returns false if the connection no longer owns
-    /// the session. If the session's reply cache is full, closes the connection and returns false.
+    /// Registers a session's next write before it is proposed, and returns whether the write was accepted.
+    ///
+    /// A write is rejected if its connection no longer owns the session. It is also rejected if cached
+    /// replies have reached their limit, in which case the connection is closed.
     pub fn expect_write(&self, write: &Command, encoded: Bytes) -> bool {
         let Origin::Session { session, epoch, number, acknowledged } = write.origin else { return false };
         let is_reply_cache_full = self.state().is_reply_cache_full(session, acknowledged);
@@ -173,8 +176,9 @@ impl LocalState {
         self.lock().gap_seen
     }
 
-    /// Fails the pending calls that open or resume a session, if their call id is below `ticket` and they
-    /// cannot be proposed again. Their clients then reconnect.
+    /// Fails the pending calls that open or resume a session and cannot be proposed again, so that their
+    /// clients reconnect. Calls are numbered in order, and only those with a number below `ticket` are
+    /// failed.
     pub fn fail_connects_before(&self, ticket: u64) {
         let error = Error::new(ErrorKind::Unavailable, "lost the connection to the leader; reconnect");
         self.lock().fail_calls(&error, |number, call| {
@@ -182,8 +186,9 @@ impl LocalState {
         });
     }
 
-    /// Fails pending calls with `OutcomeUnknown` if their call id is below `ticket` and they have no request
-    /// id. Without a request id for deduplication, a call is not safe to propose again.
+    /// Fails the pending calls that have no request id with `OutcomeUnknown`. They cannot be deduplicated, so
+    /// it is not safe to propose them again. Calls are numbered in order, and only those with a number below
+    /// `ticket` are failed.
     pub fn fail_calls_before(&self, ticket: u64) {
         let error = Error::new(
             ErrorKind::OutcomeUnknown,
@@ -356,8 +361,9 @@ impl Inner {
         self.attached_count.store(self.attached.len(), Ordering::Relaxed);
     }
 
-    /// Closes a session's old connection to this member when the session attaches again, on any member. The
-    /// leader tracks only the new attachment, so heartbeats on the old connection must not be acknowledged.
+    /// Closes a session's old connection to this member if `outcome` shows that the session was resumed on a
+    /// new connection, on any member. Heartbeats on the old connection no longer keep the session alive, so
+    /// they must not be acknowledged.
     fn detach_if_moved(&mut self, outcome: &CommandOutcome) {
         if let CommandOutcome::Reply(WriteReply { result: Ok(WriteResult::Attached(attachment)), .. }) =
             outcome

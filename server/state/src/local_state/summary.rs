@@ -28,7 +28,7 @@ pub struct Progress {
     pub zxid: Zxid,
 }
 
-/// A description of the state at one log index.
+/// A summary of the replicated state as of one log index, including its digest and node count.
 #[derive(Clone, Copy, Debug)]
 pub struct Summary {
     /// The log index and zxid.
@@ -37,7 +37,7 @@ pub struct Summary {
     pub digest: u128,
     /// The number of nodes.
     pub znodes: u64,
-    /// The seed of the tree's hash index.
+    /// The hash seed of the in-memory index that looks up nodes by name.
     pub index_seed: u64,
     time: Timestamp,
 }
@@ -48,7 +48,8 @@ pub(super) struct Published {
     /// When the state's logical clock last advanced.
     time_advanced_at: Instant,
     cluster: Arc<ClusterRecord>,
-    /// For each recent `DigestMark` command: its ticket, and the state digest at the time it was applied.
+    /// The state digests recorded by recent `DigestMark` commands, which are no-ops that let members compare
+    /// their digests at the same log position. Each pair is the command's call id and the digest.
     marks: VecDeque<(u64, u128)>,
 }
 
@@ -106,7 +107,7 @@ impl LocalState {
         self.summary().progress
     }
 
-    /// Returns the cluster's version, id and boot records.
+    /// Returns the cluster's replicated metadata, such as its version and id.
     pub fn cluster(&self) -> Arc<ClusterRecord> {
         self.published().cluster.clone()
     }
@@ -117,8 +118,9 @@ impl LocalState {
         (published.summary.time, published.time_advanced_at)
     }
 
-    /// Returns the state digest that was recorded when the `DigestMark` command with ticket `mark` was
-    /// applied. Returns `None` unless this member applied that command recently.
+    /// Returns the state digest that was recorded when this member applied the `DigestMark` command whose
+    /// call id is `mark`, or `None` if it has not applied that command recently. `DigestMark` is a no-op that
+    /// lets members compare their digests at the same log position.
     pub fn digest_at_mark(&self, mark: u64) -> Option<u128> {
         self.published().marks.iter().find(|(ticket, _)| *ticket == mark).map(|(_, digest)| *digest)
     }

@@ -1,8 +1,9 @@
-//! Wakes the tasks that wait for an entry, after it has been applied and the locks have been released.
+//! Wakes the tasks that wait for a log entry, once the entry is applied and the state locks are released.
 //!
-//! Those tasks run on the worker threads. If the applying thread woke them one by one, an idle worker would start
-//! for the first, send one reply and sleep again, at the cost of two context switches per reply. So all but the
-//! smallest sets of tasks are passed to a worker in one step, and are woken from there.
+//! The tasks run on the async runtime's worker threads. Waking them one by one from the thread that applies
+//! entries would cost two context switches per reply, because an idle worker would wake up, send one reply
+//! and go back to sleep. Unless there are very few tasks, the whole list is therefore handed to one worker,
+//! which wakes them.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,7 +13,8 @@ use tokio::sync::{Notify, oneshot};
 use super::{CallResult, LocalState};
 use crate::sessions::outbox::Outbox;
 
-/// The applying thread wakes up to this many tasks itself, which is enough for one session's write.
+/// The maximum number of tasks that the thread applying a log entry wakes directly. A longer list is handed
+/// to a worker thread. The value covers the common case of a single write from one session.
 const DIRECT_WAKES_MAX: usize = 2;
 /// When an event goes to many connections, they are woken in batches of this size. Small batches keep each
 /// connection's memory in the CPU cache, and let the first frames be sent while later ones are still being
@@ -22,15 +24,17 @@ pub(super) const WAKE_BATCH: usize = 16;
 /// A waiting task that must be woken because a command was applied.
 #[derive(Debug)]
 pub(super) enum Wake {
-    /// The reader of an outbox.
+    /// The task that reads a connection's outbox, which is its queue of replies and events.
     Outbox(Outbox),
     /// A session's task, which may be waiting for its writes.
     Session(Arc<Notify>),
-    /// The caller of a unary call, with its result and the session that the call has attached.
+    /// The task that waits for a unary call. The fields are the channel to that task, the call's result, and
+    /// the session that the call opened or resumed, if any.
     Call(oneshot::Sender<CallResult>, CallResult, Option<(SessionId, AttachEpoch)>),
 }
 
-/// The wake-ups that wait for a worker. Their number is bounded by the writes in flight and the connections.
+/// A queue of tasks to wake, which is filled when log entries are applied and drained by a worker thread. Its
+/// length is bounded by the number of writes in flight and the number of connections.
 #[derive(Debug, Default)]
 pub(super) struct WakeQueue {
     wakes: Mutex<Vec<Wake>>,
@@ -54,7 +58,8 @@ impl LocalState {
         }
     }
 
-    /// Wakes the tasks that apply has queued. Must be spawned on the workers. Runs until the member stops.
+    /// Wakes the tasks that were queued for waking when log entries were applied. Must be spawned on the
+    /// async runtime's worker threads. Runs until the member stops.
     pub async fn run_reply_wakes(self: Arc<Self>) {
         loop {
             self.wake_queue.ready.notified().await;
@@ -108,7 +113,8 @@ mod tests {
 
     use super::*;
 
-    /// Completes `count` calls as one entry would, and returns the callers' ends.
+    /// Completes `count` calls together, as if they were in one log entry. Returns the receivers of their
+    /// results.
     fn complete_calls(local: &LocalState, count: usize) -> Vec<oneshot::Receiver<CallResult>> {
         let (mut wakes, mut callers) = (Vec::new(), Vec::new());
         for _ in 0..count {

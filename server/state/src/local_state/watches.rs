@@ -229,13 +229,14 @@ impl LocalState {
         sessions.iter().map(|session| identities(session).unwrap_or_default()).collect()
     }
 
-    /// Adds a watcher without a session, for a unary watch. Remove it with [`LocalState::remove_watcher`].
+    /// Registers a watcher, which is a receiver of watch events, that belongs to no session. Its events are
+    /// queued in `outbox`. Remove it with [`LocalState::remove_watcher`].
     pub fn add_watcher(&self, outbox: Outbox, identities: Vec<Identity>) -> WatcherId {
         self.lock().add_watcher(outbox, identities)
     }
 
-    /// Registers a watch for a watcher without a session. If the request has a `since` position, the events
-    /// after that position are replayed first.
+    /// Registers a watch for a watcher that has no session, and returns the current zxid. If the request sets
+    /// `since`, the past events after that point are replayed first.
     pub fn watch(&self, watcher: WatcherId, request: &ReadRequest) -> Result<Zxid, Error> {
         let (state, mut inner) = (self.state(), self.lock());
         let Some(reader) = inner.reader(watcher, None) else {
@@ -256,8 +257,8 @@ impl LocalState {
         reply.result.map(|_| reply.zxid)
     }
 
-    /// Returns the position up to which a watcher without a session has received all events. Returns `None`
-    /// if events are still queued for it.
+    /// Returns the position in the event stream up to which `watcher`, which has no session, has received all
+    /// its events. Returns `None` if events are still queued for it, or if it has been removed.
     pub fn delivered_through(&self, watcher: WatcherId) -> Option<Position> {
         let (state, inner) = (self.state(), self.lock());
         let known = inner.watchers.get(&watcher)?;
@@ -319,7 +320,9 @@ impl Inner {
         Some(Reader { watcher, session, outbox: outbox.clone(), identities: identities.clone() })
     }
 
-    /// Adds, removes or checks the connection's watches as requested, given the `result` of the read itself.
+    /// Performs the part of `request` that concerns watches: adds or removes a watch of the connection, or
+    /// checks that one exists. For a read that asks for a watch, the read's `result` determines whether the
+    /// watch is added.
     fn update_watches(
         &mut self,
         state: &State,

@@ -1,4 +1,5 @@
-//! The queue that carries a session's requests, in order, from a frontend to the coordinator.
+//! The queue that carries a session's requests, in order, from the frontend (the protocol handler) that
+//! decodes them to the task that serves the session.
 //!
 //! The queue is limited by count and by bytes. When it is full, the frontend stops reading from its socket,
 //! which applies backpressure to the client without rejecting requests.
@@ -19,8 +20,8 @@ use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};
 const REQUESTS_MAX: usize = 4096;
 /// Maximum total bytes of queued requests. At this limit the frontend stops reading.
 const BYTES_MAX: u32 = 8 << 20;
-/// A request smaller than this many bytes is exempt from the queue's byte limit while few requests are
-/// queued.
+/// The size in bytes from which a request always counts towards the queue's byte limit. A smaller request is
+/// exempt as long as the queue is short.
 const LARGE: usize = 2 << 10;
 
 /// One request of a connected session.
@@ -89,7 +90,8 @@ pub struct QueuedRequest {
 /// Charges a request's bytes to its queue's limit and to the member-wide total of queued bytes, until dropped.
 #[derive(Debug)]
 pub struct RequestPermit {
-    /// `None` for a small request that is exempt from both.
+    /// The request's shares of its queue's byte limit and of the member-wide total of queued bytes. `None`
+    /// for a small request that is not counted.
     _charges: Option<(OwnedSemaphorePermit, BacklogShare)>,
 }
 
@@ -101,7 +103,7 @@ pub struct InboxSender {
     backlog: Backlog,
 }
 
-/// The coordinator's end of the queue.
+/// The receiving end of a session's request queue, owned by the task that serves the session.
 pub type InboxReceiver = mpsc::Receiver<QueuedRequest>;
 
 /// An error that means that the session no longer accepts requests. The client gets the reason through the

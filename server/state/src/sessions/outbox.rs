@@ -29,8 +29,8 @@ const MESSAGES_MAX: usize = 256 * 1024;
 /// Maximum estimated bytes of queued messages. Beyond this, the connection is closed.
 const BYTES_MAX: usize = 64 << 20;
 
-/// A lower message limit that applies while all connections together have used up the member's memory for
-/// queues. Queuing a watch event beyond this limit then closes the connection.
+/// The maximum number of queued messages while the member's memory budget for client queues is exhausted.
+/// During that time, a connection is closed if a watch event takes its queue over this limit.
 const SHORT_MESSAGES_MAX: usize = 1024;
 
 /// A client's reads are served only while its outbox holds fewer bytes than this. Events and replies to
@@ -39,8 +39,9 @@ const READ_BYTES_MAX: usize = 8 << 20;
 /// A client's reads are served only while its outbox holds fewer messages than this.
 const READ_MESSAGES_MAX: usize = 32 * 1024;
 
-/// The outbox space in bytes that is reserved for the replies to requests still in progress. This value plus
-/// [`READ_BYTES_MAX`] is less than [`BYTES_MAX`], so those replies cannot overflow the outbox.
+/// The number of bytes in a connection's outbox that are reserved for replies to requests still in progress.
+/// No new read is served once the outbox holds [`READ_BYTES_MAX`]. The two values add up to less than the
+/// outbox's limit, [`BYTES_MAX`], so the outstanding replies always fit.
 pub const RESERVED_REPLY_BYTES: usize = 48 << 20;
 
 /// The target size in bytes of a batch from [`OutboxReader::take`]. No more messages are added once the batch
@@ -83,7 +84,8 @@ pub enum Outgoing {
         sequence: u64,
         /// The last zxid applied on this member.
         zxid: Zxid,
-        /// All events up to this position were queued before this message.
+        /// A position in the stream of watch events. All of the connection's events up to this position were
+        /// queued before this message.
         delivered_through: Position,
     },
 }
@@ -141,7 +143,7 @@ struct Queue {
     /// charged to the member-wide backlog separately, so this queue does not charge them again.
     shared_bytes: usize,
     share: BacklogShare,
-    /// A caller of [`Outbox::push_quietly`] still has to wake the reader.
+    /// Whether a caller of [`Outbox::push_quietly`] has queued a message and has yet to wake the reader.
     wake_is_due: bool,
     closed: Option<End>,
 }
@@ -239,8 +241,9 @@ impl Outbox {
         self.enqueue(Entry::Message(message), true)
     }
 
-    /// Like [`Outbox::push_quietly`], for events that other connections share. They count towards this queue's
-    /// limits, and reach its reader, one by one.
+    /// Like [`Outbox::push_quietly`], but queues a list of events that is shared with other connections. Each
+    /// event counts as one message towards this queue's limits, and the reader receives it as a separate
+    /// message.
     pub(crate) fn push_events_quietly(&self, events: EventCursor) -> Pushed {
         self.enqueue(Entry::Events(events), true)
     }
@@ -322,7 +325,7 @@ impl Outbox {
         &self.shared.backlog
     }
 
-    /// Returns whether the reader can send [`Outgoing::SharedRead`].
+    /// Returns whether the queue's reader has opted in to receiving [`Outgoing::SharedRead`] messages.
     pub fn accepts_shared_reads(&self) -> bool {
         self.shared.accepts_shared_reads.load(Ordering::Relaxed)
     }
@@ -350,8 +353,9 @@ impl Outbox {
 }
 
 impl OutboxReader {
-    /// Returns the member-wide total of queued bytes. Taking a message releases its charge, so the caller
-    /// must charge the message again while it waits to be sent.
+    /// Returns the counter of the bytes queued for all of this member's connections. A message is no longer
+    /// counted once it is taken from this queue, so the caller must add it to the counter until it has been
+    /// sent.
     pub fn backlog(&self) -> &Backlog {
         &self.shared.backlog
     }
@@ -383,8 +387,8 @@ impl OutboxReader {
         self.shared.try_take(max)
     }
 
-    /// Signals that the client is still reading from its connection, even if slowly. Wakes the task that
-    /// waits in [`Outbox::taken`].
+    /// Reports that the client is still reading from its socket, so that a slow client is not mistaken for a
+    /// stalled one. Wakes the task that waits in [`Outbox::taken`].
     pub fn note_progress(&self) {
         self.shared.taken.notify_one();
     }

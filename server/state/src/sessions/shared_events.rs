@@ -1,7 +1,8 @@
-//! Consecutive events that several connections receive.
+//! Lists of consecutive watch events that are shared by several connections.
 //!
-//! Apply stores the events once, and queues one [`EventCursor`] for each connection. The connection's writer
-//! turns the cursor into messages, outside the state lock.
+//! When a log entry is applied, its events are stored once, and an [`EventCursor`] that points to them is
+//! queued for each connection. The connection's writer task turns the cursor into messages without holding
+//! the state lock.
 
 use std::sync::Arc;
 
@@ -11,7 +12,8 @@ use quorate_core::request::WatchId;
 use super::outbox::MESSAGE_BYTES;
 use crate::client_memory::{Backlog, BacklogShare};
 
-/// A non-empty list of events. It is charged to the backlog once, until the last cursor has passed it.
+/// A non-empty list of watch events that several connections share. Its size counts once towards the
+/// member-wide total of queued bytes, until every connection has consumed the list.
 #[derive(Debug)]
 pub(crate) struct SharedEvents {
     bodies: Vec<Arc<EventBody>>,
@@ -30,7 +32,8 @@ pub(crate) struct EventCursor {
 }
 
 impl SharedEvents {
-    /// Creates the list, and charges it to `backlog`.
+    /// Creates a list of the events in `bodies`. Its size is added to `backlog`, the member-wide total of
+    /// queued bytes.
     pub(crate) fn new(bodies: Vec<Arc<EventBody>>, backlog: &Backlog) -> Arc<SharedEvents> {
         let path_bytes: usize = bodies.iter().map(|body| body.path.len()).sum();
         let value_bytes: usize = bodies.iter().map(|body| value_length(body)).sum();
@@ -38,14 +41,15 @@ impl SharedEvents {
         Arc::new(SharedEvents { bodies, path_bytes, value_bytes, _share: share })
     }
 
-    /// Returns a cursor for the connection that receives the first event as `first`.
+    /// Returns a cursor at the start of the list, for one connection. `first` is that connection's copy of
+    /// the first event. Its watch ids and its `with_value` flag apply to every event that the cursor yields.
     pub(crate) fn cursor(self: &Arc<Self>, first: WatchEvent) -> EventCursor {
         EventCursor { events: self.clone(), next: 0, with_value: first.with_value, watches: first.watches }
     }
 }
 
 impl EventCursor {
-    /// Returns the number of events, including those that the cursor has passed.
+    /// Returns the number of events in the whole list, including those that this cursor has already yielded.
     pub(super) fn count(&self) -> usize {
         self.events.bodies.len()
     }

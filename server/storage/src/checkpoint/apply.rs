@@ -16,7 +16,8 @@ use super::runs::Merge;
 /// Estimated memory in bytes of a buffered change, excluding its key and value.
 const CHANGE_OVERHEAD: usize = 64;
 
-/// The block writes that apply a sorted set of changes.
+/// The sled writes that are needed to apply a sorted set of record changes. Each write replaces or deletes a
+/// block, which is a sled value that holds consecutive records.
 pub struct Plan {
     /// The blocks to write.
     pub writes: Vec<BlockWrite>,
@@ -24,8 +25,8 @@ pub struct Plan {
     pub growth: i64,
 }
 
-/// Computes the block writes that apply the sorted `changes`. Returns `None` if the written blocks would
-/// exceed `bytes_max` bytes in total.
+/// Computes the writes that apply the sorted `changes` to the blocks (groups of consecutive records) in
+/// `database`. Returns `None` if the written blocks would exceed `bytes_max` bytes in total.
 pub fn plan(
     database: &Database,
     changes: &[RecordWrite],
@@ -90,18 +91,20 @@ pub fn cost(change: &RecordWrite) -> usize {
     change.key.len() + change.value.as_ref().map_or(0, |value| value.len()) + CHANGE_OVERHEAD
 }
 
-/// Merges the runs that have not been compacted yet into a scan of the stored records.
+/// Overlays a scan of the records in sled with the newer changes that are stored in sorted run files.
 pub struct Overlay(Option<Merge>);
 
 impl Overlay {
-    /// Opens the given runs. The range may be empty.
+    /// Opens the sorted run files in `directory` whose numbers are in `runs`. The range may be empty.
     pub fn open(directory: &Path, runs: &Range<u32>) -> Result<Overlay, CheckpointError> {
         Ok(Overlay((!runs.is_empty()).then(|| Merge::open(directory, runs)).transpose()?))
     }
 
-    /// Passes one stored record (`key`, `value`) to `visitor`, merged in key order with the changes from the
-    /// runs. First visits the remaining changes whose keys are at most `key`. Then visits the stored record,
-    /// unless one of those changes replaced or deleted it.
+    /// Advances a scan by one record from sled (`key`, `value`), merging in the newer changes from the run
+    /// files.
+    ///
+    /// `visitor` first receives the records from the run files that it has not seen yet, up to and including
+    /// `key`. It then receives the record from sled, unless a run file has replaced or deleted it.
     pub fn visit(
         &mut self,
         key: &[u8],

@@ -92,8 +92,9 @@ pub fn open<'a>(key: &[u8], block: &'a [u8]) -> Result<impl Iterator<Item = Reco
     }))
 }
 
-/// Applies sorted changes to one block and returns the writes that replace it. If the changes sort before the
-/// first block, `block` is `None` and `key` is the key of the first change.
+/// Applies sorted `changes` to the `block` that is stored under `key`, and returns the writes that replace
+/// it. If the changes sort before every existing block, pass `None` as `block` and the first change's key as
+/// `key`.
 pub fn update(
     key: &[u8],
     block: Option<&[u8]>,

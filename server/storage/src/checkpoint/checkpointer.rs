@@ -10,24 +10,26 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::{CheckpointError, CheckpointMeta, CheckpointStore};
 
-/// Bytes to read from the frozen state at a time. No entries can be applied during a read, because the state
-/// is locked. A chunk of this size holds a few hundred records and takes well below a millisecond to read.
+/// The number of bytes that a checkpoint reads from the in-memory state at a time. Each read locks the state,
+/// which blocks applying log entries. A chunk of this size holds a few hundred records and takes well below a
+/// millisecond to read.
 const CHUNK: usize = 64 << 10;
 /// Capacity of the job queue. When it is full, callers wait.
 const QUEUE: usize = 16;
 
 /// A frozen view of the state that is read in chunks.
 pub trait FrozenSource: Send + Sync + 'static {
-    /// Freezes the state, unless it is already frozen for this checkpoint, and returns the view's metadata.
-    /// The view is the exact state after the log entry [`CheckpointMeta::applied`]. Returns `None` if there
-    /// is nothing to write.
+    /// Freezes a point-in-time view of the state for a checkpoint, unless that has already been done, and
+    /// returns the view's metadata. The view is the exact state after the log entry
+    /// [`CheckpointMeta::applied`]. Returns `None` if there is nothing to write.
     fn begin(&self) -> Option<CheckpointMeta>;
 
-    /// Returns the view's next changed records, or an empty list when all have been returned.
+    /// Returns the next chunk of the records that have changed since the previous checkpoint, limited to
+    /// about `bytes_max` bytes. Returns an empty list once all of them have been returned.
     fn chunk(&self, bytes_max: usize) -> Vec<RecordWrite>;
 
-    /// Discards a partly read view. Called when the checkpoint fails because the member is stopping or its
-    /// state was replaced.
+    /// Discards the frozen view of the state, which may be only partly read. Called when writing the
+    /// checkpoint fails, for example because a snapshot has replaced the state.
     fn abandon(&self);
 }
 
@@ -96,14 +98,16 @@ impl Checkpointer {
         Ok(Checkpointer { store, worker: Arc::new(worker) })
     }
 
-    /// Writes a durable checkpoint of the view that `source` freezes. Returns `None` if there is nothing to
-    /// write.
+    /// Writes a durable checkpoint of the point-in-time view of the state that `source` provides. Returns
+    /// `None` if there is nothing to write.
     ///
     /// # Errors
     ///
-    /// After `Io` or `Damaged` the member must stop. The contents of the disk are unknown, and the state may
-    /// already have marked the records as written, so a later checkpoint would omit them. `Superseded` is
-    /// harmless: a snapshot has replaced both the checkpoint and the state.
+    /// If the error is `Io` or `Damaged`, the member must stop, because the contents of the disk are unknown.
+    /// The in-memory state may also have marked the changed records as written, so a later checkpoint would
+    /// omit them.
+    ///
+    /// `Superseded` is harmless. It means that a snapshot has replaced both the checkpoint and the state.
     ///
     /// # Cancel safety
     ///

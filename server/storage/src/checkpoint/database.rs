@@ -42,14 +42,17 @@ use crate::files::{DiskFiles, Files};
 
 /// Size of sled's page cache in bytes. Pages are only needed while a checkpoint is written or loaded.
 const CACHE: u64 = 16 << 20;
-/// Size of a sled segment in bytes. A sled page must fit in a quarter of a segment. In the worst case, a page
-/// briefly holds 17 blocks of about 52 KiB each (one large record plus 4 KiB of other records). sled keeps up
-/// to three segments in memory.
+/// The size in bytes of a segment of sled's log. sled keeps up to three segments in memory.
+///
+/// sled requires each of its pages to fit in a quarter of a segment. In the worst case, a page briefly holds
+/// 17 values of about 52 KiB, each consisting of one large record and 4 KiB of other records.
 const SEGMENT: usize = 4 << 20;
 
-/// sled is flushed after this many bytes of blocks have been written, because too many buffers in flight can
-/// deadlock its thread pool. That much data fills one or two segments, counting rewritten pages and garbage
-/// collection. sled is also flushed after every batch, because a batch alone fills one or two buffers.
+/// The number of bytes that may be written to sled before it is flushed. The limit is needed because sled's
+/// thread pool can deadlock if too many of its write buffers are in flight.
+///
+/// With page rewrites and garbage collection, this much data fills one or two segment-sized buffers. A batch
+/// can fill as many by itself, so sled is also flushed after every batch.
 const UNDRAINED_MAX: usize = 2 << 20;
 
 /// The number of attempts to acquire sled's file lock. The threads of a recently closed sled instance may
@@ -81,10 +84,12 @@ pub struct Database {
 impl Drop for Database {
     /// Closes sled, or leaks it if closing could panic.
     ///
-    /// sled syncs its file on drop and panics if that fails, which would hide the member's own report of a
-    /// disk failure. The database is therefore leaked if our own sync fails first, or if sled has already
-    /// panicked. If one of sled's writes has failed, sled closes without syncing and cannot panic. It is then
-    /// dropped normally, because an open file occupies disk space even after it is removed.
+    /// sled syncs its file on drop and panics if that fails, which would hide the member's own report of the
+    /// disk failure. This method therefore syncs the file first, and leaks the database if that fails or if
+    /// sled has already panicked.
+    ///
+    /// After a failed write, sled skips its sync and cannot panic. In that case the database is closed
+    /// normally, because a leaked file would keep occupying disk space even after it is removed.
     fn drop(&mut self) {
         let is_broken = self.is_broken.load(Ordering::Relaxed);
         if is_broken || (self.drain().is_ok() && self.sync_files().is_err()) {
@@ -148,7 +153,8 @@ impl Database {
         self.sync()
     }
 
-    /// Writes one block of a replacement checkpoint that is still being built. Does not sync.
+    /// Writes or deletes one block (a group of consecutive records) without syncing. Used to fill a new
+    /// database that is not the current checkpoint yet.
     pub fn write(&self, write: BlockWrite) -> Result<(), CheckpointError> {
         let bytes = write.value.as_ref().map_or(0, Vec::len);
         self.run(|tree| match write.value {
@@ -303,10 +309,11 @@ fn remove_half_written(path: &Path) -> Result<(), CheckpointError> {
     Ok(())
 }
 
-/// Opens sled on a new thread.
+/// Opens sled on a new thread, which saves memory.
 ///
-/// On the first open, sled allocates 19 MB of zeroed histograms that it never uses. On a new thread, the
-/// allocator uses fresh pages from the OS and need not write zeros to them, so they never become resident.
+/// The first time sled is opened, it allocates 19 MB of zeroed histograms that it never uses. On a new
+/// thread, the allocator takes fresh pages from the OS. These are already zero, so they are never touched and
+/// never become resident.
 fn open_on_new_thread(path: &Path, config: &sled::Config) -> Result<sled::Result<sled::Db>, CheckpointError> {
     std::thread::scope(|scope| {
         let opening = std::thread::Builder::new()

@@ -37,7 +37,7 @@ pub enum CheckpointError {
     DamagedFile {
         /// The file's path, or a label for a snapshot that is being received from a peer.
         path: PathBuf,
-        /// The byte offset of the first corrupt part.
+        /// The byte offset in the file at which the corruption was found.
         offset: u64,
         /// A description of the corruption.
         what: String,

@@ -48,8 +48,9 @@ pub(super) fn make_directory(directory: &Path) -> Result<(), CheckpointError> {
     directory.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Initialises a directory that has no CURRENT file. Fails if the directory holds a committed checkpoint,
-/// because that means that the CURRENT file was lost.
+/// Creates an empty first checkpoint database in a directory that has no CURRENT file, points CURRENT to it,
+/// and returns its number. Fails if the directory holds a committed checkpoint, because the CURRENT file must
+/// then have been lost.
 pub(super) fn begin_first(directory: &Path) -> Result<u64, CheckpointError> {
     for path in checkpoints_in(directory)?.values() {
         // A database without metadata holds no checkpoint and is safe to remove. It is left over from a first

@@ -43,8 +43,8 @@ pub fn store_state(
     replacement.finish()
 }
 
-/// Checks a loaded state's zxid and digest against `meta`. The loader recomputed the digest from the stored
-/// records, so a match shows that they equal the state that was in memory when the checkpoint was written.
+/// Checks that the zxid and digest of a state loaded from a checkpoint match `meta`. The digest is recomputed
+/// during loading, so a match shows that the loaded state equals the one that was checkpointed.
 pub(crate) fn check_state(state: &State, meta: &CheckpointMeta) -> Result<(), String> {
     if state.zxid() != meta.zxid {
         return Err(format!("the stored state has zxid {}, expected {}", state.zxid(), meta.zxid));

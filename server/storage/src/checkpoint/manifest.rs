@@ -22,11 +22,13 @@ const VERSION: u32 = 1;
 /// The contents of the MANIFEST file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Manifest {
-    /// The number of the checkpoint directory that holds the blocks.
+    /// The number of the `checkpoint-<number>` directory, which holds the sled database that this manifest
+    /// belongs to.
     pub checkpoint: u64,
-    /// The numbers of the runs that overlay the blocks.
+    /// The numbers of the sorted run files, whose changes override the records in the sled database.
     pub runs: Range<u32>,
-    /// The metadata of the checkpoint, which consists of the blocks with the runs applied.
+    /// The checkpoint's metadata. It describes the state that results from applying the run files to the sled
+    /// database.
     pub meta: CheckpointMeta,
 }
 

@@ -37,13 +37,15 @@ use crate::files::{DiskFiles, Files};
 
 /// Staged changes are buffered in memory up to this many bytes, then spilled to a run file.
 const BUFFER_BYTES: usize = 8 << 20;
-/// A checkpoint that rewrites more bytes of blocks than this is committed as runs. A larger batch would fill
-/// too many of sled's buffers at once (see [`super::database`]).
+/// The maximum number of bytes that a checkpoint writes as one sled batch. A larger checkpoint is written to
+/// sorted run files instead, because its batch would fill too many of sled's buffers at once (see
+/// [`super::database`]).
 const BATCH_BYTES: usize = 2 << 20;
-/// When there are more runs than this, they are merged into one, because startup must read every run.
+/// The maximum number of sorted run files. Beyond this, they are merged into one, because startup must read
+/// every run file.
 const RUNS_MAX: usize = 12;
-/// The ratio of run file bytes to block bytes above which the runs are compacted into the blocks immediately,
-/// skipping the usual step of merging them into one run.
+/// When the sorted run files are more than this many times the size of the data in sled, they are compacted
+/// into sled at once, without first being merged into one file.
 const RUNS_SHARE: u64 = 2;
 /// During a scan, the thread that reads from sled may be this many blocks ahead of the thread that processes
 /// the records.
@@ -66,12 +68,12 @@ struct Current {
     number: u64,
     /// The metadata of the last committed checkpoint.
     meta: Option<CheckpointMeta>,
-    /// The numbers of the runs that overlay the blocks.
+    /// The numbers of the sorted run files, whose changes override the records in sled.
     runs: Range<u32>,
     /// Total size of the blocks in bytes. Measured by the last full scan and adjusted on each write.
     blocks_bytes: u64,
-    /// The only valid [`Ticket`]. It is incremented whenever a checkpoint begins or a replacement is
-    /// installed.
+    /// The [`Ticket`] that identifies the checkpoint being written. It is incremented whenever a checkpoint
+    /// begins or the whole checkpoint is replaced, which invalidates all earlier tickets.
     ticket: u64,
     staged: Staged,
 }
@@ -177,9 +179,9 @@ impl SledCheckpoints {
         self.compact(meta)
     }
 
-    /// Merges the runs if there are too many, and compacts them into the blocks if they are larger than the
-    /// blocks. Both steps are skipped if disk space is low, which is safe because the checkpoint is already
-    /// durable.
+    /// Merges the sorted run files into one if there are too many, and compacts them into sled once they have
+    /// outgrown the data in sled. Both steps are skipped if disk space is low, which is safe because the
+    /// checkpoint is already durable.
     fn compact(&self, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let directory = &self.0.directory;
         let (runs, blocks_bytes) = {
@@ -209,9 +211,9 @@ impl SledCheckpoints {
         Ok(())
     }
 
-    /// Compacts the blocks and the runs, whose total size is `runs_bytes`, into new blocks. Returns false if
-    /// disk space is low. The old blocks are never overwritten, so they and the runs stay intact after a
-    /// power loss or a full disk.
+    /// Compacts the sled database and the sorted run files into a new sled database. `runs_bytes` is the
+    /// total size of the run files. Returns false if disk space is low. The old files are never overwritten,
+    /// so they stay intact after a power loss or a full disk.
     fn apply_runs(&self, runs_bytes: u64, meta: &CheckpointMeta) -> Result<bool, CheckpointError> {
         let bytes = runs_bytes.saturating_add(self.current().blocks_bytes);
         let Some(applied) = self.0.if_space_available(bytes, || self.applied(meta))? else {
@@ -221,7 +223,8 @@ impl SledCheckpoints {
         Ok(true)
     }
 
-    /// Copies the current checkpoint, including its runs, into a sealed replacement.
+    /// Copies the current checkpoint into a new sled database, with the changes from its run files applied.
+    /// The returned copy is durable, but is not yet the current checkpoint.
     fn applied(&self, meta: &CheckpointMeta) -> Result<Box<dyn Replacement>, CheckpointError> {
         let mut replacement = self.begin_replacement()?;
         try_visit(self, |key, value| replacement.add(key, value))?;
@@ -260,7 +263,8 @@ impl Shared {
         Ok(open.insert(Arc::new(database)).clone())
     }
 
-    /// Takes the changes staged for `ticket`.
+    /// Removes and returns the uncommitted changes of the checkpoint that `ticket` identifies. Fails with
+    /// `Superseded` if that checkpoint is no longer the one being written.
     fn take(&self, ticket: Ticket) -> Result<Staged, CheckpointError> {
         let mut current = self.current();
         if current.ticket != ticket.0 {
@@ -278,7 +282,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Commits `runs` and `meta` by replacing the manifest atomically and durably.
+    /// Commits a checkpoint by recording `meta` and the run file numbers `runs` in the MANIFEST file, which
+    /// is replaced atomically and durably.
     fn commit_runs(&self, runs: Range<u32>, meta: &CheckpointMeta) -> Result<(), CheckpointError> {
         let checkpoint = self.current().number;
         Manifest { checkpoint, runs: runs.clone(), meta: meta.clone() }.write(&self.directory)?;
@@ -522,8 +527,8 @@ mod tests {
         all
     }
 
-    /// Sets every `step`th key, starting at `first`, to `round`. In odd rounds, even keys are deleted
-    /// instead.
+    /// Returns changes that set every `step`th key, starting at `first`, to the value `round`. If `round` is
+    /// odd, the even keys are deleted instead.
     fn changes(round: u8, first: u8, step: usize) -> Vec<RecordWrite> {
         let keys = (first..=250).step_by(step);
         keys.map(|key| change(key, (round.is_multiple_of(2) || !key.is_multiple_of(2)).then_some(round)))
@@ -628,7 +633,8 @@ mod tests {
         assert!(store.current().runs.len() <= 2, "runs of twice the blocks' size are compacted");
     }
 
-    /// If compaction overwrote blocks in place, a power loss could destroy the only copy of their records.
+    /// Checks that compaction writes a new database and leaves the old one unchanged. If it overwrote records
+    /// in place, a power loss could destroy their only copy.
     #[test]
     fn compaction_does_not_overwrite_the_old_blocks() {
         let directory = tempfile::tempdir().expect("a directory");

@@ -1,9 +1,10 @@
 //! The file system interface: the few operations on which durability depends.
 //!
-//! The log, the snapshots and the identity files access the disk only through [`Files`]. A real member uses
-//! [`DiskFiles`]. The simulator runs the same production code on `quorate_testing::MemoryFiles`, which loses
-//! unsynced data and injects faults. sled does not use this interface, so the simulator replaces it one level
-//! up, at [`CheckpointStore`](crate::checkpoint::CheckpointStore).
+//! The Raft log, the snapshots, the bootstrap file and the boot counter access the disk only through
+//! [`Files`]. A real member uses [`DiskFiles`]. The simulator runs the same production code on
+//! `quorate_testing::MemoryFiles`, which loses unsynced data and injects faults. sled does not use this
+//! interface, so the simulator replaces the whole [`CheckpointStore`](crate::checkpoint::CheckpointStore)
+//! instead.
 
 mod disk;
 
