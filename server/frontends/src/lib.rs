@@ -7,7 +7,7 @@
 //! - [`administration`] authorises operators, [`hosts`] checks HTTP host names, and [`requests`] counts
 //!   requests.
 //!
-//! Frontends do not depend on consensus, storage or the local state.
+//! Frontends do not depend directly on consensus, storage or this member's copy of the replicated state.
 
 pub mod administration;
 pub mod credentials;

@@ -21,7 +21,8 @@ pub struct TargetQuery {
     namespace: Option<String>,
     /// Returns only instances of this service.
     service: Option<String>,
-    /// Returns only instances of this linked cluster, or only local ones if it is empty.
+    /// Returns only instances that were imported from the remote cluster with this name. An empty string
+    /// selects the instances of the local cluster.
     cluster: Option<String>,
     /// Returns only instances with this tag.
     tag: Option<String>,

@@ -34,8 +34,9 @@ impl RingService {
         RingService { context }
     }
 
-    /// Returns the service at `version`, or its current state if `version` is 0. Builds its hash rings, but
-    /// only if roles allow the caller to read the service, because a large ring takes seconds.
+    /// Returns the service at `version`, or its current state if `version` is 0, and builds its hash rings. A
+    /// large ring takes seconds to build, so this first checks that the caller's roles allow it to read the
+    /// service.
     async fn service(
         &self,
         name: &ServiceName,

@@ -12,8 +12,8 @@ use tokio::sync::watch;
 
 use super::registry::policy;
 
-/// One client's watch on a service. A removal is reported only if the client knew the instance. The client
-/// never learns of instances outside its filter, or of those that it may not read.
+/// One client's watch on a service. The client is never told about instances that do not match its filter or
+/// that it may not read. The removal of an instance is reported only if that instance was sent to the client.
 pub(super) struct ServiceWatch {
     discovery: Discovery,
     name: ServiceName,
@@ -52,10 +52,12 @@ impl ServiceWatch {
         service_watch
     }
 
-    /// Returns the service as it was at `version`, from which a resuming client can be sent only the changes.
-    /// Returns `None`, so that the client gets a full snapshot, if any instance of that version is now hidden
-    /// from the client or removed. A removed instance's ACL is gone, so it is unknown whether the
-    /// client knew the instance.
+    /// Returns the service as it was at `version`, so that a resuming client can be sent only the changes
+    /// since then.
+    ///
+    /// Returns `None` if that version is unavailable, or if it has an instance that the client may not read
+    /// or that has since been removed, along with its ACL. It is then unknown which instances the client has,
+    /// so it needs a full snapshot.
     fn known_since(&self, version: Zxid) -> Option<Arc<Service>> {
         let known = self.discovery.service_at(&self.name, version).ok()?;
         let visible = self.discovery.visible(&self.name, known.entries(), &self.identities);
@@ -111,7 +113,8 @@ impl ServiceWatch {
         }
     }
 
-    /// Returns whether the client was sent instance `id` of `last`, and removes `id` from the hidden set.
+    /// Returns whether the client was sent instance `id` as part of `last`, the previous version of the
+    /// service. Also removes `id` from `hidden`, the set of instances that were withheld from the client.
     fn knew(&mut self, last: &Service, id: &str) -> bool {
         let was_hidden = self.hidden.remove(id);
         !was_hidden && last.entry(id).is_some_and(|entry| self.filter.matches(&entry.instance))

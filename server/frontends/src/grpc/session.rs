@@ -283,9 +283,11 @@ impl Writer {
     }
 }
 
-/// Builds one frame from the messages in `taken`. A large read result that several sessions share is not
-/// copied: the frame is then returned as encoded parts, one of which is the shared buffer. This is valid
-/// because protobuf merges concatenated messages.
+/// Builds one frame from the outgoing messages in `taken`.
+///
+/// If several sessions share a large read result, its bytes are not copied into the frame. Instead, the frame
+/// is returned as a list of encoded buffers, one of which is the shared result. The client decodes their
+/// concatenation as a single frame.
 fn frame_of(taken: Vec<Outgoing>, backlog: &Backlog) -> Reply<v1::ServerFrame> {
     let mut frame = v1::ServerFrame { greeting: None, messages: Vec::with_capacity(taken.len()) };
     let mut parts: Vec<Bytes> = Vec::new();

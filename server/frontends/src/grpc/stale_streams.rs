@@ -1,4 +1,5 @@
-//! Ends response streams with `UNAVAILABLE` when this member becomes stale, and rejects new ones until it is current.
+//! Ends response streams with `UNAVAILABLE` when this member becomes stale, that is, when it can no longer
+//! confirm with a quorum that it is up to date. New streams are rejected until the member has recovered.
 //!
 //! This is a layer around all services, so new streaming methods are covered automatically. Unary methods are
 //! exempt: each has its own consistency level, and some deliberately work without a quorum.
@@ -22,9 +23,11 @@ use tower::{Layer, Service};
 use super::caller::to_status;
 use super::request_metrics::methods;
 
-/// Streaming methods that are not ended on a stale member: health watches, reflection, and finite responses
-/// whose consistency the caller chooses. Session streams are exempt too, because the coordinator itself ends
-/// one as soon as it needs more than this member's local state.
+/// Streaming methods that keep running when this member is stale (possibly out of date):
+/// - health watches and reflection;
+/// - finite responses, for which the caller chooses the consistency level;
+/// - session streams, which are ended separately, as soon as the session needs more than this member's local
+///   state.
 const EXEMPT_STREAMS: [&str; 6] = [
     "/quorate.v1.Session/Open",
     "/grpc.health.v1.Health/Watch",
@@ -36,7 +39,7 @@ const EXEMPT_STREAMS: [&str; 6] = [
 /// Unary methods that must be exempted by name, because they are not in Quorate's own protobuf descriptors.
 const EXEMPT_UNARY: [&str; 1] = ["/grpc.health.v1.Health/Check"];
 
-/// The layer that ends streams on a stale member.
+/// A tower layer that ends response streams when this member can no longer confirm that it is up to date.
 #[derive(Clone)]
 pub(super) struct EndStaleStreams {
     coordinator: Coordinator,
@@ -59,7 +62,8 @@ impl<S> Layer<S> for EndStaleStreams {
     }
 }
 
-/// Wraps a service so that its streams stay open only while this member is current.
+/// Wraps a gRPC service so that its response streams stay open only while this member is known to be up to
+/// date.
 #[derive(Clone)]
 pub(super) struct Guarded<S> {
     inner: S,
@@ -101,7 +105,8 @@ pub(super) fn end_when(body: Body, end: BoxFuture<'static, Error>) -> Body {
 
 struct GuardedBody {
     body: Body,
-    /// `None` once the stream has been ended.
+    /// A future that resolves to the error with which to end the stream. `None` once the stream has been
+    /// ended.
     end: Option<BoxFuture<'static, Error>>,
 }
 

@@ -27,11 +27,12 @@ use super::large_responses::{Streamed, streaming};
 const LIST_MESSAGE_CHILDREN: usize = 1000;
 /// Maximum total size of the names and data in one `List` message. gRPC clients accept 4 MiB by default.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
-/// The maximum number of bytes that one response is charged to its client's memory budget. The cap lets even
-/// the largest response fit into the budget.
+/// The maximum number of bytes that one response counts against the limit on memory used for a client. A
+/// larger response counts as this size, so that it can still fit within the limit.
 const CHARGED_BYTES_MAX: usize = 32 << 20;
-/// Interval at which an idle watch reports its position, even if the position has not advanced. The reports
-/// serve as heartbeats: `quorate watch` treats a member that sends nothing as unreachable.
+/// How often an idle watch stream tells the client the position up to which all events have been delivered.
+/// The report is sent even if that position is unchanged, because it also serves as a heartbeat: `quorate
+/// watch` treats a member that sends nothing as unreachable.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of events taken from the watcher at once.
 const EVENT_BATCH_MAX: usize = 256;
@@ -307,13 +308,13 @@ impl v1::znodes_server::Znodes for ZnodesService {
 struct WatchState {
     watcher: Watcher,
     started: Option<Position>,
-    /// The stream ends after the first event.
+    /// Whether the stream ends after the first event.
     is_one_shot: bool,
 }
 
 impl WatchState {
-    /// Returns the next notification. `waiting` buffers events that were taken but not yet sent, newest
-    /// first.
+    /// Waits for the next notification to send to the client. Events are received in batches, and `waiting`
+    /// holds the unsent rest of the current batch between calls, newest first.
     async fn next(&mut self, waiting: &mut Vec<Outgoing>) -> Result<News, Error> {
         if let Some(position) = self.started.take() {
             return Ok(News::Started(position.into()));

@@ -38,7 +38,8 @@ use crate::grpc::caller::{ServiceContext, to_status};
 /// The factor by which instance weights are scaled for Linkerd. Linkerd's own control plane sends this value
 /// for an endpoint of weight 1.
 const WEIGHT: u32 = 10_000;
-/// The sum of all weights while traffic is split between versions.
+/// The total weight that is divided among a service's endpoints when its traffic is split between application
+/// versions. Each endpoint gets a part in proportion to its share of the traffic.
 const SPLIT_WEIGHT: f64 = 1e8;
 
 /// Implements the `Destination` and `OutboundPolicies` gRPC services. Cheap to clone.
@@ -208,8 +209,8 @@ fn weighted(address: SocketAddr, weight: u32) -> WeightedAddr {
     WeightedAddr { addr: Some(address.into()), weight, ..WeightedAddr::default() }
 }
 
-/// Returns an instance's socket address, or `None` if it has a host name or lacks the policy's port. Proxies
-/// accept only IP addresses.
+/// Returns an instance's IP address with the port that `policy` selects. Returns `None` if the instance has
+/// no such port, or if its address is a host name, which Linkerd proxies do not accept.
 fn endpoint(instance: &Instance, policy: &Policy) -> Option<SocketAddr> {
     let address: IpAddr = instance.address.parse().ok()?;
     Some(SocketAddr::new(address, instance.port(&policy.port)?))

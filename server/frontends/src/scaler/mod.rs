@@ -23,7 +23,8 @@ use tonic::{Request, Response, Status};
 
 use crate::grpc::caller::{ServiceContext, to_status};
 
-/// Name of the metric for the total load of this cluster's usable instances, where 1 is one instance at full capacity.
+/// Name of the metric that sums the load of a service's healthy instances, excluding those imported from
+/// other clusters. A value of 1 equals one instance at full capacity.
 const LOAD: &str = "quorate-load";
 /// Name of the metric for the number of requests waiting for an instance.
 const WAITING: &str = "quorate-waiting";

@@ -1,8 +1,9 @@
-//! Builds and encodes each resource once, for all clients that would get the same bytes.
+//! Caches encoded xDS resources, so that a resource is built only once for all clients that need an identical
+//! copy.
 //!
-//! Clients share a service's resources if they have the same [properties](ClientInfo) and may read all of the
-//! service. Each client's permissions are still checked for each version. The shared [`Cache`] holds only weak
-//! references, so resources are freed when no stream uses them.
+//! Clients share a service's resources if they have the same [properties](ClientInfo) (client type, zone and
+//! CA file) and may read the whole service. Each client's permissions are still checked whenever the service
+//! changes. The shared [`Cache`] holds only weak references, so resources are freed when no stream uses them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
@@ -25,18 +26,19 @@ use super::{clusters, endpoints, routes};
 const NAMESPACES: &str = "namespaces";
 /// The node metadata key for [`ClientInfo::instance_ca`].
 const INSTANCE_CA: &str = "instance_ca";
-/// A client's zone and the path of its CA file are truncated to this many characters, because they are copied
-/// for each service that the client uses.
+/// Maximum length, in characters, of the zone name and of the CA file path that a client reports. Longer
+/// values are truncated, to limit memory: both are copied for each service that the client uses.
 const PROPERTY_CHARS_MAX: usize = 1024;
 
 /// An encoded resource.
 #[derive(Debug)]
 pub struct Resource {
-    /// A hash of the bytes, so it is equal on all members.
+    /// The resource's version. It is a hash of the encoded message, so all members compute the same version.
     pub version: u64,
     /// The encoded message.
     pub value: Vec<u8>,
-    /// For an endpoint assignment, the number of [omitted instances](endpoints::left_out).
+    /// For an endpoint assignment, the number of [omitted instances](endpoints::left_out): those that lack an
+    /// IP address or the port that the service's policy selects.
     pub left_out: usize,
 }
 
@@ -46,12 +48,13 @@ impl From<Vec<u8>> for Resource {
     }
 }
 
-/// The resources of one view of a service. Each is built when it is first needed.
+/// The xDS resources (routes, clusters and endpoints) for one version of a service, as a client sees it. Each
+/// resource is built when it is first needed.
 #[derive(Debug)]
 pub struct ServiceResources {
     view: ServiceView,
     routing: OnceLock<Arc<Routing>>,
-    /// The resources of each of the service's clusters, by name.
+    /// The CDS and EDS resources of each of the service's xDS clusters, by cluster name.
     clusters: BTreeMap<String, ClusterResources>,
 }
 
@@ -103,13 +106,14 @@ pub struct Cache {
 #[derive(Debug, Default)]
 struct Table {
     latest: BTreeMap<(ServiceName, ClientInfo), Weak<ServiceResources>>,
-    /// The size of `latest` at which its dead references are next removed.
+    /// When `latest` reaches this many entries, those whose weak references have expired are removed.
     sweep_at: usize,
 }
 
 impl Cache {
-    /// Returns the resources for `view`, shared with all clients that have the same properties. `view` must
-    /// contain the whole service, with nothing filtered out by permissions.
+    /// Returns the xDS resources for the service in `view`. They are shared among all clients with an equal
+    /// `ClientInfo`, so `view` must contain the whole service, with nothing filtered out by one client's
+    /// permissions.
     fn share(&self, view: ServiceView) -> Arc<ServiceResources> {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if table.latest.len() >= table.sweep_at {
@@ -153,7 +157,8 @@ impl ClientCache {
         ClientCache { shared, discovery, identities, client, namespaces, snapshots }
     }
 
-    /// Sets the client's properties from its description of itself.
+    /// Records the client's type, zone, CA file and namespaces from the xDS `Node` message that it sent, and
+    /// clears the cache.
     pub fn set_node(&mut self, node: &xds::Node) {
         let metadata = |key: &str| match node.metadata.as_ref()?.fields.get(key)?.kind.as_ref()? {
             prost_types::value::Kind::StringValue(text) => Some(text.as_str()),
@@ -171,7 +176,8 @@ impl ClientCache {
         self.snapshots.clear();
     }
 
-    /// Returns whether wildcard subscriptions cover the service's namespace.
+    /// Returns whether `service` is in one of the namespaces that this client has selected. Its wildcard
+    /// subscriptions include only those namespaces.
     pub fn covers(&self, service: &ServiceName) -> bool {
         self.namespaces.contains(service.namespace())
     }

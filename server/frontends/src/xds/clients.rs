@@ -90,8 +90,9 @@ impl ClientHandle {
         self.update(|client| _ = client.subscriptions.insert(kind.name().into(), count as u64));
     }
 
-    /// Records that `count` instances were omitted from the resource `name`, because they lack an IP address
-    /// or the policy's port. xDS clients do not accept host names.
+    /// Records that `count` instances were omitted from the endpoint assignment `name`. An instance is
+    /// omitted if it lacks the port that the service's policy selects, or if its address is a host name,
+    /// which xDS clients do not accept.
     pub fn left_out(&self, name: &str, count: usize) {
         self.update(|client| match count {
             0 => _ = client.left_out.remove(name),

@@ -1,7 +1,8 @@
-//! Builds clusters (CDS): how a client balances and limits its requests to a service.
+//! Builds xDS clusters (CDS), which tell a client how to balance and limit its requests to a service.
 //!
-//! Envoy drains its connections whenever a cluster changes. So its clusters depend on the instances in only two
-//! ways: through their protocols, and through the size of a hash ring that grows with their number.
+//! Envoy drains its connections whenever a cluster changes. To keep that rare, a cluster built for Envoy
+//! depends on the service's instances in only two ways: on their protocols, and on the size of the hash ring,
+//! which can grow with the number of instances.
 
 use prost::Message;
 use prost_types::Any;
@@ -13,14 +14,16 @@ use super::endpoints::tiers;
 use super::protocols::{HTTP_OPTIONS, HttpVersion, tls_socket};
 use super::resources::{ServiceView, ads_source, duration};
 
-/// Circuit breaker limit on a client's in-flight requests to a service whose policy has none. It overrides
-/// the clients' default limit of only 1,024.
+/// The circuit breaker limit on a client's in-flight requests to a service. It applies if the service's
+/// policy sets no limit, and also caps any limit that the policy sets. Without it, clients would use their
+/// default of only 1,024.
 const IN_FLIGHT_MAX: u32 = 1_000_000;
 /// Percentage of failed requests at which gRPC clients eject an endpoint. A percentage is used because gRPC
 /// clients do not support ejection after a number of consecutive failures.
 const FAILURE_PERCENT: u32 = 50;
 
-/// Builds the cluster `name`, for one release or for the whole service.
+/// Builds the xDS cluster `name`. It covers the service's instances that run the application version
+/// `release`, or all of them if `release` is `None`.
 pub fn cluster(view: &ServiceView, name: &str, release: Option<&str>) -> xds::Cluster {
     let mut cluster = xds::Cluster {
         name: name.into(),
@@ -96,7 +99,7 @@ fn configure_grpc(cluster: &mut xds::Cluster, view: &ServiceView, release: Optio
     }
 }
 
-/// Returns the size of the service's ring, without the cost of building it.
+/// Returns the minimum and maximum size of the service's consistent hash ring, without building the ring.
 fn ring_size(view: &ServiceView) -> RingSize {
     let weights: Vec<u32> = view.service.serving().0.iter().map(|entry| entry.instance.weight).collect();
     view.policy.sizing().resolve(&weights)

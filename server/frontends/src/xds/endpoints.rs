@@ -1,4 +1,5 @@
-//! Builds endpoint assignments (EDS): a cluster's instances, with one priority for each failover tier.
+//! Builds endpoint assignments (EDS), which list the instances of an xDS cluster. Instances are grouped by
+//! xDS priority, so that a client uses the nearest ones first and fails over to the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,11 +14,12 @@ use super::resources::ServiceView;
 /// A locality's region, zone and sub-zone.
 type LocalityKey = (String, String, String);
 
-/// Returns the failover tiers of the cluster for one release, or for the whole service.
+/// Returns a service's available instances, grouped in failover order with the nearest group first. If
+/// `release` is given, only instances of that application version are included.
 ///
-/// A release without available instances gets the tiers of the whole service. Its cluster is therefore never
-/// empty while the service has instances, and no request fails if a client applies new endpoints before the
-/// routes that stop using the cluster.
+/// If that version has no available instances, those of the whole service are returned instead. This prevents
+/// failed requests when a client receives new endpoints while its old routes still send traffic to that
+/// version.
 pub fn tiers<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<&'a Arc<Entry>>> {
     let selection = view.select();
     if release.is_some()
@@ -39,8 +41,9 @@ pub fn tiers<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<&'a Ar
     tiers
 }
 
-/// Returns how many of a cluster's usable instances are omitted, because they lack an IP address or the
-/// policy's port.
+/// Counts the healthy instances that cannot be sent to xDS clients, because they lack an IP address or the
+/// port that the service's policy selects. If `release` is given, only instances of that application version
+/// count.
 pub fn left_out(view: &ServiceView, release: Option<&str>) -> usize {
     let instances = view.entries.iter().map(|entry| &entry.instance);
     let members = instances.filter(|instance| release.is_none_or(|release| instance.version == release));
@@ -88,9 +91,10 @@ fn address(instance: &Instance, policy: &Policy) -> Option<(IpAddr, u16)> {
     instance.address.parse().ok().zip(instance.port(&policy.port))
 }
 
-/// Returns where an instance goes in an endpoint assignment, as `((locality, share), endpoint_weight)`.
-/// `share` is what each endpoint adds to its locality's weight; if it is 0, the locality's weight is 1. An
-/// `endpoint_weight` of 0 leaves the endpoint's weight unset.
+/// Returns an instance's xDS locality and weights, as `((locality, share), endpoint_weight)`.
+/// - `share` is the amount that the instance adds to the weight of its locality. If it is 0, the locality
+///   gets a fixed weight of 1.
+/// - `endpoint_weight` is the instance's own weight, or 0 to leave that field unset.
 fn locality(instance: &Instance, policy: &Policy) -> ((LocalityKey, u32), u32) {
     let at = &instance.locality;
     let locality_key = |sub_zone: String| (at.region.clone(), at.zone.clone(), sub_zone);

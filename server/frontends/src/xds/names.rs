@@ -1,13 +1,15 @@
-//! Parses xDS resource names: a service (`shop/billing`), optionally with a release (`shop/billing@2.0`), or
-//! the target of a gRPC channel (`billing.shop`).
+//! Parses xDS resource names. A name is one of:
+//! - a service with its namespace (`shop/billing`);
+//! - one application version of a service (`shop/billing@2.0`);
+//! - the target of a gRPC channel (`billing.shop`).
 
 use std::fmt;
 
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::to_label;
 
-/// Name of the route configuration that covers all services in an Envoy node's namespaces. Envoy's
-/// bootstrap also has a static cluster with this name.
+/// Name of the route configuration that covers all services in an Envoy node's namespaces. Envoy's bootstrap
+/// configuration uses the same name for a static cluster, so no service's cluster may have it.
 pub const ALL_ROUTES: &str = "quorate";
 
 /// The parsed name of a cluster or of its endpoint assignment.

@@ -18,8 +18,9 @@ use tokio::time::Instant;
 use super::names::ClusterName;
 use super::routes::Routing;
 
-/// How long an xDS cluster is kept after it is no longer needed. The client still looks it up to retry
-/// requests in flight, and a client that has just reconnected may not have requested its routes yet.
+/// How long to wait before removing an xDS cluster that is no longer needed. The client may still use the
+/// cluster to retry requests in flight. A client that has just reconnected may also still have old routes
+/// that refer to it.
 const REMOVAL_DELAY: Duration = Duration::from_secs(3);
 /// How long a service's routes are held back if the client has none for that service yet. The delay gives the
 /// client time to request the endpoints of the clusters that the routes refer to.
@@ -44,9 +45,11 @@ pub struct UpdateOrder {
     /// The deadline after which held-back routes are published even if their clusters are not ready. It
     /// applies only to services for which the client has no routes yet.
     first_routes_deadline: Option<Instant>,
-    /// The clusters that are no longer needed, and when their removal is next considered.
+    /// The xDS clusters that are no longer needed but not yet removed, each with the time at which to check
+    /// whether it can be removed.
     retired: BTreeMap<String, Instant>,
-    /// The retired clusters that the next cluster response removes.
+    /// The unneeded xDS clusters that are now safe to remove. The next CDS response removes them from the
+    /// client.
     removable: BTreeSet<String>,
 }
 
@@ -67,8 +70,9 @@ impl UpdateOrder {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Publishes a service's current routes if the client has all their clusters. Otherwise the client keeps
-    /// its old routes, which still work.
+    /// Records `routes` as the routes to send for `service`, if `is_ready` says that the client has all the
+    /// clusters that they refer to. Otherwise the client keeps its old routes, which still work. If it has no
+    /// old routes, the new ones are sent after a timeout even if they are not ready.
     pub fn offer(&mut self, service: &ServiceName, routes: Published, is_ready: bool, now: Instant) {
         let old = self.published.get(service);
         if old == Some(&routes) {
@@ -88,9 +92,9 @@ impl UpdateOrder {
         self.has_changed |= self.published.remove(service).is_some();
     }
 
-    /// Returns whether route responses must be held back, because some service's first routes are not ready.
-    /// A response would omit that service, so a client that still has its routes from an earlier connection
-    /// would delete them.
+    /// Returns whether RDS responses must be delayed, because some service has no routes on this stream yet
+    /// and is still waiting for its clusters. A response would omit that service, and a client that has
+    /// routes for it from an earlier connection would delete them.
     pub fn holds_routes(&mut self, now: Instant) -> bool {
         let is_held = self.waiting.iter().any(|service| !self.published.contains_key(service));
         self.first_routes_deadline =
@@ -98,9 +102,9 @@ impl UpdateOrder {
         is_held
     }
 
-    /// Returns whether the client must keep a cluster that is no longer needed, and schedules its later
-    /// removal if so. `may_be_routed` says whether the client might still have routes to the cluster's
-    /// service.
+    /// Returns whether the client must keep `cluster` for now, although it is no longer needed. If
+    /// `may_be_routed` is true, the client might still have routes to the cluster's service, so the removal
+    /// is scheduled for later instead of happening at once.
     pub fn keeps(&mut self, cluster: &str, may_be_routed: bool, now: Instant) -> bool {
         if may_be_routed && !self.removable.contains(cluster) {
             self.retired.entry(cluster.into()).or_insert(now + REMOVAL_DELAY);
@@ -113,8 +117,9 @@ impl UpdateOrder {
         self.retired.remove(cluster);
     }
 
-    /// Decides which retired clusters can be removed now, and returns their services. `are_routes_accepted`
-    /// is whether the client has accepted all routes that it was sent.
+    /// Marks unneeded clusters as removable once their removal delay has passed and no route refers to them.
+    /// Returns the services that those clusters belong to. Nothing is marked unless `are_routes_accepted`
+    /// says that the client has ACKed the latest routes.
     pub fn expire(&mut self, now: Instant, are_routes_accepted: bool) -> BTreeSet<ServiceName> {
         let mut services = BTreeSet::new();
         self.removable.clear();
@@ -136,7 +141,8 @@ impl UpdateOrder {
         services
     }
 
-    /// Returns when a change that is waiting must next be considered.
+    /// Returns the earliest time at which a delayed cluster removal or route update is due, or `None` if
+    /// there is no such deadline.
     pub fn next_deadline(&self) -> Option<Instant> {
         self.retired.values().copied().chain(self.first_routes_deadline).min()
     }

@@ -25,9 +25,10 @@ pub enum HttpVersion {
 }
 
 impl HttpVersion {
-    /// Returns the HTTP version that the instances of `release` use, or `Downstream` if they differ.
-    /// Considers all of the service's instances if `release` is `None` or has no instances. Instances whose
-    /// protocol implies no HTTP version are ignored.
+    /// Returns the HTTP version that a service's instances use, or `Downstream` if they differ. Instances
+    /// whose protocol implies no HTTP version are ignored.
+    ///
+    /// If `release` names an application version that has instances, only those instances are considered.
     pub fn of(view: &ServiceView, release: Option<&str>) -> HttpVersion {
         let instances = || view.entries.iter().map(|entry| &entry.instance);
         let release = release.filter(|release| instances().any(|instance| instance.version == *release));
@@ -42,7 +43,8 @@ impl HttpVersion {
         if versions.all(|version| version == first) { first } else { HttpVersion::Downstream }
     }
 
-    /// Builds the cluster extension. `streams_max` limits the requests in flight on one HTTP/2 connection.
+    /// Builds the `HttpProtocolOptions` that make an Envoy cluster use this HTTP version. `streams_max`
+    /// limits the requests in flight on one HTTP/2 connection.
     pub fn options(self, streams_max: Option<u32>) -> Any {
         let http2 = xds::Http2ProtocolOptions { max_concurrent_streams: streams_max };
         let versions = Some(xds::HttpVersions {

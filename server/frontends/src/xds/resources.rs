@@ -92,27 +92,29 @@ pub struct ServiceView {
 }
 
 impl ServiceView {
-    /// Selects the instances that receive the client's traffic. xDS clients accept only IP addresses, so
-    /// instances with host names count as unreachable.
+    /// Selects the instances that receive the client's traffic. Instances whose address is a host name are
+    /// never selected, because xDS clients accept only IP addresses.
     pub fn select(&self) -> Selection<'_> {
         let has_ip = |entry: &Entry| entry.instance.address.parse::<IpAddr>().is_ok();
         self.service.select(&self.policy, &self.client.locale, &self.entries, has_ip)
     }
 
-    /// Returns the name of the cluster for one release, or for the whole service.
+    /// Returns the name of the xDS cluster for the application version `release`, or for the whole service if
+    /// `release` is `None`.
     pub fn cluster_name(&self, release: Option<&str>) -> String {
         ClusterName { service: self.service.name().clone(), release: release.map(Into::into) }.to_string()
     }
 
-    /// Returns the names of the service's clusters: one for the whole service, and one for each release that
-    /// the policy names. They do not depend on the instances, so a cluster is ready before it is needed.
+    /// Returns the names of the service's xDS clusters: one for the whole service, and one for each
+    /// application version in the policy's traffic splits. A version gets a cluster even if it has no
+    /// instances yet, so that clients already have the cluster when its first instance starts.
     pub fn cluster_names(&self) -> impl Iterator<Item = String> {
         let parts = self.policy.split.iter().chain(self.routes.iter().flat_map(|route| &route.split));
         let releases = parts.map(|part| Some(part.version.as_str()));
         std::iter::once(None).chain(releases).map(|release| self.cluster_name(release))
     }
 
-    /// Returns whether the policy balances by the request's key.
+    /// Returns whether the service's load balancing policy uses consistent hashing (ring hash or Maglev).
     pub fn is_keyed(&self) -> bool {
         matches!(self.policy.balancing, Balancing::RingHash | Balancing::Maglev)
     }

@@ -1,7 +1,8 @@
 //! Builds listeners (LDS) and route configurations (RDS).
 //!
-//! Protocol buffers merge when they are concatenated. So each service's virtual host is encoded once, as a route
-//! configuration that has no other field, and a route configuration is a header followed by such parts.
+//! Each service's virtual host is encoded only once, as a `RouteConfiguration` message with no other field. A
+//! complete route configuration is then assembled by concatenating a header and these encoded messages. This
+//! works because protobuf decodes concatenated messages as one merged message.
 
 use std::collections::HashMap;
 
@@ -63,8 +64,8 @@ pub fn configuration<'a>(name: &str, hosts: impl IntoIterator<Item = &'a [u8]>) 
     encoded
 }
 
-/// Builds a service's routes: those of its policy that have available instances, then one for all other
-/// requests.
+/// Builds a service's xDS routes: one for each route in the service's policy, followed by a catch-all route.
+/// A route of the policy is skipped if none of the instances that it selects is available.
 pub fn routing(view: &ServiceView) -> Routing {
     let selection = view.select();
     let mut targets: Vec<(Option<&Route>, Vec<Pool<'_>>)> =

@@ -24,9 +24,9 @@ use super::routes;
 use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
 use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
 
-/// How long a stream waits for the EDS request of a reconnected state-of-the-world client before it sends
-/// resources. Only that request shows which clusters the client still uses. A CDS response that omitted them
-/// would delete them.
+/// How long to delay the first response to a reconnected state-of-the-world client while waiting for its EDS
+/// request. Only that request reveals which clusters the client still uses. A CDS response sent earlier might
+/// omit some of those clusters, and the client would then delete them.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The user agent of gRPC for Node.js. Its ring hash balancer (1.14) throws an uncaught exception if it gets two
@@ -49,24 +49,27 @@ struct Dirty {
 pub struct XdsStream<V: Variant> {
     cache: ClientCache,
     client: ClientHandle,
-    /// The unsent responses of all streams from the client's address.
+    /// Tracks the memory held by unsent responses to the client's IP address, over all of its streams. Large
+    /// responses wait while that memory is at its limit.
     backlog: Backlog,
     has_node: bool,
     requests: Streaming<V::Request>,
     notifications: broadcast::Receiver<RegistryChange>,
     subscriptions: [Subscriptions; Kind::ALL.len()],
     order: UpdateOrder,
-    /// For each resource type, the changes that have not been checked yet.
+    /// For each resource type, the services that may have changed since the last response was built.
     dirty: [Dirty; Kind::ALL.len()],
     /// Resource types that must get a response even if nothing changed.
     due: BTreeSet<Kind>,
-    /// No resources are sent before this time. See [`RESUME_TIMEOUT`].
+    /// The deadline for a reconnected client's EDS request. While it is set, no resources are sent. See
+    /// [`RESUME_TIMEOUT`].
     resume_deadline: Option<Instant>,
     /// The messages that are built but not sent yet.
     unsent: VecDeque<XdsResponse>,
     nonces: u64,
     is_paced: bool,
-    /// For a paced client, the nonce of the response that it has not acknowledged yet, and the deadline.
+    /// The nonce of the response that the client has not acknowledged yet, and the time at which to stop
+    /// waiting for the ACK. Set only for clients that must be sent one response at a time.
     in_flight: Option<(u64, Instant)>,
 }
 
@@ -223,7 +226,8 @@ impl<V: Variant> XdsStream<V> {
         Ok(())
     }
 
-    /// Builds the responses that bring the client up to date, as far as that is safe now.
+    /// Builds and queues the responses that bring the client up to date. Changes that could make its requests
+    /// fail, such as a route to a cluster that it does not have yet, are left for a later call.
     fn build_responses(&mut self) {
         for _ in 0..self.notifications.len() {
             match self.notifications.try_recv() {
@@ -254,8 +258,9 @@ impl<V: Variant> XdsStream<V> {
         self.cache.invalidate_beyond(2 * (used + self.order.published().len()) + 64);
     }
 
-    /// Publishes the routes that are ready, and adds their services to `dirty`. Returns whether a route
-    /// response may be sent.
+    /// Updates the routes to send for the changed services in `dirty`, and for services whose routes were
+    /// delayed earlier, which it adds to `dirty`. New routes are delayed until the client has the clusters
+    /// that they refer to. Returns whether an RDS response may be sent now.
     fn update_routes(&mut self, dirty: &mut Dirty, now: Instant) -> bool {
         let [clusters, assignments, _, routes] = &self.subscriptions;
         let wants_all = routes.names.contains(ALL_ROUTES);
@@ -284,9 +289,10 @@ impl<V: Variant> XdsStream<V> {
         !self.order.holds_routes(now)
     }
 
-    /// Returns two sets of resource names of type `kind`. The first has the resources that the client should
-    /// have and that may have changed. The second has resources that the client already has, which must be
-    /// removed unless they are also in the first.
+    /// Returns the names of the resources of type `kind` to consider for the next response, as a pair:
+    /// - resources that the client should have and that may have changed;
+    /// - candidates for removal: resources that the client already has. A candidate must be removed unless it
+    ///   is also in the first set.
     fn names(&mut self, kind: Kind, dirty: &Dirty, now: Instant) -> (BTreeSet<String>, Vec<String>) {
         let subscribed = &self.subscriptions[kind as usize];
         let (mut names, mut held) = (BTreeSet::new(), Vec::new());
@@ -377,8 +383,8 @@ impl<V: Variant> XdsStream<V> {
         (subscriptions.nonce, subscriptions.is_accepted) = (self.nonces, false);
     }
 
-    /// Marks a cluster's endpoints as unsent. Envoy starts to use a changed cluster only after it has received
-    /// them again.
+    /// Schedules a cluster's endpoints to be sent again. After a cluster changes, Envoy does not use the new
+    /// configuration until it has received the cluster's endpoints again.
     fn resend_endpoints(&mut self, cluster: &str) {
         if self.subscriptions[Kind::Assignment as usize].sent.remove(cluster).is_some()
             && let Some(name) = ClusterName::parse(cluster)

@@ -96,7 +96,8 @@ impl Subscriptions {
         if self.names.len() > NAMES_MAX { Err(TooManyNames) } else { Ok(Change { is_first, is_new }) }
     }
 
-    /// Returns the subscribed names that refer to `service` or to one of its releases.
+    /// Returns the subscribed resource names that refer to `service`, or to one application version of it
+    /// (`service@version`).
     pub fn of_service(&self, service: &ServiceName) -> impl Iterator<Item = String> + use<'_> {
         spellings(service).into_iter().flat_map(|name| {
             let following = self.names.range(format!("{name}@")..);
@@ -104,7 +105,8 @@ impl Subscriptions {
         })
     }
 
-    /// Returns the names already sent to the client that refer to `service` or to one of its releases.
+    /// Returns the names of the resources already sent to the client that refer to `service`, or to one
+    /// application version of it (`service@version`).
     pub fn sent_of_service(&self, service: &ServiceName) -> impl Iterator<Item = String> + use<'_> {
         spellings(service).into_iter().flat_map(|name| {
             let following = self.sent.range(format!("{name}@")..).map(|(sent, _)| sent);
@@ -124,8 +126,9 @@ fn spellings(service: &ServiceName) -> BTreeSet<String> {
     [service.to_string(), format!("{}/{}", service.namespace(), service.service())].into()
 }
 
-/// Yields the resource names that refer to the service `name`: first `exact`, if present, and then the names
-/// of the form `name@release` at the start of the sorted iterator `following`.
+/// Yields the resource names that refer to the service `name`, given the results of two lookups in a sorted
+/// collection. `exact` is the entry equal to `name`, if any, and comes first. It is followed by the leading
+/// entries of `following` that have the form `name@version`.
 fn with_releases<'a>(
     exact: Option<&'a String>,
     following: impl Iterator<Item = &'a String> + 'a,

@@ -33,7 +33,8 @@ pub struct XdsRequest {
 /// The subscriptions in a request.
 #[derive(Debug)]
 pub(super) enum Names {
-    /// All subscribed names, and whether the client already has resources of this type.
+    /// The complete list of names that the client subscribes to, as sent in the state-of-the-world protocol.
+    /// `has_resources` says whether the client already has resources of this type.
     Full {
         names: Vec<String>,
         has_resources: bool,

@@ -47,7 +47,8 @@ pub async fn run(State(http): State<HttpFrontend>, Path(name): Path<String>) -> 
     (status, [(header::CONTENT_TYPE, "application/json")], text)
 }
 
-/// Returns the fields of a command's response, or `None` if it needs a quorum and this member has none.
+/// Returns the JSON fields of the response to `command`, or `None` if the command needs a quorum and this
+/// member cannot reach one.
 async fn fields(frontend: &ZooKeeperFrontend, command: &str) -> Option<Value> {
     let coordinator = &frontend.coordinator;
     Some(match command {

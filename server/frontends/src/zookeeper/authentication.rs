@@ -16,7 +16,8 @@ use super::requests::{DecodedRequest, ResponseType};
 
 /// ZooKeeper's error code for a client that lacks a required identity.
 const AUTHENTICATION_REQUIRED: i32 = -124;
-/// The first this many authentication failures are all logged. After that, only one in this many is.
+/// Limits the logging of authentication failures. With a value of N, the first N failures are logged, and
+/// after that every Nth.
 const LOGGED_FAILURES: u64 = 100;
 
 /// The response to a SASL request. The frontend computes it as soon as it reads the request.
@@ -63,7 +64,8 @@ impl ZooKeeperFrontend {
         (DecodedRequest::Rejected(Error::new(ErrorKind::AuthFailed, reason), true), ResponseType::Sasl(reply))
     }
 
-    /// Handles a SASL request. Returns the response, and the identities that it has added to `known`.
+    /// Handles a SASL request. If it completes the authentication, adds the client's new identities to
+    /// `known`, the connection's list of identities. Returns the response and the new identities.
     pub(super) async fn sasl(
         &mut self,
         known: &mut Vec<Identity>,

@@ -1,10 +1,10 @@
-//! Holds back a session's responses unless the leader has recently confirmed one of its heartbeats.
+//! Delays a session's responses unless the leader has recently confirmed one of the session's heartbeats.
 //!
-//! A ZooKeeper client assumes that its session is alive for two thirds of the session timeout after each
-//! response or event. The leader keeps the session for the whole timeout after each heartbeat. So nothing may
-//! be sent once the last confirmed heartbeat is older than a third of the timeout. This guarantees that the
-//! client stops relying on its session before the session can expire, even if it never learns that the
-//! connection was closed.
+//! After each response or event, a ZooKeeper client assumes that its session stays alive for another two
+//! thirds of the session timeout. The leader, however, only keeps the session for one timeout after the last
+//! heartbeat. A response sent more than a third of the timeout after that heartbeat would therefore let the
+//! client rely on a session that may have expired. Withholding such responses prevents this, even if the
+//! client never learns that its connection was closed.
 
 use std::time::Duration;
 

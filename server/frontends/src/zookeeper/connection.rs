@@ -1,10 +1,10 @@
-//! Serves one ZooKeeper connection: the handshake, then a reader that fills the session's inbox and a writer
-//! that drains its outbox.
+//! Serves one ZooKeeper connection. After the handshake, a reader passes the client's requests to the
+//! session, and a writer sends the session's responses to the client.
 //!
-//! ZooKeeper's protocol has no write numbers, and responses must follow the order of the requests. So the
-//! reader numbers the writes and queues the expected response type of each request. The coordinator responds
-//! in request order, and the writer pops one queue entry per response. Watch events and ping responses are
-//! interleaved with them.
+//! The state machine needs a sequence number on each of a session's writes. ZooKeeper's protocol has none, so
+//! the reader assigns them. The reader also queues the expected response type of each request. The session
+//! produces responses in request order, as ZooKeeper requires, so the writer pops one queue entry per
+//! response. Watch events and ping responses are interleaved with these responses.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -43,7 +43,8 @@ use crate::requests::ResponseCounters;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to attach a session during a leader change.
 const ATTACH_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The read buffer grows by this many bytes at a time. A larger frame is charged to the request budget.
+/// The read buffer grows by this many bytes at a time. A frame larger than this counts against the limit on
+/// memory used for the client's requests.
 const READ_BYTES: usize = 16 << 10;
 /// Maximum size of one write to the socket.
 const WRITE_BYTES: usize = 64 << 10;
@@ -154,8 +155,8 @@ async fn is_ahead_of_cluster(frontend: &ZooKeeperFrontend, seen: Zxid) -> bool {
     is_ahead() && frontend.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
 }
 
-/// Opens or resumes the session, retrying while a leader is being elected. Fails on a stale member, so that
-/// the client tries another member.
+/// Opens or resumes the session, retrying while a leader is being elected. Fails if this member can no longer
+/// confirm that it is up to date, so that the client tries another member.
 async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Connection, Error> {
     loop {
         match frontend.coordinator.connect(connect.clone()).await {
@@ -224,9 +225,10 @@ enum FirstInput {
 pub(super) struct Frames<R> {
     reader: R,
     buffer: BytesMut,
-    /// A larger frame closes the connection.
+    /// The maximum size of a frame, in bytes. A larger frame closes the connection.
     frame_bytes_max: usize,
-    /// Charges the most recent frame to the client's memory budget, if that frame is large.
+    /// Counts the size of the most recent frame against the limit on memory used for the client's requests.
+    /// Small frames are not counted.
     charge: Charge,
 }
 
@@ -242,8 +244,8 @@ impl<R: AsyncRead + Unpin> Frames<R> {
         self.next().await.map(FirstInput::Frame)
     }
 
-    /// Returns the next frame, or `None` at the end of the stream, on invalid framing, or if the request budget
-    /// has no capacity for the frame.
+    /// Returns the next frame. Returns `None` at the end of the stream, on invalid framing, or if the frame
+    /// would exceed the limit on memory used for client requests.
     pub(super) async fn next(&mut self) -> Option<Bytes> {
         self.charge.release();
         while self.buffer.len() < 4 {
@@ -535,9 +537,11 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
         let _ = timeout(CLOSE_TIMEOUT, self.writer.shutdown()).await;
     }
 
-    /// Encodes one message into `out`. Returns false if the connection must close after it. The body of a
-    /// read result that several connections share is not copied: the contents of `out` so far and that body
-    /// are appended to `earlier` as a pair, to be sent in that order.
+    /// Encodes one message into `out`. Returns false if the connection must close after it.
+    ///
+    /// The body of a read result that several connections share is not copied into `out`. Instead, `out` is
+    /// emptied, and the pair `(contents of out, shared body)` is pushed onto `earlier`. The caller must send
+    /// the buffers in `earlier`, in order, before `out`.
     fn put(&mut self, earlier: &mut Vec<(Bytes, Bytes)>, out: &mut BytesMut, outgoing: Outgoing) -> bool {
         self.counters.iter().for_each(|counter| counter.send());
         self.responses.record(&outgoing);

@@ -73,9 +73,11 @@ pub struct ZooKeeperFrontend {
     environment: Environment,
     started: Instant,
     failed_authentications: Arc<AtomicU64>,
-    /// The connection's SASL exchange. Each connection advances this in its own clone.
+    /// The state of one connection's SASL exchange. Each connection has its own clone of the frontend, so
+    /// this field is not shared.
     exchange: Exchange,
-    /// Whether the connection uses TLS. Each connection sets this in its own clone.
+    /// Whether the connection uses TLS. Each connection has its own clone of the frontend, so this field is
+    /// not shared.
     is_encrypted: bool,
 }
 
@@ -110,8 +112,8 @@ impl ZooKeeperFrontend {
         }
     }
 
-    /// Handles an `auth` request: returns the identities that the credential establishes, and adds new ones
-    /// to `known`.
+    /// Handles an `auth` request. Returns the identities that the credential establishes, and merges them
+    /// into `known`, the connection's list of identities.
     async fn authenticate(
         &self,
         known: &mut Vec<Identity>,

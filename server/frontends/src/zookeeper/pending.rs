@@ -16,7 +16,8 @@ pub(super) struct PendingRequest {
     pub response_type: ResponseType,
     /// Whether the connection closes after the response to this request.
     pub is_last: bool,
-    /// The zxid to send instead of the real one: 0 for an authentication, −1 for an unknown operation.
+    /// If set, the response header carries this value instead of the current zxid: 0 for an authentication
+    /// request, or −1 for an unknown operation.
     pub zxid: Option<i64>,
     /// When the request was received.
     pub since: Instant,

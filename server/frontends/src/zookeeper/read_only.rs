@@ -30,8 +30,8 @@ use super::requests::{self, DecodedRequest, ResponseType};
 
 /// How long to wait for this member to reach the client's last seen zxid.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// The start of the id range for read-only sessions. A replicated session has an id this high only if it was
-/// imported.
+/// The start of the id range for read-only sessions. A normal, replicated session can have an id this high
+/// only if it was imported from ZooKeeper.
 const FIRST_SESSION: u64 = 0x7f00_0000_0000_0000;
 
 static LAST_SESSION: AtomicU64 = AtomicU64::new(FIRST_SESSION);

@@ -142,8 +142,8 @@ async fn apply_change(
     admin.publish_members(&clients).await
 }
 
-/// Checks that a quorum of the voters that would remain after the change is reachable. It runs before the
-/// first step, so that a rejected request changes nothing.
+/// Checks that a quorum of the resulting voters is reachable. A membership change is applied in several
+/// steps, and this check runs before any of them, so that a rejected request changes nothing.
 fn check_result(
     members: &[Member],
     joining: &BTreeMap<u64, ServerSpec>,

@@ -57,7 +57,9 @@ pub fn put_read(
     }
 }
 
-/// Encodes the start of the response to a shared read, and returns the rest. All connections share those bytes.
+/// Encodes the response to a read whose result is shared by several connections. Writes the length and header
+/// to `out`, and returns the body, which the caller must send next. The body is encoded only once for all
+/// connections.
 pub fn put_shared_read(
     out: &mut BytesMut,
     (xid, zxid): (i32, u64),

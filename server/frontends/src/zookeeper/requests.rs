@@ -239,7 +239,8 @@ fn decode_body(
     }
 }
 
-/// Returns the operation for a write with a null path. It is rejected but still consumes a zxid.
+/// Returns the operation that stands in for a write request whose path is null. The operation fails with
+/// `MarshallingError`, but it still goes through the Raft log and so consumes a zxid.
 fn no_path() -> Operation {
     Operation::Rejected(Error::new(ErrorKind::MarshallingError, "path: null"))
 }

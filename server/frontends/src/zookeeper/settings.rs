@@ -16,7 +16,8 @@ pub struct ZooKeeperSettings {
     pub commands: Option<Vec<String>>,
     /// The SASL mechanisms that clients can authenticate with.
     pub sasl: Mechanisms,
-    /// A client must have an identity of one of these schemes, unless the list is empty.
+    /// The authentication schemes, such as `sasl`, of which a client must have used at least one. If the list
+    /// is empty, clients need not authenticate.
     pub required_schemes: Vec<String>,
     /// The plaintext port, which `conf` reports.
     pub client_port: Option<u16>,

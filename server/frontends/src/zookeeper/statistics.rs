@@ -20,8 +20,8 @@ pub(super) const VERSION: &str =
 pub(super) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests";
 
 impl ZooKeeperFrontend {
-    /// Returns `leader`, `follower`, `observer` or `standalone`, or `None` if this member is stale or knows no
-    /// leader.
+    /// Returns this member's role as ZooKeeper names it: `leader`, `follower`, `observer` or `standalone`.
+    /// Returns `None` if this member may be out of date or knows no leader.
     pub(super) fn mode(&self) -> Option<&'static str> {
         let coordinator = &self.coordinator;
         if coordinator.serving() != Serving::Current {
@@ -102,7 +102,8 @@ impl ZooKeeperFrontend {
         u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Returns the `tickTime` from which ZooKeeper would derive this member's shortest session timeout.
+    /// Returns the value to report as ZooKeeper's `tickTime`. It is half of this member's minimum session
+    /// timeout, because ZooKeeper's minimum defaults to two ticks.
     pub(super) fn tick_time_ms(&self) -> u32 {
         self.coordinator.limits().session_timeout_min_ms / 2
     }
@@ -112,7 +113,7 @@ impl ZooKeeperFrontend {
         Some(self.connections.per_address_max).filter(|limit| *limit != usize::MAX).unwrap_or(0)
     }
 
-    /// Returns the bytes in the data directory, apart from the log.
+    /// Returns the total size of the files in the data directory, in bytes, excluding the Raft log.
     pub(super) async fn data_bytes(&self) -> u64 {
         let directory = self.settings.data_dir.clone();
         let all = tokio::task::spawn_blocking(move || bytes_in(&directory)).await.unwrap_or(0);

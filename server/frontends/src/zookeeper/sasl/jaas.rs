@@ -27,7 +27,7 @@ pub struct LoginModule {
 /// Returns the login modules of the `Server` section, or none if the file has no such section.
 ///
 /// # Errors
-/// The first syntax error, with its line.
+/// Fails if the file has a syntax error. The message describes the first one and gives its line number.
 pub fn server_modules(text: &str) -> Result<Vec<LoginModule>, String> {
     let mut parser = Parser { rest: text.chars().peekable(), line: 1 };
     parser.file().map_err(|problem| format!("line {}: {problem}", parser.line))

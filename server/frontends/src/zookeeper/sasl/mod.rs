@@ -48,7 +48,8 @@ impl Mechanisms {
     /// Configures the mechanisms from the login modules of a JAAS file's `Server` section.
     ///
     /// # Errors
-    /// A module is not supported, or defines no user.
+    /// Fails if a Kerberos module is listed but this build lacks the `kerberos` feature, or if any other
+    /// module defines no user.
     pub fn of(modules: &[jaas::LoginModule]) -> Result<Mechanisms, String> {
         let (mut passwords, mut kerberos) = (BTreeMap::new(), None);
         for module in modules {
@@ -86,7 +87,7 @@ impl Mechanisms {
     /// Checks that the keytab has the service's keys, if Kerberos is configured.
     ///
     /// # Errors
-    /// The message of the Kerberos library.
+    /// Fails with the Kerberos library's error message if the keys cannot be loaded.
     pub fn check_keytab(&self) -> Result<(), String> {
         #[cfg(feature = "kerberos")]
         self.kerberos.as_ref().map(kerberos::Acceptor::new).transpose()?;
@@ -126,7 +127,8 @@ impl Exchange {
     /// Processes the client's next token.
     ///
     /// # Errors
-    /// Why authentication has failed. The text is for the log, and must not be sent to the client.
+    /// Returns the reason if authentication fails. The text is for the log, and must not be sent to the
+    /// client.
     pub async fn step(
         &mut self,
         mechanisms: &Mechanisms,
