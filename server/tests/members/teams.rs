@@ -45,7 +45,7 @@ const DENIED_COMMANDS: [&str; 16] = [
     "team create other x509:CN=pay",
 ];
 
-/// What an HTTP route does for a caller from another team.
+/// The expected result when one team requests another team's data through a route of the web console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
     /// It responds with 403.
@@ -54,11 +54,13 @@ enum Outcome {
     Filtered,
 }
 
-/// The query of every console request. Each route ignores the parameters that it does not take.
+/// The query string that the test appends to requests to the web console. It refers to the data of the team
+/// `shop`. All routes can share it, because each ignores the parameters that it does not take.
 const QUERY: &str = "path=/retail&namespace=shop&service=web&instance=known&mode=draining&weight=2&key=a&text=e\
                      &version=0&name=shop.key&revision=1&to=1&id=0x1";
 
-/// The console's routes, with a request body.
+/// Every route of the web console, as (method and path, request body, expected outcome for a caller from
+/// another team).
 const CONSOLE_ROUTES: [(&str, &str, Outcome); 36] = [
     ("GET /api/me", "", Filtered),
     ("POST /api/login", "shop:guessed", Filtered),
@@ -98,8 +100,8 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 36] = [
     ("POST /api/rollback", "", Denied),
 ];
 
-/// The service that the team `shop` registers through Consul's API. Both teams connect from the same IP
-/// address, so they share one Consul node.
+/// The JSON body with which the team `shop` registers a service through Consul's API. The service is on the
+/// same Consul node as the other team's services, because both teams connect from the same IP address.
 const CONSUL_SERVICE: &str =
     r#"{"Name": "secret", "ID": "known", "Check": {"TTL": "1h", "Status": "passing"}}"#;
 
@@ -130,7 +132,7 @@ const CONSUL_ROUTES: [(&str, &str, &str, &str, u16); 23] = [
     ("GET", "status/peers", "", "", 403),
 ];
 
-/// The routes of the HTTP port, which authenticates no caller.
+/// The routes of the HTTP port, which serves metrics and health probes without authentication.
 const HTTP_ROUTES: [&str; 8] = [
     "/metrics",
     "/healthz",

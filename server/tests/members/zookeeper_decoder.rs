@@ -123,7 +123,8 @@ impl Random {
     }
 }
 
-/// Returns a lower bound on the encoded size of a request, from its names, data and number of parts.
+/// Returns a lower bound on the number of bytes from which `request` was decoded. The bound is computed from
+/// the lengths of the request's strings, data and lists.
 fn size(request: &DecodedRequest) -> usize {
     match request {
         DecodedRequest::Write(Operation::Multi(operations)) => operations.len(),

@@ -19,7 +19,8 @@ const WATCHES_MAX: i32 = 100_000;
 const RECURSIVE: i32 = 1;
 const SEQUENTIAL: i32 = 2;
 
-/// Opens a session, and returns its raw socket as well as the [`Wire`].
+/// Opens a ZooKeeper session and returns two handles to its connection: the raw socket, and a [`Wire`] that
+/// sends and receives protocol messages.
 fn raw_session(member: &Member) -> (TcpStream, Wire) {
     let stream = TcpStream::connect(("127.0.0.1", member.zookeeper_port)).expect("the port is open");
     stream.set_read_timeout(Some(WAIT_TIMEOUT)).expect("a live socket");

@@ -1,5 +1,6 @@
-//! Tests authorization of every ZooKeeper operation: without a certificate, with a certificate from an
-//! untrusted CA, without a role on the path, and with one. The test fails if a new operation has no row here.
+//! Tests the authorization of every ZooKeeper operation for four kinds of client: one without a certificate,
+//! one with a certificate from an untrusted CA, one without a role that grants access to the path, and one
+//! with such a role. A test fails if an operation is missing from the table in `operations`.
 
 use quorate_core::acl::digest_id;
 
@@ -44,7 +45,8 @@ pub fn text(text: &str) -> Vec<u8> {
 
 const ANY: &[u8] = &[0xff; 4];
 
-/// Returns the opcode, a request on `/closed` and the expected outcome of every operation.
+/// Returns a test case for every ZooKeeper operation: its opcode, an encoded request, and the expected
+/// outcome for a caller without a role. Requests that take a path target the restricted subtree `/closed`.
 pub fn operations() -> Vec<(i32, Vec<u8>, WithoutRole)> {
     let acl = record(&[&[0, 0, 0, 1, 0, 0, 0, 31], &text("world"), &text("anyone")]);
     let header = |code: i32, is_end: u8| record(&[&code.to_be_bytes(), &[is_end], ANY]);
@@ -95,7 +97,8 @@ pub fn is_no_auth(response: &Frame) -> bool {
     response.error == NO_AUTH || has(&response.body, &NO_AUTH.to_be_bytes())
 }
 
-/// A member on which `/closed` is restricted to the role `web`, despite its open ACL.
+/// A running member with a znode `/closed`, whose ACL allows everyone but whose access is restricted to
+/// clients with the role `web`.
 struct Guarded {
     member: Member,
     authority: CertificateAuthority,
@@ -237,7 +240,8 @@ fn get_acl_reveals_digests_only_with_admin_permission() {
     }
 }
 
-/// Like an ACL, a role's node contains password hashes. The member must not reveal them to clients.
+/// Checks that an ordinary client cannot read the znode that defines a role, because that znode may contain
+/// password hashes.
 #[test]
 fn a_role_hides_its_hashes_from_clients() {
     let (guarded, mut root) = start();

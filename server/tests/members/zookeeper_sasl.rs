@@ -1,5 +1,5 @@
-//! What a ZooKeeper client gets without SASL, and when it must authenticate. compat-tests/sasl and
-//! compat-tests/kazoo complete the exchanges with real clients.
+//! Tests how a member responds to ZooKeeper clients when SASL is not configured, and when it is required.
+//! Successful SASL logins are tested with real clients in compat-tests/sasl and compat-tests/kazoo.
 
 use quorate_proto::v1;
 use quorate_proto::v1::znodes_client::ZnodesClient;

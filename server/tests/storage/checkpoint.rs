@@ -1,5 +1,5 @@
-//! Tests checkpoints and snapshots. Loading must return exactly the frozen state, or an error that gives the
-//! problem, its location and the remedy.
+//! Tests checkpoints and snapshots. Loading one must either return exactly the state that was saved, or fail
+//! with an error that gives the problem, its location and the remedy.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -136,7 +136,7 @@ fn snapshots(directory: &Path) -> SnapshotStore {
     SnapshotStore::open(Arc::new(DiskFiles), directory.join("snapshots")).expect("opened")
 }
 
-/// Builds a snapshot of the tree and returns its pieces.
+/// Builds a snapshot of `tree` and returns it as the chunks that a leader would send to a follower.
 fn pieces_of(tree: &Arc<TestTree>) -> Vec<Bytes> {
     let store = MemoryCheckpoints::new();
     checkpoint(Arc::new(store.clone()), tree).expect("the write succeeds");
@@ -311,8 +311,8 @@ fn a_corrupt_snapshot_leaves_the_receiver_unchanged() {
     assert_eq!(left.len(), 2, "rejected snapshots leave no files: {left:?}");
 }
 
-/// Raft may discard a received snapshot, for example if a former leader sent it and this member is already
-/// further ahead.
+/// Checks that receiving a snapshot and then discarding it does not affect the member's checkpoint. Raft
+/// discards a snapshot if, for example, a former leader sent it and this member is already further ahead.
 #[test]
 fn a_snapshot_that_is_not_installed_leaves_the_checkpoint_as_it_was() {
     let (past, tree) = (Arc::new(TestTree::new()), Arc::new(TestTree::new()));
@@ -358,7 +358,8 @@ fn concurrent_snapshots_do_not_interfere() {
     load_state(&store, label(), 0).expect("the data is valid").expect("it exists");
 }
 
-/// sled writes a small snapshot file on every open. A crash or a full disk can leave it incomplete.
+/// Checks that a checkpoint still opens if sled's own snapshot file (not a Raft snapshot) is incomplete. sled
+/// writes that file on every open, and a crash or a full disk can interrupt the write.
 #[test]
 fn an_incomplete_sled_snapshot_file_is_not_corruption() {
     let tree = Arc::new(TestTree::new());
@@ -478,7 +479,8 @@ fn a_lost_or_corrupt_store_is_never_opened_as_empty() {
     assert!(kept.join("checkpoint-0000000001/db").exists() && kept.join("CURRENT").exists());
 }
 
-/// A corrupt checkpoint is rebuilt only if the snapshot and the log together cover the whole state.
+/// Checks that a corrupt checkpoint is rebuilt from the latest snapshot and the Raft log, but only if those
+/// two together cover the whole state.
 #[test]
 fn a_damaged_checkpoint_is_rebuilt_only_if_nothing_is_lost() {
     let tree = Arc::new(TestTree::new());

@@ -16,8 +16,8 @@ use quorate_storage::types::StoredMembership;
 use crate::support::id;
 
 const CHECKPOINTS: u32 = 15;
-/// The number of records in each checkpoint. The count and size of the records imitate what the state
-/// machine's log of recent changes stores under heavy write load.
+/// The number of records in each checkpoint. The number and size of the records resemble those of a real
+/// checkpoint under heavy write load, when the state machine stores a large history of recent changes.
 const RECORDS: u32 = 2000;
 const RECORD: usize = 16_000;
 /// A checkpoint takes at most a second, so exceeding this timeout indicates a deadlock.
@@ -52,7 +52,8 @@ fn checkpoints_that_replace_all_records_do_not_deadlock() {
     is_over.store(true, Ordering::Relaxed);
 }
 
-/// Writes a checkpoint that deletes all records of the previous round and adds as many new ones.
+/// Writes checkpoint number `round`, which deletes all records of the previous checkpoint and adds the same
+/// number of new ones.
 fn checkpoint(store: &SledCheckpoints, round: u32) {
     let record = |round: u32, number: u32, value: Option<Vec<u8>>| RecordWrite {
         key: [&[1][..], &round.to_be_bytes(), &number.to_be_bytes()].concat().into(),

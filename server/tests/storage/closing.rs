@@ -39,7 +39,8 @@ async fn closing_a_purged_segment_does_not_block_appends() {
 struct Slow {
     files: MemoryFiles,
     released: Arc<Mutex<mpsc::Receiver<()>>>,
-    /// Reports, for each deleted file that is closed, whether the test released it before the timeout.
+    /// Sends a value each time a deleted file finishes closing: `true` if the test unblocked the close, or
+    /// `false` if the wait timed out.
     freed: mpsc::Sender<bool>,
 }
 

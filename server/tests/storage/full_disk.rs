@@ -29,8 +29,9 @@ fn a_checkpoint_that_fills_the_disk_frees_its_space() {
     run_with_file_limit("a_checkpoint_that_fills_the_disk_frees_its_space");
 }
 
-/// A checkpoint is written as several sorted runs. Each run fits within the file size limit, but the output
-/// of merging or compacting them does not.
+/// Checks that a checkpoint is durable even if the disk has no space to compact it. The checkpoint is written
+/// as several sorted files. Each fits within the test's file size limit, but the result of merging them does
+/// not.
 #[test]
 fn a_checkpoint_is_durable_without_space_for_compaction() {
     if let Some(directory) = std::env::var_os(DIRECTORY) {

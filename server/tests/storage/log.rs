@@ -113,9 +113,10 @@ fn a_tail_that_contradicts_an_installed_snapshot_is_removed() {
     assert_eq!(read_all(&mut log), [entry(3, 13, 10)]);
 }
 
-/// Tests two cases: the snapshot ends after the log's last entry, or among its uncommitted entries. The log
-/// has a later term than the snapshot, and Raft compares terms first. So unless the log is purged, Raft would
-/// consider it more up to date than the snapshot.
+/// Checks that the log is purged if it conflicts with a snapshot and its last entry has a later term than the
+/// snapshot. Otherwise Raft, which compares terms first, would consider the log more up to date than the
+/// snapshot. The test covers a snapshot that ends after the log's last entry, and one that ends among the
+/// log's uncommitted entries.
 #[test]
 fn a_later_term_log_that_conflicts_with_a_snapshot_is_purged() {
     for end in [10, 8] {
@@ -231,7 +232,8 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
 
 /// If a member is killed before a sync, or a sync fails, the next startup reads the unsynced entries from the
 /// page cache. Raft then relies on those entries, so recovery must make them survive a later power loss. The
-/// test injects faults into the syncs of batches, new segments, seals and recovery itself.
+/// test injects faults into the syncs that occur while appending entries, creating a segment, marking a
+/// segment complete, and recovering.
 #[test]
 fn recovered_entries_survive_a_later_power_loss() {
     let mut rng = Rng(2);
@@ -407,7 +409,9 @@ fn only_the_torn_batch_is_truncated_at_any_length() {
     }
 }
 
-/// Forges a batch in the log's format, as any client that knows the segment and sequence number could.
+/// Returns bytes that look like a batch of records in the log's on-disk format. A client that knows the
+/// segment and sequence numbers could store such bytes as a value. The body's checksum is valid only if
+/// `is_whole` is true.
 fn forged_batch(segment: u64, sequence: u64, body: &[u8], is_whole: bool) -> Vec<u8> {
     let crc = |parts: &[&[u8]]| crc32fast::hash(&parts.concat()).to_le_bytes();
     let mut bytes = b"QBAT".to_vec();
@@ -422,7 +426,8 @@ fn forged_batch(segment: u64, sequence: u64, body: &[u8], is_whole: bool) -> Vec
     bytes
 }
 
-/// Creates a log with three entries, plus a fourth whose payload repeats `forged` at every alignment.
+/// Creates a log with three ordinary entries, and a fourth whose payload contains many copies of `forged`.
+/// The copies start at every offset modulo 8, so some are aligned like real batches in the log file.
 fn log_with_forged_value(forged: &[u8]) -> (MemoryFiles, Vec<Entry>) {
     let files = MemoryFiles::new();
     let mut log = create(&files, 1 << 20);
@@ -438,9 +443,10 @@ fn log_with_forged_value(forged: &[u8]) -> (MemoryFiles, Vec<Entry>) {
     (files, entries)
 }
 
-/// Client data that looks like a batch must not make recovery mistake a torn write for corruption. If the
-/// torn batch's header survives, recovery ignores the forged batch. If the header is lost, recovery ignores
-/// the forged batch unless both its sequence number and its checksum are valid.
+/// Checks that recovery truncates a torn write, and does not report corruption, even if the write contains
+/// client data forged to look like a later batch of log records. If the header of the torn write survives,
+/// recovery always ignores the forged data. If the header is lost, recovery ignores the data unless both its
+/// sequence number and its checksum are valid.
 #[test]
 fn a_torn_batch_is_truncated_despite_forged_batches_in_its_payload() {
     // The torn batch is the fifth, after the state record and three entries.

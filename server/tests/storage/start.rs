@@ -53,7 +53,8 @@ fn start(disk: &Disk, directory: &Path, is_new: bool) -> Result<Opened, StorageE
 struct KillableFiles {
     files: MemoryFiles,
     left: Arc<AtomicU64>,
-    /// Whether directory entries become durable immediately, before the files' contents.
+    /// Whether the parent directory is synced automatically when a file is created, renamed or removed. This
+    /// simulates a file system on which a file's name can become durable before its contents.
     are_names_first: bool,
 }
 

@@ -22,7 +22,8 @@ pub fn entry(term: u64, index: u64, length: usize) -> Entry {
     Entry { log_id: id(term, index), payload: EntryPayload::Normal(Payload(Bytes::from(payload))) }
 }
 
-/// Polls a future once and returns its result. With an inline writer, all futures are immediately ready.
+/// Polls a future once and returns its result. Panics if the future is pending, so use it only with stores
+/// that do their I/O on the calling thread.
 pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     let mut future = std::pin::pin!(future);
     match future.as_mut().poll(&mut Context::from_waker(Waker::noop())) {
@@ -31,7 +32,8 @@ pub fn block_on<T>(future: impl Future<Output = T>) -> T {
     }
 }
 
-/// Like [`appended`], but synchronous. Requires an inline writer.
+/// Like [`appended`], but synchronous. The log must be configured to write on the calling thread, not on a
+/// background thread.
 pub fn append(log: &mut LogStore, entries: impl IntoIterator<Item = Entry>) -> io::Result<()> {
     block_on(appended(log, entries))
 }

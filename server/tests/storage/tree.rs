@@ -1,4 +1,5 @@
-//! A test tree that changes randomly, can be frozen for checkpoints, and reports its expected contents.
+//! A znode tree for checkpoint tests. It can apply random changes, supply its state to a checkpoint, and list
+//! the records that the checkpoint must contain.
 
 use std::ops::ControlFlow;
 use std::sync::Mutex;

@@ -1,9 +1,9 @@
 //! Divides the process's file descriptors between the kinds of listeners, and limits the connections per
-//! client.
+//! client IP address.
 //!
-//! A reserve is kept for the log, checkpoints and peers, so that no client can stop the member. The HTTP port
-//! and the admin socket have limits of their own, so that clients cannot lock out probes and operators. A
-//! client is an IP address. Authentication and authorization happen elsewhere.
+//! Some descriptors are reserved for the log, checkpoints and peers, so that clients cannot make the member
+//! fail by using them all. The HTTP port and the admin socket have limits of their own, so that clients
+//! cannot lock out probes and operators. Authentication and authorization happen elsewhere.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, SocketAddr};
@@ -43,8 +43,8 @@ pub struct ConnectionLimits {
     pub dns: usize,
     /// The number of descriptors that are set aside for the probes of health checks.
     pub health_checks: usize,
-    /// The maximum number of concurrent calls to one peer from the worker threads, which serve clients. Each
-    /// call takes a connection.
+    /// The maximum number of calls that the threads serving clients may have in flight to one peer. It limits
+    /// connections too, because each call in flight needs its own connection.
     pub calls_per_peer: usize,
 }
 
@@ -134,7 +134,8 @@ impl ConnectionLimit {
         ConnectionLimits::for_file_limit(usize::MAX, None, usize::MAX).clients
     }
 
-    /// Returns the same limit for a listener whose rejected connections are counted under the label `port`.
+    /// Returns a handle to the same limit that counts its rejected connections in the metric `rejections`,
+    /// under the label `port`.
     #[must_use]
     pub fn counted_as(self, port: &'static str, rejections: RejectedConnections) -> ConnectionLimit {
         ConnectionLimit { port: Some((port, rejections)), ..self }
@@ -147,10 +148,11 @@ impl ConnectionLimit {
         }
     }
 
-    /// Accepts the next connection that is within the limit, and closes the others.
+    /// Accepts connections until one fits within the limit, and returns it. Connections that exceed the limit
+    /// are closed.
     ///
     /// # Cancel safety
-    /// No client is lost if the future is dropped.
+    /// No connection is lost if the future is dropped.
     pub async fn accept(&self, listener: &TcpListener) -> (TcpStream, SocketAddr, Permit) {
         loop {
             match listener.accept().await {
@@ -210,7 +212,8 @@ impl ConnectionLimit {
         self.pool.closing.clone().try_acquire_owned().ok()
     }
 
-    /// Closes the oldest connection that may be replaced, among those from `address` if there is one.
+    /// Makes room for a new connection by closing the oldest one that may be replaced. If `address` is given,
+    /// only connections from that address are considered. Returns `None` if no connection was closed.
     fn replace_oldest(&self, table: &mut Table, address: Option<IpAddr>) -> Option<()> {
         if self.pool.replaces == Replaces::None {
             return None;

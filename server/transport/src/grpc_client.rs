@@ -129,8 +129,9 @@ fn into_body(parcel: Result<Parcel, Status>) -> Result<Bytes, PeerError> {
     }
 }
 
-/// Wraps each outgoing message in the protobuf `Parcel`. This is a named type because the compiler cannot
-/// prove that a mapped trait object is `Send` through tonic's generics.
+/// A stream that wraps each outgoing message in the protobuf message `Parcel`. It is used instead of
+/// `StreamExt::map`, because the compiler cannot prove that the mapped stream is `Send` when it is passed to
+/// tonic.
 struct OutboundMessages(Outbound);
 
 impl Stream for OutboundMessages {

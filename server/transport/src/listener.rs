@@ -23,7 +23,8 @@ use crate::security::socket::Socket;
 
 /// The maximum number of accepted connections that are queued until the server takes them.
 const BACKLOG: usize = 16;
-/// The pause before offering a connection again, when no server is attached to receive it.
+/// How long the accept loop waits before it retries passing a connection on, when no server is receiving
+/// connections yet or the last one has stopped.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A TCP listener that yields connections once their TLS handshake, if any, is complete.
@@ -80,13 +81,15 @@ pub struct ListenerHandoff {
 }
 
 impl ListenerHandoff {
-    /// Starts accepting. Connections wait until the first server is attached.
+    /// Starts accepting connections on `listener` in a background task. They wait until the first call to
+    /// `next_server`.
     pub fn open(listener: Listener) -> ListenerHandoff {
         let to = Arc::new(Mutex::new(mpsc::channel(1).0));
         ListenerHandoff { _task: TaskGuard::spawn("accept loop", forward(listener, to.clone())), to }
     }
 
-    /// Returns a stream of all future connections. The previous server receives no more.
+    /// Returns a stream of all future connections, for the server that takes over the port. Streams returned
+    /// by earlier calls receive no more connections.
     pub fn next_server(&self) -> BoxStream<'static, Socket> {
         let (sender, receiver) = mpsc::channel(BACKLOG);
         *lock(&self.to) = sender;

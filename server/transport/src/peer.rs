@@ -99,8 +99,9 @@ pub trait PeerHandler: Send + Sync + fmt::Debug + 'static {
     fn message_arriving(&self, _kind: StreamKind) {}
 }
 
-/// Holds the current [`PeerHandler`]. There is none at first. The bootstrap code then installs its handler,
-/// which the running replica replaces later.
+/// Holds the [`PeerHandler`] that currently serves requests from other members. There is none at first.
+/// Startup installs a handler for forming or joining the cluster, and replaces it with the Raft replica's
+/// handler once the replica is running.
 #[derive(Clone, Debug, Default)]
 pub struct PeerSwitch {
     handler: Arc<RwLock<Option<Arc<dyn PeerHandler>>>>,

@@ -36,9 +36,11 @@ pub struct Permit {
     id: u64,
     /// Signals that a newer connection has replaced this one.
     replaced: Option<oneshot::Receiver<OwnedSemaphorePermit>>,
-    /// Set once the connection was rejected or replaced. It then ends when `timer` fires.
+    /// The connection's slot among the limited number that may be waiting to close. It is set once the
+    /// connection has been rejected or replaced by a newer one. The connection then ends when `timer` fires.
     closing: Option<OwnedSemaphorePermit>,
-    /// The protocol's timeouts. Their `handshake_bytes` field counts down as bytes arrive.
+    /// The connection's handshake and idle timeouts, once they have been started. In this copy,
+    /// `handshake_bytes` is the number of handshake bytes that the client has yet to send.
     timeouts: Option<Timeouts>,
     timer: Option<Pin<Box<Sleep>>>,
     last_active: Instant,

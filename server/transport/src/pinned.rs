@@ -1,8 +1,8 @@
-//! Keeps all connections to peers on the consensus thread.
+//! Keeps all connections to peers on the consensus thread, the thread that runs Raft.
 //!
-//! A socket is polled by the runtime that opened it, and calls share a pool of connections. If a worker
-//! thread, which serves clients, opened a connection, a Raft heartbeat that reused it later would have to
-//! wait for that thread.
+//! Calls to a peer share a pool of connections, and each socket is polled by the runtime that opened it. If a
+//! thread that serves clients opened a connection, a Raft heartbeat that later reused the connection could be
+//! delayed by client load on that thread.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,8 +61,8 @@ impl PeerTransport for PinnedTransport {
         })
     }
 
-    /// Opens the stream on the calling thread. No handoff is needed, because only the consensus thread opens
-    /// streams and their connections are not pooled.
+    /// Opens the stream directly on the calling thread. Unlike a call, it need not be moved to the consensus
+    /// thread, because only that thread opens streams and their connections are not pooled.
     fn stream(
         &self,
         address: &str,

@@ -21,8 +21,8 @@ pub enum Rejection {
     /// The peer cannot decode the message. A peer also responds with this if the request type is newer than
     /// its release.
     Malformed(String),
-    /// The sender's release does not support the cluster version. The text starts with the required release
-    /// number.
+    /// The sender runs a release that is too old for the cluster version, which determines the features that
+    /// all members must support. The text starts with the number of the required release.
     ReleaseTooOld(String),
     /// The leader's disk is almost full, so it accepts no proposals.
     DiskFull(String),

@@ -1,5 +1,6 @@
-//! Tests logs from released builds: each batch re-encodes to the same bytes, and replay yields the recorded
-//! digest.
+//! Tests that Raft logs written by released builds are still compatible. Each batch of records must re-encode
+//! to the same bytes, and replaying a log must yield the state digest (checksum) that the released build
+//! reported.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;

@@ -25,12 +25,13 @@ use crate::security::dialer::Dialer;
 
 /// A stream fails when nothing arrives for this long, not even a keepalive.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for connecting to a peer. The peer then has the same time to echo the opening bytes.
+/// The timeout for connecting to a peer. The same timeout then applies to the protocol handshake, in which
+/// the peer echoes the first bytes that it receives.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A pooled connection that has been idle for this long is closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// How long to use the gRPC fallback for a peer that does not support frames. Afterwards frames are tried
-/// again, because the peer may have been upgraded.
+/// How long to use gRPC for a peer that does not support the frame protocol. Afterwards the frame protocol is
+/// tried again, because the peer may have been upgraded.
 const FALLBACK_DURATION: Duration = Duration::from_secs(10);
 
 type Connection = Framed<Box<dyn ByteStream>, Codec>;
@@ -68,7 +69,8 @@ struct Shared {
 struct Pool {
     /// Connections without a call in flight, each with the time at which it became idle.
     idle: Vec<(Instant, Connection)>,
-    /// When the peer was found not to support frames, so that the gRPC fallback is used.
+    /// When the peer was found not to support the frame protocol. The peer is contacted over gRPC instead for
+    /// `FALLBACK_DURATION` after this time.
     fallback_since: Option<Instant>,
 }
 
@@ -78,8 +80,8 @@ impl FrameTransport {
         FrameTransport::over(Arc::new(dialer.clone()), Arc::new(GrpcTransport::new(dialer)))
     }
 
-    /// Creates a transport over any byte streams. `fallback` is used for peers that do not echo the opening
-    /// bytes.
+    /// Creates a transport that opens its connections with `connector`. It uses `fallback` for peers whose
+    /// response to the handshake shows that they do not support the frame protocol.
     pub fn over(connector: Arc<dyn Connector>, fallback: Arc<dyn PeerTransport>) -> FrameTransport {
         let shared = Shared { connector, fallback, pools: Mutex::default(), counters: Mutex::default() };
         FrameTransport { shared: Arc::new(shared) }
@@ -189,7 +191,8 @@ impl Shared {
         })))
     }
 
-    /// Opens a connection. Returns `None` if the peer does not support frames for this purpose.
+    /// Connects to a peer and performs the frame protocol's handshake, which announces `purpose` (calls or a
+    /// stream). Returns `None` if the peer's release is too old for that, so that the caller must use gRPC.
     async fn open(&self, address: &str, purpose: Purpose) -> Result<Option<Box<dyn ByteStream>>, PeerError> {
         let pools = self.pools().get(address).and_then(|pools| pools.fallback_since);
         if pools.is_some_and(|since| since.elapsed() < FALLBACK_DURATION) {

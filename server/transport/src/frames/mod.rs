@@ -1,10 +1,11 @@
-//! The peer protocol's framing.
+//! The frame protocol, which carries messages between members.
 //!
-//! A frame is a length, a kind and a body (docs/formats.md). A connection carries either sequential calls or
-//! one stream of a [`StreamKind`]. Its opening bytes say which, and the accepting side echoes them.
+//! A frame consists of a length, a kind and a body (docs/formats.md). A connection carries either sequential
+//! calls or one stream of a [`StreamKind`]. The dialing side announces which in its first bytes, and the
+//! accepting side echoes those bytes to confirm.
 //!
-//! [`client`] dials and [`server`] accepts. Both fall back to gRPC for older releases: 0.1.0 has no frames, and
-//! 0.2.0 has no keepalives in its streams.
+//! [`client`] dials and [`server`] accepts. Both fall back to gRPC for older releases: 0.1.0 has no frames,
+//! and 0.2.0 has no keepalives in its streams.
 
 pub mod client;
 pub mod server;
@@ -28,7 +29,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 const MAGIC: &[u8; 7] = b"quorate";
 /// The length of the magic bytes plus the purpose byte.
 const OPENING_BYTES: usize = MAGIC.len() + 1;
-/// The kind bytes that identify each [`Frame`] variant on the wire.
+/// This constant and the next three are the values of the byte that identifies a [`Frame`] variant on the
+/// wire.
 const MESSAGE: u8 = 0;
 const END: u8 = 1;
 const FAILED: u8 = 2;
@@ -81,7 +83,7 @@ impl Purpose {
 /// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Frame {
-    /// An encoded peer message, including its envelope.
+    /// An encoded peer message, including the header that names its cluster, sender and recipient.
     Message(Bytes),
     /// The sender has finished its side of the stream.
     End,

@@ -21,9 +21,10 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without a call for this long is closed. The dialing side discards idle connections after half
 /// this time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The accepting side fails a stream when nothing arrives for this long. The dialing side has a shorter
-/// timeout, because it is the side that reconnects. This timeout is longer because the bulk data flows
-/// towards the accepting side, so congestion delays that direction first.
+/// The accepting side fails a stream when nothing arrives for this long.
+///
+/// The dialing side has a shorter timeout, because it must notice a failure in order to reconnect. The
+/// accepting side waits longer because most data flows towards it, so congestion delays its input first.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves a peer connection until it ends. If the connection does not use the frame protocol, returns the

@@ -1,11 +1,11 @@
-//! Both directions of one stream, with keepalives.
+//! Sends and receives the frames of one stream between two members, with keepalives.
 //!
 //! Each side sends a keepalive twice a second, which reports how many message bytes that side has received. A
 //! side fails the stream only when no byte at all arrives within its timeout. A dropped connection is
 //! therefore detected, while a large message on a slow link may take as long as it needs.
 //!
-//! Timeouts count keepalive periods, not elapsed time. If this process was paused, or did not read because of
-//! backpressure, that time therefore does not make the peer time out.
+//! The timeout is measured in ticks of a timer that skips missed ticks. Time during which this process was
+//! paused, or did not read because of backpressure, therefore does not count towards the timeout.
 
 use std::io;
 use std::pin::Pin;
@@ -47,8 +47,8 @@ impl Counters {
 
 /// The settings of one side of a stream.
 pub(super) struct Options {
-    /// The stream fails if the peer sends nothing for this long. `None` for frame format 1, which has no
-    /// keepalives.
+    /// The stream fails if the peer sends nothing for this long. `None` disables both the timeout and
+    /// keepalives, for peers of release 0.2.0, which send no keepalives.
     pub timeout: Option<Duration>,
     pub counters: Arc<Counters>,
     /// Called whenever bytes arrive that do not yet complete a message.

@@ -104,7 +104,7 @@ impl Acceptor {
         Acceptor { port, mode, is_closed: false, certificates, rejections, logged_at: Arc::default() }
     }
 
-    /// Makes the acceptor reject every connection if `is_closed`.
+    /// Returns this acceptor, configured to reject every connection if `is_closed` is true.
     pub fn closed_if(self, is_closed: bool) -> Acceptor {
         Acceptor { is_closed, ..self }
     }

@@ -55,7 +55,8 @@ struct Shared {
     files: TlsFiles,
     uses: Uses,
     active: RwLock<Arc<ActiveConfig>>,
-    /// The active CAs and revocation lists. Every connection that has a certificate is subscribed.
+    /// Publishes the active CAs and revocation lists. Every connection whose remote end has presented a
+    /// certificate subscribes, and verifies that certificate again after a change.
     trust: watch::Sender<Arc<Trust>>,
     /// The error of the last reload, if it failed.
     reload_error: Mutex<Option<String>>,
@@ -76,8 +77,8 @@ pub struct ActiveConfig {
     /// The server configuration for metrics and health. It requests no client certificate, because probes and
     /// scrapers have none.
     pub http: Arc<ServerConfig>,
-    /// The server configuration for the console and Consul's API. It requests client certificates, because both
-    /// serve client data.
+    /// The server configuration for the web console and Consul's API. It requests client certificates,
+    /// because both expose data that is subject to access control.
     pub console: Arc<ServerConfig>,
     /// The server and client configurations for peer connections.
     pub members: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
@@ -128,7 +129,8 @@ impl Certificates {
         self.shared.active.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns the active configuration, and a subscription to all later changes of the trusted certificates.
+    /// Returns what a new connection needs: the active TLS configuration, and a receiver that reports every
+    /// later change to the trusted CAs and revocation lists.
     pub(super) fn for_connection(&self) -> (Arc<ActiveConfig>, watch::Receiver<Arc<Trust>>) {
         // Subscribe first. A reload replaces the configuration before it notifies, so no change is missed.
         let trust = self.shared.trust.subscribe();

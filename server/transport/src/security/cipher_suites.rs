@@ -28,11 +28,12 @@ impl Default for CipherSuites {
 }
 
 impl CipherSuites {
-    /// Selects the supported suites of `min_version` or later that are in `names`, a comma-separated list of
-    /// IANA names. Other names are skipped, because lists written for other servers contain many.
+    /// Selects the supported cipher suites of TLS version `min_version` or later. If `names`, a
+    /// comma-separated list of IANA names, is given, only the suites in it are selected. Unsupported names
+    /// are ignored, because lists written for other servers contain many of them.
     ///
     /// # Errors
-    /// No suite is left.
+    /// Fails if no suite is selected.
     pub fn select(min_version: TlsVersion, names: Option<&str>) -> Result<CipherSuites, String> {
         let supported = ring::DEFAULT_CIPHER_SUITES.iter();
         let recent: Vec<CipherSuite> = supported

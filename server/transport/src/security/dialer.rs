@@ -1,6 +1,7 @@
-//! Dials other members, with TLS if configured. Mode `both` tries TLS first and falls back to plaintext.
+//! Dials other members, with TLS if configured. In the TLS mode `both`, the dialer tries TLS first and falls
+//! back to plaintext.
 //!
-//! An attacker on the network can downgrade `both` to plaintext, so use it only while migrating.
+//! An attacker on the network can force that fallback, so use `both` only while migrating a cluster to TLS.
 
 use std::io;
 use std::task::{Context, Poll};

@@ -32,13 +32,14 @@ pub struct TlsFiles {
     pub certificate: PathBuf,
     /// The certificate's private key.
     pub key: PathBuf,
-    /// The certificate and key for connections between members, if they differ from those above.
+    /// The certificate and key for connections between members. If unset, `certificate` and `key` are used.
     pub peer_identity: Option<(PathBuf, PathBuf)>,
     /// The CAs that sign the certificates of clients.
     pub authorities: Option<PathBuf>,
     /// The CAs that sign the certificates of members. If unset, the CAs of clients do.
     pub peer_authorities: Option<PathBuf>,
-    /// A directory with the CAs of each linked cluster, in a file named `LINK.pem`.
+    /// A directory with the CAs of linked clusters, which are other clusters that exchange data with this
+    /// one. Each link has one file, `LINK.pem`, where `LINK` is the link's name.
     pub link_authorities: Option<PathBuf>,
     /// The certificate revocation lists.
     pub revocations: Option<PathBuf>,
@@ -71,7 +72,7 @@ pub enum TlsError {
         /// The advice that is appended to the message.
         remedy: &'static str,
     },
-    /// Certificates must be verified, but no CA is configured.
+    /// Certificates must be verified, but no CA is configured. Holds the error message.
     #[error("{0}")]
     NoAuthority(&'static str),
     /// rustls rejected the configuration.
@@ -110,7 +111,8 @@ impl Contents {
         self.0.get(path).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns a text file as UTF-8. A binary file is returned unchanged, so that an error can name its format.
+    /// Returns the contents of the file at `path`, converted to UTF-8 if they are PEM text. Other contents
+    /// are returned unchanged, so that the caller can recognize a binary format and name it in an error.
     pub(super) fn text(&self, path: &Path) -> Cow<'_, [u8]> {
         let raw = self.raw(path);
         let text = decode(raw).ok().filter(|text| text.contains("-----BEGIN"));

@@ -174,7 +174,7 @@ impl<'a> Reader<'a> {
         Some(self.take(bytes)?.iter().fold(0, |number, byte| (number << 8) | usize::from(*byte)))
     }
 
-    /// Reads bytes that follow their length, which has `length_bytes` bytes.
+    /// Reads a length-prefixed byte string. The length prefix is `length_bytes` bytes long.
     fn field(&mut self, length_bytes: usize) -> Option<&'a [u8]> {
         let length = self.number(length_bytes)?;
         self.take(length)

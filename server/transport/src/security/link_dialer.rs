@@ -32,11 +32,12 @@ impl LinkDialer {
         LinkDialer { certificates }
     }
 
-    /// Returns the settings for connecting to a member of a linked cluster. If `server_name` is not empty,
-    /// the server's certificate is verified against it instead of against the host in `address`.
+    /// Returns the settings for connecting to `address`, a member of the remote cluster that is linked under
+    /// the name `link`. If `server_name` is not empty, the server's certificate must match that name instead
+    /// of the host in `address`.
     ///
     /// # Errors
-    /// The address requires TLS, but no CA is configured or the TLS configuration is invalid.
+    /// Fails if the address requires TLS, but no CA is configured or the TLS configuration is invalid.
     pub fn target(
         &self,
         link: &str,

@@ -20,7 +20,8 @@ impl MemberNames {
         MemberNames(vec![format!("spiffe://*/quorate/{name}/member/*")])
     }
 
-    /// Accepts every certificate. Use it only with a CA that signs nothing but members.
+    /// Returns a `MemberNames` that accepts any name in a certificate. Use it only with a CA that signs only
+    /// members' certificates.
     pub fn any() -> MemberNames {
         MemberNames(Vec::new())
     }

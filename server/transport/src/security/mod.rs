@@ -1,8 +1,9 @@
 //! TLS and certificate-based authentication.
 //!
 //! - [`files`]: reads the PEM files of the certificate, the key and the CAs; [`key_store`]: Java's formats;
-//! - [`trust`]: the CAs of clients, members and links; [`revocation`]: revoked certificates;
-//! - [`certificates`]: the active TLS configuration, and its reloading; [`cipher_suites`]: what it may use;
+//! - [`trust`]: the CAs of clients, members and linked clusters (other clusters that exchange data with this
+//!   one); [`revocation`]: revoked certificates;
+//! - [`certificates`]: holds and reloads the TLS configuration; [`cipher_suites`]: the enabled suites;
 //! - `verifier`: checks certificates during handshakes; `validity`: checks them while a connection is open;
 //! - [`names`]: extracts the subject and alternative names of a certificate;
 //! - [`member_names`]: verifies that a certificate belongs to a member of this cluster;
@@ -10,8 +11,8 @@
 //! - [`dialer`]: dials other members; [`link_dialer`]: dials linked clusters;
 //! - [`development`]: certificates of `quorated dev --tls`.
 //!
-//! Frontends receive connections and identities, and never handle certificate files. Authorization is in
-//! `quorate_core`.
+//! The servers of the client protocols receive connections and identities from this module, and never handle
+//! certificate files. Authorization is in `quorate_core`.
 
 pub mod acceptor;
 pub mod certificates;
@@ -50,7 +51,7 @@ pub enum AdminAccess {
     /// Every client.
     #[default]
     Anyone,
-    /// Only clients with a role, and clients of the member's admin socket.
+    /// Only clients with a role that permits the operation, and clients of the member's local admin socket.
     Roles,
 }
 

@@ -87,8 +87,8 @@ fn subject(name: &X509Name<'_>) -> Option<String> {
     (wrapped(read) == name.as_raw().len()).then(|| parts.join(","))
 }
 
-/// Returns the size of a DER element whose contents have `contents` bytes, including its tag and length
-/// fields.
+/// Returns the total size in bytes of a DER element: its tag, its length field, and a value of `contents`
+/// bytes.
 fn wrapped(contents: usize) -> usize {
     let of_length = if contents < 0x80 { 0 } else { contents.ilog2() as usize / 8 + 1 };
     contents + 2 + of_length

@@ -36,11 +36,12 @@ struct List {
 }
 
 impl Revocations {
-    /// Parses one DER list, or any number of PEM lists. A list whose issuer is among `authorities` must carry
-    /// that issuer's signature. Other lists may come from intermediate CAs, and are taken as they are.
+    /// Parses one revocation list in DER format, or any number in PEM format. If a list's issuer is among
+    /// `authorities`, its signature is verified, unless the signature algorithm is unsupported. Other lists
+    /// may come from intermediate CAs, and are accepted without verification.
     ///
     /// # Errors
-    /// The contents are not revocation lists, or a signature is wrong.
+    /// Fails if the contents are not revocation lists, or if a signature is wrong.
     pub fn parse(contents: &[u8], authorities: &[CertificateDer<'_>]) -> Result<Revocations, String> {
         let encoded = match contents.first() {
             Some(&DER_SEQUENCE) => vec![CertificateRevocationListDer::from(contents.to_vec())],

@@ -30,7 +30,8 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Returns the name of the linked cluster, if the remote end has a certificate from a link's CA.
+    /// Returns the name of the cluster link if the caller is another cluster that imports data from this one.
+    /// Such a caller is recognized by a certificate from a CA that is configured for that link.
     pub fn link(&self) -> Option<&str> {
         self.authenticated.iter().find(|identity| identity.scheme == "link").map(|link| link.id.as_str())
     }
@@ -44,7 +45,7 @@ pub struct Socket {
     /// Whether the client uses plaintext on a port that requires TLS. The frontend must then respond with an
     /// error.
     pub lacks_tls: bool,
-    /// The client's permit from the connection limit, released on drop.
+    /// Counts this connection towards the listener's connection limit until the socket is dropped.
     pub permit: Option<Permit>,
     /// Fails every read and write once the remote end's certificate is no longer trusted.
     validity: Option<Box<Validity>>,
@@ -74,8 +75,8 @@ impl Socket {
     }
 
     /// Wraps a TLS connection whose handshake has verified the remote end as `remote`, and extracts the
-    /// identities from its certificate. The names in a linked cluster's certificate mean nothing in this
-    /// cluster, so such a caller has only the link's identity.
+    /// identities from its certificate. If the remote end is another cluster that imports data from this one,
+    /// the names in its certificate are ignored, and it is identified only by the name of its cluster link.
     pub(super) fn tls(
         stream: TlsStream<TcpStream>,
         address: Option<SocketAddr>,
@@ -124,8 +125,8 @@ impl Socket {
         self.put_back = Bytes::copy_from_slice(bytes);
     }
 
-    /// Passes the result of a read or write through the connection's permit, which turns a pending result
-    /// into an error if the connection has timed out or was replaced.
+    /// Enforces the connection's timeouts on `outcome`, the result of polling a read or write. A pending
+    /// result becomes an error if the connection has timed out, or was evicted to make room for a newer one.
     fn supervise<T>(
         &mut self,
         context: &mut Context<'_>,

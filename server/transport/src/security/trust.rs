@@ -1,6 +1,7 @@
-//! Decides which certificates this member trusts, and as what: a client, a member or a linked cluster.
+//! Decides whether this member trusts a certificate, and for which kind of remote end: a client, a member, or
+//! a linked cluster (another cluster that exchanges data with this one).
 //!
-//! Each kind has its own CAs, so that a certificate issued for one purpose is useless for the others.
+//! Each kind can have its own CAs, so that a certificate issued for one kind is not accepted for the others.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,17 +24,18 @@ use super::revocation::Revocations;
 pub enum Remote {
     /// A client.
     Client,
-    /// A linked cluster that has connected to this member to import data. Holds the link's name.
+    /// Another cluster that has connected to this member to import data. Holds the name of the link between
+    /// the two clusters.
     Importer(String),
     /// A member that has connected to this one.
     DialingPeer,
     /// A member that this one has connected to.
     DialedPeer,
-    /// A linked cluster that this member has connected to.
+    /// Another cluster that this member has connected to in order to import data over a cluster link.
     Exporter {
         /// The link's name.
         link: String,
-        /// The CAs that are stored with the link, if it has any.
+        /// The CAs for verifying the other cluster, if they were specified when the link was created.
         authorities: Option<Arc<RootCertStore>>,
     },
 }
@@ -71,8 +73,8 @@ impl TlsFiles {
         Contents::read(&paths)
     }
 
-    /// Returns `LINK` if `path` is a linked cluster's CA file, `LINK.pem` in the `link_authorities`
-    /// directory.
+    /// Returns the name of the cluster link whose CAs are in the file at `path`. Returns `None` unless the
+    /// file is in the `link_authorities` directory and is named `NAME.pem`, where `NAME` is the link's name.
     fn link_name<'a>(&self, path: &'a Path) -> Option<&'a str> {
         let name = path.file_name()?.to_str()?.strip_suffix(".pem")?;
         (path.parent() == self.link_authorities.as_deref() && !name.starts_with('.')).then_some(name)
@@ -154,8 +156,9 @@ impl Trust {
         }
     }
 
-    /// Returns whether a certificate on the gRPC port belongs to a linked cluster or to a client. Links take
-    /// precedence, because they have fewer rights.
+    /// Determines whether a certificate chain on the gRPC port belongs to another cluster that imports data
+    /// over a link, or to an ordinary client. A chain that is valid for both is treated as the other
+    /// cluster's, because that grants fewer rights.
     pub(super) fn classify(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Remote {
         let Some((own, others)) = chain.split_first() else { return Remote::Client };
         let has_issued = |cas: &Authorities| cas.of_clients.verify_client_cert(own, others, now).is_ok();
@@ -163,9 +166,9 @@ impl Trust {
         link.map_or(Remote::Client, |(link, _)| Remote::Importer(link.clone()))
     }
 
-    /// Returns the CAs for verifying the server of a linked cluster when no CAs are stored with the link
-    /// itself. These are the CAs in the link's `LINK.pem` file or, without that file, this cluster's client
-    /// and member CAs.
+    /// Returns the default CAs for verifying the remote cluster from which `link` imports data. They apply if
+    /// the link was created without CAs. They are the CAs in the file `LINK.pem`, named after the link, or
+    /// this cluster's client and member CAs if there is no such file.
     pub(super) fn exporter_authorities(&self, link: &str) -> Option<Arc<RootCertStore>> {
         if let Some(authorities) = self.links.get(link) {
             return Some(authorities.roots.clone());
@@ -184,7 +187,7 @@ impl Trust {
         self.peers.as_ref().map(|authorities| authorities.roots.subjects())
     }
 
-    /// Returns the names of the CAs of all links.
+    /// Returns the subject names of all CAs that are trusted to certify other clusters linked to this one.
     pub(super) fn link_ca_names(&self) -> Vec<DistinguishedName> {
         self.links.values().flat_map(|authorities| authorities.roots.subjects()).collect()
     }

@@ -35,8 +35,9 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    /// Starts tracking a chain that the handshake has verified. `trust` must have been subscribed to before the
-    /// handshake's configuration was chosen, so that no change is missed.
+    /// Starts tracking a certificate chain that the TLS handshake has verified. The caller must create the
+    /// receiver `trust` before it reads the TLS configuration for the handshake. Otherwise a change to the
+    /// CAs or revocation lists between those two steps would be missed.
     pub fn new(
         remote: Remote,
         chain: &[CertificateDer<'static>],

@@ -20,10 +20,10 @@ pub(super) struct Verifier {
     trust: Arc<Trust>,
     remote: Remote,
     algorithms: WebPkiSupportedAlgorithms,
-    /// The names that a member's certificate must match. They replace the check of the dialed host, because
-    /// members' addresses can change.
+    /// The name patterns that the certificate must match if the remote end is a member. They are checked
+    /// instead of the usual TLS host name, because members' addresses can change.
     pub member_names: Option<MemberNames>,
-    /// Whether linked clusters may connect too.
+    /// Whether to also accept the certificates of other clusters that import data from this one.
     pub accepts_links: bool,
     /// Whether clients may connect without a certificate.
     pub is_optional: bool,
@@ -32,7 +32,8 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    /// Creates a verifier that requires a certificate of this kind of remote end.
+    /// Creates a verifier that requires a certificate from a CA that is trusted for `remote`, the expected
+    /// kind of remote end.
     pub fn new(trust: &Arc<Trust>, remote: Remote) -> Verifier {
         Verifier {
             trust: trust.clone(),
