@@ -19,9 +19,9 @@ openraft::declare_raft_types!(
         Node = MemberAddress,
 );
 
-/// The payload of a log entry: an encoded batch of core commands, opaque to Raft and to the log.
+/// The payload of a log entry: an encoded batch of state machine commands, opaque to Raft and to the log.
 ///
-/// The bytes are reference-counted: the log's cache, the replication streams and apply share them.
+/// The bytes are reference-counted, so the entry is cached, replicated and applied without copying them.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Payload(pub Bytes);

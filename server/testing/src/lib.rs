@@ -1,10 +1,12 @@
 //! In-memory implementations of the storage traits, with simulated crashes and injected faults.
 //!
-//! - [`MemoryFiles`] replaces the file system below the log, the snapshots and the identity files.
-//! - [`MemoryCheckpoints`] replaces sled.
+//! - [`MemoryFiles`] replaces the file system that holds the log, the snapshots and the files that identify a
+//!   member.
+//! - [`MemoryCheckpoints`] replaces the sled database that holds the checkpoint of the state machine.
 //!
-//! Only tests and the simulator depend on this crate. It is not a feature of `quorate-storage`, because
-//! `cargo build` and `cargo test` would then each compile the server with different features.
+//! Only tests and the simulator depend on this crate. If it were a Cargo feature of `quorate-storage`
+//! instead, `cargo build` and `cargo test` would enable different features, and the server would be compiled
+//! twice.
 
 mod memory_checkpoints;
 mod memory_files;

@@ -33,7 +33,8 @@ impl MemoryCheckpoints {
         MemoryCheckpoints::default()
     }
 
-    /// Simulates a crash: discards staged changes and invalidates all tickets and replacements.
+    /// Simulates a crash: discards uncommitted changes. Any checkpoint write or snapshot installation that
+    /// began before the crash can no longer complete.
     pub fn crash(&self) {
         let mut stored = self.lock();
         stored.ticket += 1;

@@ -1,4 +1,4 @@
-//! Tests users, tokens, the replicated policy and their audit records.
+//! Tests user accounts, tokens and the cluster-wide access policy, and what the audit log records about them.
 
 use std::time::{Duration, Instant};
 

@@ -1,5 +1,5 @@
-//! Tests a member's first start: the rejection of a member that lost its disk, the reuse of its directory with
-//! a new id, and the version of a new cluster.
+//! Tests a member's first start. A member that has lost its disk is rejected, but its data directory can then
+//! join under a new member id. A new cluster reaches the latest cluster version.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -28,7 +28,8 @@ use crate::support::WAIT_TIMEOUT;
 
 const NAME: &str = "bootstrap";
 
-/// A fake transport on which every peer sends the same `Hello`, or is unreachable if it is `None`.
+/// A fake transport on which every peer gives the same response to the `Hello` request that a member sends
+/// before it starts Raft. With `None`, every peer is unreachable.
 #[derive(Debug)]
 struct FakePeers(Option<Hello>);
 
@@ -83,7 +84,8 @@ impl PeerTransport for LocalPeers {
     }
 }
 
-/// Returns peers that have recorded a different incarnation id for member 1. Member 4 is a learner.
+/// Returns fake peers of a running cluster with voters 1 to 3 and learner 4. They remember member 1 with
+/// another data directory (a different incarnation id), as if it had lost its disk.
 fn members() -> FakePeers {
     let incarnation_ids = BTreeMap::from([(1, 11), (2, 22), (3, 33)]);
     let members = BTreeMap::from([(1, true), (2, true), (3, true), (4, false)]);

@@ -1,5 +1,6 @@
-//! Tests that access ends when a client's certificate is no longer trusted, and that a certificate from a
-//! linked cluster's CA grants access only to that link.
+//! Tests that access ends when a client's certificate is no longer trusted. Also tests that a certificate
+//! from the CA of a linked cluster (a remote cluster that imports services) only allows importing services
+//! under that cluster's name.
 
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -34,8 +35,8 @@ impl Ca {
     }
 }
 
-/// A member and three CAs. The member trusts `own` and `other` for client certificates, and `east` for a
-/// linked cluster named "east".
+/// A member and three CAs. The member trusts `own` and `other` for client certificates. It trusts `east` only
+/// to authenticate a remote cluster named "east" that imports its services.
 struct Fixture {
     member: Member,
     own: Ca,

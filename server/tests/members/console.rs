@@ -303,8 +303,8 @@ async fn the_api_returns_503_during_bootstrap() {
     }
 }
 
-/// Any client with permission to create nodes can add many children to a lock's node. The console must still
-/// list the other locks.
+/// Checks that the console still lists the other locks when one lock's node has a very large number of
+/// children. Any client that may create nodes can add such children.
 #[tokio::test]
 async fn a_lock_with_many_children_does_not_hide_other_locks() {
     let member = start(|_| {}).await;
@@ -407,7 +407,8 @@ async fn the_cluster_its_services_and_its_locks_are_shown() {
     assert_eq!(lock["queue"][1]["told"], "bob");
 }
 
-/// A restore brings along the backup records of the original cluster.
+/// A cluster that was restored from a backup inherits the original cluster's records of its backups. Checks
+/// that the console does not list those backups as the new cluster's own.
 #[tokio::test]
 async fn an_inherited_backup_is_not_shown_as_restorable() {
     let member = start(|_| {}).await;

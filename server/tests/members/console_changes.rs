@@ -1,5 +1,6 @@
-//! Tests changes and queries in the web console. A change is accepted only if it comes from the console's own
-//! origin, the caller has permission, and the request names the object's current version.
+//! Tests writes and queries through the web console. A write is accepted only if it comes from the console's
+//! own origin, the caller has permission, and the request names the current version of the object that it
+//! modifies.
 
 use std::time::{Duration, Instant};
 
@@ -288,7 +289,8 @@ async fn a_session_is_shown_with_its_nodes_and_can_be_ended() {
     assert_eq!(member.change("DELETE", "/api/session?id=12", "").await.status, 400);
 }
 
-/// Requests server-sent events, as a browser's `EventSource` does.
+/// Requests a console API route as server-sent events, as a browser's `EventSource` does, and checks that a
+/// new event arrives when the route's response changes.
 #[tokio::test]
 async fn an_event_stream_resends_a_response_when_it_changes() {
     let member = open().await;

@@ -1,6 +1,6 @@
-//! Tests a member whose free disk space is below the reserve: writes that grow the tree are rejected with a
-//! typed error, and everything else keeps working. Most tests set the reserve above the free space instead of
-//! filling a disk.
+//! Tests a member with less free disk space than its configured reserve (`disk_reserve_mb`). Writes that grow
+//! the znode tree are rejected with a specific error, and everything else keeps working. Most tests set the
+//! reserve above the free space instead of filling a disk.
 
 use quorate_proto::v1::AcquireRequest;
 use quorate_proto::v1::locks_client::LocksClient;

@@ -32,7 +32,8 @@ struct Echo {
     waiting: Arc<AtomicUsize>,
 }
 
-/// Decrements the count of in-flight "wait" calls when the handler's future is dropped.
+/// A guard that decrements the count of calls blocked in the `Echo` handler when it is dropped. This lets a
+/// test see that a call was cancelled.
 struct Waiting(Arc<AtomicUsize>);
 
 impl Drop for Waiting {

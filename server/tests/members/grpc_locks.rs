@@ -23,8 +23,8 @@ pub const TTL_MS: u32 = 40_000;
 /// The minimum TTL that a member grants.
 pub const TTL_MIN_MS: u32 = 4_000;
 
-/// Waits until exactly `count` sessions are attached to `member`. A waiting acquire call counts as one
-/// attached session.
+/// Waits until `member`'s metrics show exactly `count` sessions attached to (served by) it. Each `Acquire`
+/// call that is waiting for a lock counts as one session.
 async fn until_attached(member: &Member, count: u32) {
     let sample = format!("\nquorate_sessions_attached {count}\n");
     until(&format!("{count} sessions are attached"), || async { member.page("/metrics").contains(&sample) })

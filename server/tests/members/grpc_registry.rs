@@ -1,4 +1,5 @@
-//! Tests the gRPC `Registry` service of real member processes: leases, retries and instance reports.
+//! Tests the gRPC `Registry` service of real member processes: leases, retries, and the health reports that
+//! clients send for service instances.
 
 use quorate_core::acl::digest_id;
 use quorate_core::error::ErrorKind;

@@ -25,8 +25,8 @@ use tonic::{Status, Streaming};
 /// The minimum session timeout that a member grants.
 const TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Flags that make sessions outlive the test's timeout. Otherwise an expiring session would free its memory,
-/// which would hide a leak.
+/// Member flags that set the session timeout to ten minutes, so that no session expires during a test. An
+/// expired session would free its memory, which could hide a leak.
 const LONG_SESSIONS: [(&str, &str); 2] =
     [("--session-timeout-min-ms", "600000"), ("--session-timeout-max-ms", "600000")];
 

@@ -16,7 +16,8 @@ use crate::ports::free_port;
 /// The upper bound on any wait in these tests.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Returns the configuration and HTTP port of member 1, with an optional `initial_cluster`.
+/// Returns a configuration for member 1, and its HTTP port. `initial_members` is the value of the
+/// `initial_cluster` setting.
 fn config(directory: &tempfile::TempDir, initial_members: Option<&str>) -> (Config, u16) {
     let port = free_port();
     let settings = Settings {
@@ -117,8 +118,8 @@ async fn a_stopping_member_reports_not_ready() {
     outcome.expect("the member shuts down cleanly");
 }
 
-/// Guards against DNS rebinding, in which a web page resolves its own host name to this machine to read local
-/// endpoints.
+/// Checks that the HTTP port rejects an unknown `Host` header, even on loopback. This prevents DNS rebinding,
+/// in which a web page makes its own host name resolve to this machine in order to read local endpoints.
 #[tokio::test]
 async fn unknown_host_headers_are_rejected_on_loopback() {
     let directory = tempfile::tempdir().expect("a temporary directory");

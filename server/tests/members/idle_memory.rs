@@ -2,8 +2,9 @@
 
 use crate::support::Member;
 
-/// The limit on an idle member's anonymous memory, in MiB. It is exceeded if the histograms of sled or
-/// openraft, or the unused part of sled's page table, become resident. The smallest of these takes 6 MiB.
+/// The limit on an idle member's anonymous memory, in MiB. It is low enough to fail the test if any of three
+/// large allocations becomes resident: sled's histograms, openraft's histograms, or the unused part of sled's
+/// page table. Each takes at least 6 MiB.
 const IDLE_MIB_MAX: usize = 12;
 
 #[test]

@@ -1,8 +1,9 @@
 //! Lists every gRPC method of a member, with a sample request and the permission that it requires.
 //! [`crate::permissions`] makes the calls.
 //!
-//! The requests refer to `/closed` and the namespace `shop`, which are restricted to one role. A client with
-//! that role sends them in this order, and each must succeed.
+//! The requests refer to the znode `/closed` and the registry namespace `shop`, which only the role `shop`
+//! may access. When a client with that role sends them in the listed order, all but the administrative ones
+//! must succeed.
 
 use bytes::Bytes;
 use linkerd2_proxy_api::destination::GetDestination;
@@ -14,7 +15,8 @@ use self::Needs::{Lease, Nothing, PathRole, PathRoleToFind, PathRoleToSee, Role}
 use crate::roles::create;
 use crate::support::has;
 
-/// A marker contained in every value and name that only clients with the role may see.
+/// A string that the tests put in restricted values and names. If it appears in a response to an unauthorized
+/// client, data has leaked.
 pub const SECRET: &str = "secret";
 /// The IP address and port of the service instance in the sample requests.
 const ENDPOINT: &str = "10.0.0.1:80";
@@ -26,12 +28,13 @@ pub enum Needs {
     Nothing,
     /// The call requires this built-in role, or a more privileged one.
     Role(&'static str),
-    /// The call requires a role on the path. Callers without the role get `PERMISSION_DENIED`.
+    /// The call requires a role that grants access to the requested path. Other callers get
+    /// `PERMISSION_DENIED`.
     PathRole,
-    /// The call requires a role on the path. Callers without the role get `NOT_FOUND`.
+    /// The call requires a role that grants access to the requested path. Other callers get `NOT_FOUND`.
     PathRoleToFind,
-    /// The call succeeds for everyone, but only callers with a role on the path see the [`SECRET`] in the
-    /// response.
+    /// The call succeeds for everyone, but the response includes restricted data (marked with [`SECRET`])
+    /// only if the caller has a role that grants access to that data's path.
     PathRoleToSee,
     /// The call requires the password of the lease that the request names.
     Lease,
@@ -63,12 +66,14 @@ macro_rules! of_web {
 }
 pub(crate) use of_web;
 
-/// Returns the rows of all methods. Requests that need a lease use `lease`.
+/// Returns every gRPC method with its required permission and a sample request. Requests that need a lease
+/// use `lease`.
 pub fn rows(lease: &v1::Lease) -> Vec<Row> {
     [administration(), znodes(), locks(lease), meshes(), registry(lease)].into_iter().flatten().collect()
 }
 
-/// Returns whether a response contains the [`SECRET`], or the instance's address as Linkerd encodes it.
+/// Returns whether a response reveals restricted data: the marker string [`SECRET`], or the restricted
+/// service instance's address, 10.0.0.1, in the binary form that Linkerd's API uses.
 pub fn shows_secret(response: &[u8]) -> bool {
     has(response, SECRET.as_bytes()) || has(response, &[1, 0, 0, 10])
 }
@@ -90,7 +95,8 @@ fn row(call: &str, needs: Needs, request: impl Message) -> Row {
     Row { call, needs, request: request.encode_to_vec().into() }
 }
 
-/// Returns the administrative methods. Their requests are empty, so that they change nothing when authorized.
+/// Returns the table rows for the administrative methods. Their sample requests are empty messages, so even
+/// an authorized call does not change the cluster.
 fn administration() -> Vec<Row> {
     vec![
         row("Cluster/Time", Nothing, ()),

@@ -24,7 +24,8 @@ use crate::permission_table::{
 use crate::roles::{Member, ROLES, create, start, with};
 use crate::support::WAIT_TIMEOUT;
 
-/// The name of the client that has a role on the paths in the permission table, but no built-in role.
+/// The name of the test client that may access the restricted paths used by the sample requests. It has none
+/// of the built-in roles (`reader`, `operator` and `admin`).
 const HOLDER: &str = "shop";
 
 #[test]
@@ -79,8 +80,9 @@ async fn every_admin_call_requires_its_role() {
     }
 }
 
-/// Guards against authorization flaws like CVE-2021-28235 and CVE-2026-33413. Even the `admin` role grants no
-/// access to paths, except to their ACLs.
+/// Checks that no call lets a client use a restricted path or another client's lease. This holds even for the
+/// `admin` role, which may only read and change the path's ACL. Guards against authorization flaws like
+/// CVE-2021-28235 and CVE-2026-33413.
 #[tokio::test]
 async fn every_call_checks_permissions() {
     let (member, holder) = start_shop().await;
@@ -176,8 +178,8 @@ async fn earlier_rings_of_a_restricted_service_stay_restricted() {
     }
 }
 
-/// Starts a member and creates everything that the table's requests refer to. Also returns a channel for
-/// [`HOLDER`].
+/// Starts a member and creates the role, znode and services that the sample requests in `permission_table`
+/// refer to. Returns the member and a channel for [`HOLDER`], the client that may access them.
 async fn start_shop() -> (Member, Channel) {
     let member = start().await;
     member.grant().await;
@@ -219,7 +221,8 @@ async fn acquire(holder: &Channel) -> v1::Lease {
     acquired.expect("the lock is free").into_inner().lease.expect("a lease")
 }
 
-/// Makes a row's call and returns the first response, skipping any handshake message.
+/// Calls the gRPC method in `row` with its sample request, and returns the first response. If the method's
+/// stream opens with a handshake message, that message is skipped.
 pub async fn call(channel: &Channel, row: &Row) -> Result<Bytes, Status> {
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;

@@ -10,8 +10,8 @@ use tokio::net::TcpSocket;
 
 const FIRST: u16 = 11_000;
 const SPAN: u32 = 18_000;
-/// The spacing between the first ports that test processes with consecutive process ids try, so that
-/// concurrent processes rarely compete for a port.
+/// The multiplier that turns a test process's id into the offset at which it starts searching for free ports.
+/// Processes with consecutive ids start this many ports apart, so they rarely compete for a port.
 const STRIDE: u32 = 1_009;
 
 /// Returns the first of `count` consecutive free ports. Concurrent tests in one process never get the same

@@ -22,9 +22,11 @@ use crate::support::{WAIT_TIMEOUT, Wire, read};
 use crate::zookeeper_permissions::{call, text};
 
 const SESSION: &str = "quorate.v1.Session/Open";
-/// A unary call that stays open while another client holds the lock.
+/// The gRPC method that acquires a lock. It is unary, but is tested along with the streams because a call
+/// stays open while another client holds the lock.
 const ACQUIRE: &str = "quorate.v1.Locks/Acquire";
-/// Streams that end by themselves.
+/// The streaming gRPC methods that finish on their own. The test skips them, because it needs streams that
+/// stay open until access is revoked.
 const FINITE: [&str; 2] = ["quorate.v1.Cluster/Snapshot", "quorate.v1.Znodes/List"];
 /// The name suffixes of the streaming methods in third-party APIs, such as xDS and Linkerd's. They are listed
 /// here because Quorate's protobuf descriptors do not include them.
@@ -40,9 +42,9 @@ const GET_DATA: i32 = 4;
 const AUTH: i32 = 100;
 const NO_AUTH: i32 = -102;
 
-/// A shell script that creates the test's client certificates, users and tokens, and grants their roles.
-/// Users and tokens connect with the certificate `plain`, which has no role. Only the certificate `revoked`
-/// has roles itself.
+/// A shell script that creates the test's client certificates, users and tokens, and grants their roles. The
+/// certificate named `plain` has no role, and is used for connections that authenticate as a user or with a
+/// token. The certificate named `revoked` has roles of its own, and the test later revokes it.
 const ACCOUNTS: &str = r#"
     for name in plain revoked; do quorate tls create-cert --dir clients client $name; done >&2
     for name in removed changed; do echo password | quorate user add $name; done >&2
@@ -143,7 +145,8 @@ async fn open(
     Streams { calls, zookeeper, console: Box::new(console) }
 }
 
-/// Returns a request for every call that stays open. `caller` distinguishes the instances that they register.
+/// Returns a sample request for every gRPC method whose calls stay open. The `Registry/Keep` request
+/// registers a service instance, which gets `caller` as its id so that different callers do not conflict.
 fn long_lived(caller: &str) -> Vec<Row> {
     let files = FileDescriptorSet::decode(quorate_proto::FILE_DESCRIPTOR_SET).expect("descriptors").file;
     let mut streams = vec![ACQUIRE.to_owned()];

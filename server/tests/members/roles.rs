@@ -121,7 +121,8 @@ impl Member {
         timeout(WAIT_TIMEOUT, noted).await.unwrap_or_else(|_| panic!("no {text} in {}", audit()));
     }
 
-    /// Grants each built-in role to the certificate of the same name.
+    /// Grants each built-in role to the client whose certificate has the role's name as its common name. For
+    /// example, `CN=admin` gets the role `admin`.
     pub async fn grant(&self) {
         let mut root = self.root().await;
         let roles =
@@ -145,8 +146,8 @@ pub fn with<M>(message: M, header: &'static str, value: &str) -> Request<M> {
     request
 }
 
-/// A new cluster starts at a cluster version that does not support roles yet. Even then, clients must not be
-/// able to write the nodes that define roles.
+/// Checks that a client cannot grant itself a role by writing to `/quorate/roles` in a new cluster. This must
+/// hold from the start, even before the cluster is upgraded to the cluster version that supports roles.
 #[tokio::test]
 async fn no_client_makes_itself_admin_of_a_new_cluster() {
     let member = start().await;
@@ -212,7 +213,8 @@ async fn revoking_a_role_affects_open_connections() {
     assert_eq!(rejected.code(), Code::PermissionDenied);
 }
 
-/// Guards against trusting a forwarding header for the client's address, as in CVE-2024-51504.
+/// Checks that a client cannot satisfy an `ip` ACL by claiming another address in a header such as
+/// `X-Forwarded-For`. ZooKeeper had such a flaw in CVE-2024-51504.
 #[tokio::test]
 async fn forwarding_headers_do_not_set_the_client_address() {
     let member = start().await;
@@ -233,7 +235,7 @@ async fn forwarding_headers_do_not_set_the_client_address() {
     }
 }
 
-/// Guards against one port still serving plaintext while the others require TLS.
+/// Checks that when TLS is required, none of the client, peer and HTTP ports serves a plaintext request.
 #[tokio::test]
 async fn no_port_serves_plaintext_when_tls_is_required() {
     let member = start().await;

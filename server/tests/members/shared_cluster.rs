@@ -17,7 +17,8 @@ use crate::ports::free_ports;
 use crate::support::{Session, WAIT_TIMEOUT, Wire};
 
 const PAGE: &str = include_str!("../../../docs/security.md");
-/// The client port in the commands of docs/security.md. The constants below are offsets from it.
+/// The client port that the setup commands in docs/security.md use. The member's other ports are defined as
+/// offsets from it.
 const FIRST_PORT: u16 = 7430;
 const HTTP: u16 = 2;
 const CONSOLE: u16 = 3;
@@ -31,8 +32,9 @@ pub fn setup_script() -> &'static str {
     rest.split_once("```").expect("the block ends").0
 }
 
-/// Rewrites an encoded sample request to use `/retail`, the subtree of the team `shop`, instead of `/closed`.
-/// Both paths have the same length, so the encoding stays valid.
+/// Replaces the path `/closed` with `/retail` in a protobuf-encoded request from `permission_table`. In this
+/// cluster, `/retail` is the subtree that the team `shop` may access. Both paths have the same length, so the
+/// encoding stays valid.
 pub fn in_subtree(request: &[u8]) -> Vec<u8> {
     let mut request = request.to_vec();
     while let Some(start) = request.windows(7).position(|window| window == b"/closed") {

@@ -107,8 +107,9 @@ impl Member {
         Member::spawn(id, first + (id - 1) * PORTS, &extra)
     }
 
-    /// Returns whether the member serves clients and has published its membership. From then on, every new
-    /// transaction comes from the test.
+    /// Returns whether the member serves clients and has applied the cluster's first transaction, in which
+    /// the leader writes the membership to `/zookeeper/config`. From then on, every new transaction comes
+    /// from the test.
     fn serves(&self) -> bool {
         let response = self.four_letter_word("srvr");
         response.contains("Mode: ") && !response.contains("Zxid: 0x0\n")
@@ -169,7 +170,8 @@ impl Member {
         }
     }
 
-    /// Returns the port that replaces the placeholder `TLS_PORT` in the member's flags.
+    /// Returns the port reserved for a TLS listener. To use it, a test writes `TLS_PORT` in a flag value when
+    /// it starts the member, and that text is replaced with this port number.
     pub fn tls_port(&self) -> u16 {
         self.zookeeper_port + 1
     }

@@ -28,8 +28,8 @@ pub const SEGMENT_HEADER: usize = 64;
 pub const BATCH_HEADER: usize = 24;
 /// Batches start at offsets that are multiples of this many bytes.
 pub const ALIGNMENT: usize = 8;
-/// The byte that follows a batch's body. It is non-zero, so that recovery can distinguish a torn write from
-/// later corruption.
+/// The byte that follows a batch's body. It is non-zero, whereas the unwritten part of a segment is all
+/// zeros. A zero in its place therefore tells recovery that the write was torn, rather than corrupted later.
 pub const END_MARK: u8 = 0xa5;
 /// The size in bytes of a record's header: its tag and its length.
 pub const RECORD_HEADER: usize = 5;
@@ -246,8 +246,8 @@ impl Batch {
 /// A record that is not an entry.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Control {
-    /// The first record of every segment. It holds the log state at the end of the previous segment, so that
-    /// older segments can be deleted without losing the vote.
+    /// The first record of every segment. It repeats the log's state at the end of the previous segment,
+    /// including the Raft vote, so that this state is not lost when older segments are deleted.
     State(State),
     /// A vote was saved.
     Vote(Vote),

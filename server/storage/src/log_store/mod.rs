@@ -1,10 +1,10 @@
 //! The Raft log and vote, stored in segment files.
 //!
-//! Votes, entries, truncations and purges go through a single ordered [`writer`]. Jobs that arrive during a
-//! sync form the next group commit. Readers see accepted entries immediately ([`view`]). Opening the log
-//! verifies every byte ([`recovery`]): a torn tail is truncated, and corruption is an error.
-//! [`format`](mod@format) and docs/formats.md describe the encoding. Entry payloads are opaque here. Entries
-//! can be purged once a [`crate::checkpoint`] covers them.
+//! A single [`writer`] persists votes, entries, truncations and purges in order. Writes that are queued
+//! during one sync form the next group commit. Readers see appended entries immediately, even before they are
+//! on disk ([`view`]). Opening the log verifies every byte ([`recovery`]): a torn tail is truncated, and
+//! corruption is an error. [`format`](mod@format) and docs/formats.md describe the encoding. Entry payloads
+//! are opaque here. Entries can be purged once a [`crate::checkpoint`] covers them.
 //!
 //! # Invariants
 //!
@@ -61,10 +61,11 @@ pub struct LogOptions {
     /// A new segment is started once the active one has this many bytes. Disk space is reclaimed in whole
     /// segments.
     pub segment_bytes: u64,
-    /// Segments are preallocated with zeros in steps of this many bytes, so that most syncs need not update
-    /// the file length or extents. A larger step increases the latency of the appends that trigger it.
+    /// The number of bytes by which a segment file is extended with zeros when it needs more space. Most
+    /// appends then overwrite existing zeros, so their sync does not have to update the file's length or
+    /// extents. A larger value slows down the appends that extend the file.
     pub growth_bytes: u64,
-    /// Where the writer runs.
+    /// Whether the log's disk writes run on a dedicated thread, in the caller or in an async task.
     pub writer: WriterMode,
     /// The histogram that records the time to write and sync each batch.
     pub sync_histogram: Option<Histogram>,
@@ -202,21 +203,23 @@ impl LogStore {
         LogReader { view: self.view.clone() }
     }
 
-    /// Persists the commit index, which is otherwise written with the next append. Call this on graceful
-    /// shutdown, so that the next startup applies all committed entries.
+    /// Persists the commit index now, instead of with the next append. Call this on graceful shutdown: at the
+    /// next startup, the member then knows which entries were committed and can apply all of them.
     pub async fn flush(&mut self) -> io::Result<()> {
         let (done, result) = oneshot::channel();
         self.send(Job::Flush { done }, |_| Ok(())).await?;
         result.await.unwrap_or_else(|_| Err(writer_gone()))
     }
 
-    /// Reconciles the log with a checkpoint at `applied`. Call this before Raft starts, to recover from a
-    /// crash between installing a snapshot and purging the log. If the log has a different entry at
-    /// `applied.index`, that entry and all later ones conflict with the committed snapshot and are removed.
+    /// Removes the log entries that conflict with the checkpoint whose last applied entry is `applied`. Such
+    /// entries remain if the member crashed after installing a snapshot but before purging the log. Call this
+    /// before Raft starts.
     ///
-    /// If the log ends before `applied.index`, openraft normally purges it. But openraft compares log ids by
-    /// term first, so it would keep a log whose last entry has a later term than `applied`, and then append
-    /// at the wrong index. This method therefore purges such a log itself.
+    /// If the log has a different entry at `applied.index`, that entry and all later ones are removed.
+    ///
+    /// If the log ends before `applied.index` but its last entry has a later term than `applied`, the whole
+    /// log is purged. openraft would not purge it, because it compares log ids by term first, and would then
+    /// append at the wrong index.
     pub async fn reconcile_with_checkpoint(&mut self, applied: LogId) -> io::Result<()> {
         let state = lock(&self.view).state.clone();
         if applied.index < state.first_index() {
@@ -275,8 +278,9 @@ impl LogStore {
         Ok(())
     }
 
-    /// Updates the readers' view of the log. The view's lock is released before the writer is woken, because
-    /// the writer needs that lock immediately.
+    /// Applies `change` to the in-memory view of the log that readers use. Fails if an earlier write has
+    /// failed. The view's lock is released on return, before the caller wakes the log writer, which needs the
+    /// same lock.
     fn accept(&self, change: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
         let mut view = lock(&self.view);
         view.check()?;

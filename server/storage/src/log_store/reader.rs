@@ -1,9 +1,9 @@
-//! Reads log entries for replication, apply and openraft's startup.
+//! Reads log entries to replicate them, to apply them to the state machine, and to start openraft.
 //!
-//! Readers can run concurrently. Recent entries come from the cache. Older entries are read from the
-//! segments, about a megabyte at a time, and each is verified against its checksum. Such reads occur at
-//! startup and when a lagging peer needs entries that are no longer cached. Raft's reads of segments run on a
-//! background thread, so that a slow disk does not delay heartbeats.
+//! Readers can run concurrently. Recent entries come from an in-memory cache. Older entries are read from the
+//! segment files, about a megabyte at a time, and each is verified against its checksum. Such disk reads
+//! occur at startup and when a lagging peer needs entries that are no longer cached. When Raft requests them,
+//! they run on a background thread, so that a slow disk does not delay heartbeats.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -68,8 +68,8 @@ impl LogReader {
         }
     }
 
-    /// Returns the sequence number of the batch that is being written, if any. If repeated calls return the
-    /// same number for a long time, the disk is stalled.
+    /// Returns the sequence number of the batch of log records that is being written to disk, if any. If
+    /// repeated calls return the same number for a long time, the disk is stalled.
     pub fn write_in_progress(&self) -> Option<u64> {
         lock(&self.view).writing
     }
@@ -91,7 +91,8 @@ impl LogReader {
         lock(&self.view).state.vote
     }
 
-    /// Fails unless the stored vote is a committed vote for `leader`.
+    /// Checks that the leader has not changed. Fails unless the stored vote is for `leader` and is marked as
+    /// committed, which in openraft means that `leader` has won the election.
     fn check_leader(&self, leader: LeaderId) -> Result<(), LeaderBoundedStreamError<TypeConfig>> {
         match self.vote() {
             Some(vote) if *vote.leader_id() == leader && vote.is_committed() => Ok(()),

@@ -6,8 +6,8 @@
 //!   never reported as durable, so it is truncated.
 //! - Synced data is corrupt, or a file is missing. Recovery fails with the file and offset, because
 //!   continuing would silently lose acknowledged writes.
-//! - A crash occurred between creating a segment and sealing the previous one. The new segment holds no
-//!   acknowledged data and is removed.
+//! - A crash occurred after a segment was created, but before the previous one received its *seal*, the
+//!   record that ends a segment. The new segment holds no acknowledged data and is removed.
 //!
 //! [`super::tail`] explains how a torn write is distinguished from corruption.
 //!
@@ -164,17 +164,20 @@ struct Replay {
     first_segment: u64,
     locations: Locations,
     next_sequence: u64,
-    /// Whether the last replayed segment is sealed.
+    /// Whether the last replayed segment ends with a `Sealed` record, which means that the log continues in
+    /// the next segment.
     sealed: bool,
-    /// The offset at which the last write to the most recently replayed segment began: the offset of its last
-    /// batch, or 0 if that batch was written together with the segment header.
+    /// The offset in the last replayed segment at which its last write began. This is the offset of its last
+    /// batch, or 0 if it has only one batch, because the first batch is written together with the segment
+    /// header.
     last_write: u64,
     /// The offset after the last valid batch of the last replayed segment.
     end: u64,
 }
 
 impl Replay {
-    /// Replays a segment's batches up to its seal or the first invalid batch.
+    /// Replays a segment's batches. Stops at the `Sealed` record that ends the segment, or at the first
+    /// invalid batch.
     fn segment(&mut self, segment: &mut Segment) -> Result<(), LogError> {
         let header = read_header(segment)?;
         if self.inherited.is_none() {

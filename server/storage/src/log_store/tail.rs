@@ -1,18 +1,21 @@
-//! Classifies the tail of the last segment as clean, torn by a crash, or corrupt.
+//! Classifies the tail of the log's last segment as clean, torn by a crash, or corrupt.
 //!
-//! Two facts distinguish a torn write from corruption. First, each batch is synced before the next is
-//! written, so an invalid batch followed by another batch was once durable and is corrupt. Second, unwritten
-//! parts of a segment are zero, so a torn batch has a zeroed sector or a zero in place of its end mark. An
-//! invalid batch with neither is corrupt.
+//! The log is written in batches of records. Two facts distinguish a torn batch from a corrupt one. First,
+//! each batch is synced before the next is written, so an invalid batch followed by another batch was once
+//! durable and is corrupt. Second, unwritten parts of a segment are zero, so a torn batch has a zeroed sector
+//! or a zero in place of the non-zero byte that ends every batch. An invalid batch with neither is corrupt.
 //!
-//! The body of a torn batch contains client data, which may look like batches. If the torn batch's header is
-//! intact, only data after the end of its body is considered. Otherwise, a later batch counts only if its
-//! checksums are valid and its sequence number is possible at its offset.
+//! The body of a torn batch contains client data, which may look like further batches. If the torn batch's
+//! header is intact, the search for a later batch therefore starts after its body. Otherwise, a later batch
+//! counts only if its checksums are valid and its sequence number is possible at its offset.
 //!
-//! There are two limitations. First, corruption is mistaken for a torn write if it zeroes a whole sector of
-//! the last batch, or if the last batch is torn and corruption zeroes the sector with the preceding batch's
-//! header. Second, a torn batch is reported as corrupt if it lost its header and its client data contains a
-//! batch with valid checksums and a possible sequence number.
+//! The classification is wrong in three cases:
+//!
+//! - Corruption zeroes a whole sector of the last batch. This is mistaken for a torn write.
+//! - The last batch is torn, and corruption zeroes the sector with the preceding batch's header. This is also
+//!   mistaken for a torn write.
+//! - A torn batch has lost its header, and its client data contains a batch with valid checksums and a
+//!   possible sequence number. This is reported as corruption.
 
 use std::ops::Range;
 
@@ -39,9 +42,9 @@ pub enum Tail {
     Torn,
 }
 
-/// Classifies the bytes after offset `end`, where the last valid batch of an unsealed segment ends.
-/// `sequence` is the sequence number that a batch at `end` should have. Fails if the bytes indicate
-/// corruption.
+/// Classifies the bytes after offset `end`, where the last valid batch ends, in a segment that was still
+/// being appended to. `sequence` is the sequence number that a batch at `end` should have. Fails if the bytes
+/// indicate corruption.
 pub fn classify(segment: &Segment, end: u64, sequence: u64) -> Result<Tail, LogError> {
     let damaged = |what: String| Err(LogError::damaged(&segment.path, end, what));
     if last_byte_set(segment, end)?.is_none() {

@@ -1,11 +1,12 @@
-//! The readers' view of the log. It includes every accepted entry, whether or not it is on disk yet.
+//! The in-memory view of the log that readers use. It includes every appended entry, even those that are
+//! still queued for writing.
 //!
-//! - An accepted entry that is not on the disk yet is in the cache, so reads never wait.
+//! - An entry that is not on disk yet is in the view's cache, so reads never wait for a write.
 //! - The cache is a contiguous tail of the log. When it exceeds its size limit, the oldest entries that are
 //!   already on disk are evicted.
-//! - `locations` reflects the disk, so it may still contain entries that were truncated in `state`. These
-//!   stale locations are never looked up: each such index is either above `state.last` or belongs to a newer
-//!   entry in the cache.
+//! - A truncation changes the view's `state` at once, but its `locations` (where each entry is on disk) only
+//!   once the truncation is written. The stale locations are never looked up: each such index is either past
+//!   the end of the log or belongs to a newer entry in the cache.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,8 +23,8 @@ const ENTRY_OVERHEAD: usize = 64;
 
 /// The log as readers see it.
 pub struct View {
-    /// The log state after the last accepted job. The exception is the vote, which changes only once it is
-    /// durable.
+    /// The log's state, including changes that are still queued for writing. The exception is the vote, which
+    /// changes here only once it is durable.
     pub state: State,
     /// The locations of the entries on disk.
     pub locations: Locations,
@@ -40,7 +41,7 @@ pub struct View {
     cache_bytes_max: usize,
     /// Entries from this index on may not be on the disk yet.
     unwritten_from: u64,
-    /// The number of truncations that were accepted but are not on disk yet.
+    /// The number of truncations that readers already see, but that have not been written to disk yet.
     truncations_pending: usize,
 }
 

@@ -31,8 +31,9 @@ const GROUP_JOBS: usize = 4096;
 const BUFFER_KEPT: usize = 1 << 20;
 /// Bytes reserved in the batch buffer for headers and control records. The buffer grows if they need more.
 const BUFFER_SPARE: usize = 4 << 10;
-/// The maximum number of deleted segment files that may wait for the background thread that closes them. If
-/// more are deleted, the writer closes them itself.
+/// The maximum number of deleted segment files that may be queued for a background thread to close. Closing a
+/// deleted file is slow, because that is when its space is freed. If the queue is full, the log writer closes
+/// the file itself.
 const CLOSING_MAX: usize = 64;
 
 /// A request to the writer.
@@ -45,7 +46,7 @@ pub enum Job {
     Truncate { after: Option<LogId> },
     /// Removes the entries up to and including `upto`.
     Purge { upto: LogId },
-    /// Persists only the pending commit index. `done` receives the result.
+    /// Persists the latest commit index without waiting for the next append. `done` receives the result.
     Flush { done: oneshot::Sender<io::Result<()>> },
 }
 
@@ -293,9 +294,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts the next segment in three steps: make the new segment durable with its state record, seal the
-    /// old segment, and only then write entries to the new one. Recovery relies on this order. A seal proves
-    /// that the next segment existed, and without a seal the next segment holds no acknowledged data.
+    /// Switches to a new segment. The new segment is first made durable with a copy of the log's state, then
+    /// a `Sealed` record is appended to the old segment, and only then may entries be written to the new one.
+    ///
+    /// Recovery relies on this order. If a segment ends with `Sealed`, the next segment must exist. If it
+    /// does not, the next segment holds no acknowledged data.
     fn rotate(&mut self) -> Result<(), LogError> {
         let header =
             SegmentHeader { number: self.active.segment.number + 1, first_sequence: self.next_sequence + 1 };

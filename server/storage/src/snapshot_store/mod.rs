@@ -1,10 +1,10 @@
-//! Snapshots: complete states for peers that are too far behind to catch up from the log.
+//! Snapshots: complete copies of the state, for peers that are too far behind to catch up from the log.
 //!
-//! A snapshot file holds a checkpoint's sorted records in checksummed chunks (see
-//! [`quorate_core::record_file`]). The checkpoint thread builds it from the durable checkpoint
-//! ([`SnapshotStore::build`]). The sender reads it piece by piece ([`SnapshotReader`]), and the receiver
-//! writes it to a new checkpoint ([`SnapshotReceiver`]) that becomes current atomically.
-//! `quorate_consensus::network` transfers the pieces.
+//! A snapshot file holds the sorted records of a checkpoint (the state stored on disk) in checksummed chunks;
+//! see [`quorate_core::record_file`]. The thread that writes checkpoints builds the file
+//! ([`SnapshotStore::build`]). The sender reads its header, chunks and footer one piece at a time
+//! ([`SnapshotReader`]), and `quorate_consensus::network` transfers these pieces. The receiver writes them to
+//! a new checkpoint ([`SnapshotReceiver`]), which atomically replaces its current one.
 //!
 //! # Invariants
 //!
@@ -65,15 +65,16 @@ impl SnapshotStore {
         Ok(store)
     }
 
-    /// Writes the durable checkpoint to a snapshot file, unless that file already exists. Removes older files
-    /// once the new one is verified. Call this only on the checkpoint thread, because the checkpoint must not
-    /// change during the call.
+    /// Writes the current checkpoint to a snapshot file, unless that file already exists. Removes older
+    /// snapshot files once the new one is verified. Call this only on the thread that writes checkpoints,
+    /// because the checkpoint must not change during the call.
     ///
-    /// Leaves `free_min` bytes of the disk free. Free space is measured before each chunk, so the log's growth
-    /// and files that other transfers still hold open count too.
+    /// Leaves at least `free_min` bytes of the disk free. Free space is measured again before each chunk is
+    /// written, which accounts for the growing log and for deleted files that transfers still hold open.
     ///
     /// # Errors
-    /// [`CheckpointError::LowDisk`] if the file does not fit, even without the older files.
+    /// Fails with [`CheckpointError::LowDisk`] if the file does not fit, even after older snapshot files are
+    /// removed.
     pub fn build(
         &self,
         checkpoints: &dyn CheckpointStore,
@@ -137,7 +138,8 @@ impl SnapshotStore {
         Ok(reader.meta().clone())
     }
 
-    /// Checks that writing `bytes` leaves `free_min` bytes free, if need be after removing the complete files.
+    /// Ensures that `free_min` bytes of the disk remain free after `bytes` more are written. If space is
+    /// short, removes all complete snapshot files, and fails if that is still not enough.
     fn ensure_free(&self, free_min: u64, bytes: usize) -> Result<(), CheckpointError> {
         let needed = free_min.saturating_add(bytes as u64);
         if self.has_free(needed) {

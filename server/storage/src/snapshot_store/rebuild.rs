@@ -28,12 +28,13 @@ pub struct OpenedCheckpoint {
 }
 
 /// Opens and loads the checkpoint in `directory`, rebuilding it if it is corrupt. `log_purged` is the last
-/// entry purged from the log, which the checkpoint must include. For `index_seed`, see
-/// [`State::with_index_seed`].
+/// entry purged from the log, which the checkpoint must include. `index_seed` is the hash seed for the
+/// in-memory index of node names; see [`State::with_index_seed`].
 ///
 /// # Errors
 ///
-/// `Damaged` or `DamagedFile` if the checkpoint is corrupt or older than `log_purged`, and cannot be rebuilt.
+/// Fails with `Damaged` or `DamagedFile` if the checkpoint is corrupt or older than `log_purged`, and cannot
+/// be rebuilt.
 pub fn open_or_rebuild(
     checkpoints: &OpenCheckpoints,
     directory: &Path,

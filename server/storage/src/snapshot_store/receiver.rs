@@ -37,7 +37,8 @@ impl ReceivedSnapshot {
     ///
     /// # Errors
     ///
-    /// After an error the disk holds either the old or the new checkpoint, and the member must stop.
+    /// Fails if the checkpoint cannot be replaced. The disk may then hold either the old or the new
+    /// checkpoint, so the member must stop.
     pub fn install(self) -> Result<(State, CheckpointMeta), CheckpointError> {
         self.replacement.finish()?;
         Ok((self.state, self.meta))
@@ -45,8 +46,8 @@ impl ReceivedSnapshot {
 }
 
 impl SnapshotReceiver {
-    /// Starts receiving, given the header piece. `source` names the snapshot in errors. For `index_seed`, see
-    /// [`State::with_index_seed`].
+    /// Starts receiving the snapshot whose file begins with `header`. `source` names the snapshot in errors.
+    /// `index_seed` is the hash seed for the in-memory index of node names; see [`State::with_index_seed`].
     pub fn begin(
         checkpoints: &dyn CheckpointStore,
         header: &[u8],
