@@ -1,7 +1,8 @@
-//! Changes an instance's mode, and keeps maintenance across registrations.
+//! Changes the mode of a service instance: serving, draining or in maintenance.
 //!
-//! A registration inherits maintenance from the one that it replaces. An ephemeral instance disappears when its
-//! process restarts, so its maintenance is also recorded in a [persistent node](ServiceName::maintenance_path).
+//! An instance in maintenance stays in maintenance when it registers again. An ephemeral instance's znode
+//! disappears when its process restarts, so maintenance is also recorded in a [persistent
+//! node](ServiceName::maintenance_path).
 
 use bytes::Bytes;
 use quorate_core::acl::Identity;
@@ -30,12 +31,14 @@ impl Discovery {
         self.set_mode_with_reason(service, id, mode, "", identities).await
     }
 
-    /// Changes an instance's mode. `reason` is stored if the mode is [`Mode::Maintenance`]. Maintenance
-    /// outlasts an ephemeral instance's registration, so [`Mode::Serving`] ends it even if the instance is
-    /// not registered at the moment.
+    /// Changes an instance's mode. `reason` is stored if the mode is [`Mode::Maintenance`].
+    ///
+    /// An ephemeral instance remains in maintenance after its registration has ended. Setting
+    /// [`Mode::Serving`] ends the maintenance even in that case.
     ///
     /// # Errors
-    /// `NoNode` if the instance is not registered; `BadArguments` or `TooLarge` for an invalid reason.
+    /// Returns `NoNode` if the instance is not registered and the call ends no maintenance, and
+    /// `BadArguments` or `TooLarge` if `reason` is invalid.
     pub async fn set_mode_with_reason(
         &self,
         service: &ServiceName,

@@ -31,7 +31,7 @@ pub(crate) const ATTEMPTS_MAX: usize = 8;
 const REGISTRATIONS_MAX: u32 = 20;
 /// The period over which [`REGISTRATIONS_MAX`] applies.
 const WINDOW: Duration = Duration::from_secs(10);
-/// Maximum number of instances whose registrations are counted. Beyond this, the oldest count is discarded.
+/// Maximum number of instances that the registration rate limiter tracks. Beyond this, it forgets the oldest.
 const COUNTED_MAX: usize = 65_536;
 
 /// How long an instance lives.
@@ -57,12 +57,13 @@ pub enum Lifetime {
 /// health checks are always kept.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Inheritance {
-    /// The instance stays in maintenance.
+    /// If the instance was in maintenance, it stays in maintenance.
     #[default]
     Maintenance,
-    /// The instance stays in maintenance, or keeps draining.
+    /// The instance keeps its previous mode: serving, draining or in maintenance.
     Mode,
-    /// Like [`Inheritance::Mode`], and the instance keeps the checks that the new registration omits.
+    /// Like [`Inheritance::Mode`], but the instance also keeps any earlier health checks that the new
+    /// registration does not redefine.
     ModeAndChecks,
 }
 
@@ -85,7 +86,7 @@ pub(super) struct RegistrationLimiter {
 #[derive(Debug, Default)]
 struct RegistrationCounts {
     by_instance: HashMap<(ServiceName, String), u32>,
-    /// The keys of `by_instance`, each with the start of its window, oldest first.
+    /// The keys of `by_instance`, oldest first, each with the time at which its rate-limit window started.
     windows: VecDeque<(Instant, (ServiceName, String))>,
 }
 
@@ -128,7 +129,8 @@ pub struct SessionGuard {
 }
 
 impl SessionGuard {
-    /// Guards the session of `lease`. The guard does nothing if the call has a request id.
+    /// Creates a guard that closes the session of `lease` when dropped. If the call has a request id
+    /// (`request`), the guard does nothing, because a retry of the call may reuse the session.
     pub fn new(coordinator: &Coordinator, lease: &Connection, request: Option<&RequestId>) -> SessionGuard {
         let session = (lease.attachment.session, lease.attachment.password);
         SessionGuard { coordinator: coordinator.clone(), session: request.is_none().then_some(session) }
@@ -156,15 +158,17 @@ impl Drop for SessionGuard {
 }
 
 impl Discovery {
-    /// Registers an instance.
+    /// Registers an instance of a service.
     ///
     /// # Errors
-    /// `NodeExists` if another client has registered the same or a higher generation; `Throttled` if the
-    /// instance registers too often; `BadArguments` and `TooLarge`, which name the field.
+    /// - `NodeExists` if the instance id is already registered with a higher `generation` number, or with the
+    ///   same number by another session.
+    /// - `Throttled` if the instance registers too often.
+    /// - `BadArguments` or `TooLarge` if a field is invalid. The message names the field.
     ///
     /// # Cancel safety
-    /// Dropping the future leaves the outcome unknown. A lease opened for the call is closed immediately, or
-    /// left to expire if the call has a request id.
+    /// Dropping the future leaves the outcome unknown. A session that was opened for the instance is closed
+    /// immediately, or left to expire if the call has a request id.
     pub async fn register(
         &self,
         service: &ServiceName,
@@ -315,8 +319,9 @@ impl Discovery {
         Ok(instance)
     }
 
-    /// Returns `error` if the caller's roles give it access to the service, and `NoAuth` otherwise. This
-    /// keeps an error message from revealing an instance to an unauthorized caller.
+    /// Returns `error` unchanged if the caller's roles permit access to `service`, and replaces it with
+    /// `NoAuth` otherwise. This keeps error messages from revealing the service's instances to unauthorized
+    /// callers.
     fn disclose(&self, error: Error, service: &ServiceName, identities: &[Identity]) -> Error {
         let path = service.path();
         let permitted = self
@@ -325,7 +330,8 @@ impl Discovery {
         permitted.err().unwrap_or(error)
     }
 
-    /// Attaches to a lease's session, or opens a new session if `resume` is `None`.
+    /// Connects to the session that keeps a leased instance registered. `resume` is the id and password of an
+    /// existing session. If it is `None`, a new session is opened.
     async fn connect_lease(
         &self,
         resume: Option<(SessionId, [u8; 16])>,
@@ -442,7 +448,7 @@ impl Discovery {
     }
 
     /// Like [`Discovery::change_entry`], but does not first wait for this member's view of the registry to be
-    /// up to date. The caller must have just done so.
+    /// up to date. Call it only right after such a wait.
     pub(super) async fn change_current_entry(
         &self,
         service: &ServiceName,

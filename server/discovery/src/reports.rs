@@ -1,12 +1,12 @@
-//! Coalesces the health and load that instances report, and writes the changes at a limited rate.
+//! Coalesces the health and load that service instances report, and writes the changes at a limited rate.
 //!
 //! A report that changes nothing causes no write. An instance's health is written at most once per second,
-//! and its load at most once every five seconds. The latest report wins, so an instance whose health changes
-//! a hundred times per second is written once per second.
+//! and its load at most once every five seconds. If several reports arrive in between, only the latest is
+//! written.
 //!
-//! A report that could not be written, for example without a leader, is retried until it succeeds, a newer
-//! report arrives or the registration is removed. The newer report may arrive at another member, so a delayed
-//! report is dropped if the record shows a newer one.
+//! A failed write, for example while there is no leader, is retried until it succeeds, a newer report arrives
+//! or the instance is deregistered. The instance may send its newer report to another member. A member
+//! therefore drops a delayed report if the instance's znode shows that a newer one has been written.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -28,10 +28,11 @@ use crate::Discovery;
 const HEALTH_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between two writes of an instance's load.
 const LOAD_WRITE_INTERVAL: Duration = Duration::from_secs(5);
-/// A report that is still unwritten this long after it was due counts as delayed. A delayed report must not
-/// overwrite a newer one.
+/// A health or load report counts as delayed if it is still unwritten this long after the rate limit allowed
+/// its write. A delayed report must not overwrite a newer one.
 const DELAYED_AFTER: Duration = Duration::from_secs(1);
-/// How often due reports are written.
+/// How often the pending health and load reports are scanned for those that the rate limits allow to be
+/// written.
 const TICK: Duration = Duration::from_millis(100);
 /// Maximum number of instances with pending reports. Reports for further instances are rejected.
 const REPORTED_MAX: usize = 65_536;
@@ -49,7 +50,8 @@ pub struct Report {
     pub load: Option<u32>,
 }
 
-/// The pending reports, and when each instance's record was last written.
+/// The health and load reports that have not been written yet. Also tracks when each instance's health and
+/// load were last written, to limit the write rate.
 #[derive(Debug, Default)]
 pub(super) struct Reports {
     waiting: Mutex<BTreeMap<(ServiceName, String), PendingReport>>,
@@ -68,7 +70,8 @@ struct PendingReport {
     load_written: Option<Instant>,
     /// The instance's record as it was when the latest report arrived.
     base: Option<Arc<Entry>>,
-    /// When the latest report first became due to be written. Failed attempts do not reset it.
+    /// When the rate limit first allowed the latest report to be written. Failed write attempts do not reset
+    /// it.
     due_since: Option<Instant>,
     /// The record that this member last tried to write. The outcome of that write may be unknown.
     proposed: Option<Instance>,
@@ -79,9 +82,11 @@ impl Reports {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Returns whether the report `due` may overwrite the stored record `current`. It may not if it is
-    /// delayed and another member may have written a newer report meanwhile. Otherwise, remembers the new
-    /// record `proposal`, so that a retry can recognize this member's own write.
+    /// Returns whether the health or load report `due` may overwrite `current`, the instance's stored record.
+    /// Returns false if the report is delayed and another member may have written a newer one meanwhile.
+    ///
+    /// When it returns true, it also saves `proposal`, the record about to be written, so that a retry can
+    /// recognize this member's own write.
     fn may_propose(&self, due: &DueReport, current: &Entry, proposal: &Instance) -> bool {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let pending = waiting.get_mut(&(due.service.clone(), due.id.clone()));
@@ -106,7 +111,8 @@ impl PendingReport {
             || self.load.is_some() && is_past(self.load_written, LOAD_WRITE_INTERVAL)
     }
 
-    /// Discards the pending report if the instance has re-registered. The rate limits carry over.
+    /// Sets the zxid of the instance's current registration. If the instance has registered again, its
+    /// unwritten health and load are discarded, but the write rate limits are not reset.
     fn set_registration(&mut self, registered: Zxid) {
         if self.registered != registered {
             (self.registered, self.health, self.load) = (registered, None, None);
@@ -217,7 +223,8 @@ impl Discovery {
         }
     }
 
-    /// Writes due reports while the member runs.
+    /// Writes the instances' queued health and load reports as the rate limits allow. Runs until the future
+    /// is dropped.
     pub async fn run_reports(self) {
         loop {
             if self.shared.reports.is_empty() {
@@ -281,8 +288,9 @@ impl Discovery {
     }
 }
 
-/// Returns whether a failed report is worth retrying. That includes version conflicts and unknown outcomes,
-/// because a retry reads the record first.
+/// Returns whether writing a health or load report should be retried after an error of this kind. Version
+/// conflicts and unknown outcomes are safe to retry, because each attempt first rereads the instance's
+/// record.
 fn may_be_written_later(kind: ErrorKind) -> bool {
     use ErrorKind::{BadVersion, GuardFailed, OutcomeUnknown};
     kind.is_retryable() || matches!(kind, OutcomeUnknown | BadVersion | GuardFailed)
@@ -299,8 +307,8 @@ struct DueReport {
     since: Instant,
 }
 
-/// Returns whether a report from the instance may have been written between two versions of its record. A
-/// change that affects only other fields, such as a new weight set by an operator, is not a report.
+/// Compares two versions of an instance's record, and returns whether a health or load report may have been
+/// written in between. Returns false if only other fields differ, such as a weight set by an operator.
 fn may_have_reported(before: &Entry, after: &Entry) -> bool {
     let (old, new) = (&before.instance, &after.instance);
     let is_report_equal = (old.health, &old.reason, old.load) == (new.health, &new.reason, new.load);

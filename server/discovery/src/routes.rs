@@ -11,11 +11,14 @@ use crate::Discovery;
 use crate::registrar::{ATTEMPTS_MAX, policy_error};
 
 impl Discovery {
-    /// Replaces a service's policy and its routes atomically. `version` is the expected version of the policy.
+    /// Replaces a service's policy and its routes atomically. `version` is the expected version of the
+    /// policy.
     ///
     /// # Errors
-    /// `BadArguments` or `TooLarge` for an invalid field, or for routes before cluster version 3; `BadVersion`;
-    /// `NoAuth`.
+    /// - `BadArguments` or `TooLarge` if a field is invalid.
+    /// - `BadArguments` if `routes` is not empty and the cluster version is below 3.
+    /// - `BadVersion` if `version` is given and does not match.
+    /// - `NoAuth` if the caller lacks permission.
     pub async fn set_policy_and_routes(
         &self,
         service: &ServiceName,

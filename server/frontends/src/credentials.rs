@@ -23,12 +23,13 @@ use quorate_transport::security::socket::Caller;
 
 const CONSUL_TOKEN: &str = "x-consul-token";
 
-/// Returns all identities of a request's caller: its address, its certificate's names, and what the credentials
-/// in `headers` establish. Also enforces the policy's requirements on the connection, and audits failures.
+/// Authenticates a request and returns all identities of its caller. They come from the caller's address, its
+/// certificate and the credentials in `headers`. Invalid credentials are recorded in the audit log.
 ///
 /// # Errors
-/// `AuthFailed` for an invalid credential or a connection that the policy forbids; a retryable error if a
-/// credential cannot be verified now.
+/// Returns `AuthFailed` if a credential is invalid, or if the cluster's access policy requires TLS or a
+/// client certificate and the connection lacks it. Returns a retryable error if a credential cannot be
+/// verified now.
 pub async fn authenticate(
     authenticator: &Authenticator,
     coordinator: &Coordinator,
@@ -49,8 +50,9 @@ pub async fn authenticate(
     Ok(identities)
 }
 
-/// Resolves when the policy forbids a connection that has no headers, such as a ZooKeeper client's.
-/// `identities` are those of the connection itself.
+/// Resolves with an error once the cluster's access policy forbids an open connection, for example by
+/// requiring TLS. It is for protocols without HTTP headers, such as ZooKeeper's. `identities` are those that
+/// the connection itself establishes, such as the names in its client certificate.
 pub fn until_forbidden(
     coordinator: &Coordinator,
     is_encrypted: bool,

@@ -47,8 +47,8 @@ use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
 
-/// How long `create_link` waits for a cluster version that supports links. A new cluster upgrades its version
-/// automatically, shortly after it starts.
+/// How long `create_link` waits for the cluster to reach a version that supports links. The wait is for a
+/// newly bootstrapped cluster, which upgrades its version automatically shortly after it starts.
 const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks for added, changed and removed links.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

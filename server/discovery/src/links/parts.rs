@@ -7,17 +7,18 @@ use std::collections::BTreeMap;
 
 use quorate_core::registry::Imported;
 
-/// The size limit of each znode of an import except the first, in bytes. It is low because a change to one
-/// instance rewrites its whole znode.
+/// The size limit in bytes of each znode that stores an imported service's instances, except the service's
+/// first znode. The limit is low because a change to one instance rewrites its whole znode.
 const PART_BYTES_MAX: usize = 256 << 10;
-/// The bytes reserved in each znode of an import for everything other than its instances.
+/// The bytes reserved in each znode of an imported service for data other than its instances.
 const HEADER_BYTES: usize = 64;
-/// An upper bound on the bytes that an import stores with each instance.
+/// An upper bound on the bytes stored with each imported instance, in addition to the encoded instance
+/// itself.
 const INSTANCE_OVERHEAD_BYTES: usize = 24;
 
-/// Assigns the instances to numbered parts, each of which is stored in one znode. `stored` maps an instance
-/// id to the part that holds it now. The result always contains part 0. An instance that is too large for any
-/// part is left out.
+/// Splits the instances of an imported service into numbered parts, each of which is stored in one znode.
+/// `stored` maps an instance id to the part that holds it now. The result always contains part 0. An instance
+/// that is too large for any part is left out.
 pub(super) fn distribute(
     instances: Vec<Imported>,
     stored: &BTreeMap<String, u32>,

@@ -33,8 +33,8 @@ pub struct Link {
     /// not in the JSON.
     #[serde(skip)]
     pub name: String,
-    /// The zxid of the record's last write. Rewriting the record restarts the link, even with the same
-    /// content.
+    /// The zxid of the last write to the link's znode. Any such write restarts the import from the linked
+    /// cluster, even if the content is unchanged.
     #[serde(skip)]
     pub changed: Zxid,
     /// The client addresses of the linked cluster, each starting with `http://` or `https://`.
@@ -45,9 +45,10 @@ pub struct Link {
     pub authorities: String,
     /// The name expected in the linked cluster's certificates. If empty, the endpoint's host is used.
     pub server_name: String,
-    /// Patterns for what the link imports, such as `service:shop/*` and `config:orders`. An empty list
-    /// accepts whatever the identity `link:NAME` may create in this cluster. `None` marks a link that was
-    /// created before cluster version 3, which imports everything.
+    /// Patterns that select the services and configuration values to import, such as `service:shop/*` and
+    /// `config:orders`. If the list is empty, the link imports whatever this cluster allows the identity
+    /// `link:NAME` to create, where `NAME` is the link's name. A link that was created before cluster version
+    /// 3 has `None`, and imports everything.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accept: Option<Vec<String>>,
 }

@@ -133,8 +133,8 @@ impl ImportStream {
     }
 }
 
-/// Returns a `Rejected` error if `error` shows that the linked cluster aborted the TLS handshake. It matches
-/// on the error's text, because the HTTP/2 library passes on nothing else.
+/// Returns a `Rejected` error if `error` shows that the linked cluster aborted the TLS handshake. The error's
+/// text is matched, because the HTTP/2 library does not preserve the typed TLS error.
 fn tls_rejection(error: &dyn Error) -> Option<StreamError> {
     let cause = cause(error);
     let (_, alert) = cause.split_once("received fatal alert: ")?;

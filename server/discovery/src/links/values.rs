@@ -64,7 +64,9 @@ impl Links {
             .await
     }
 
-    /// Checks that no other export continues to send the values that the caller has just stopped exporting.
+    /// Checks that revoking the export of `prefix` to cluster `to` had the intended effect. Fails if a parent
+    /// prefix is still exported to `to`, or if `to` looks misspelled: it has no exports, while the values are
+    /// exported to other clusters. The check is skipped for a caller that may not read the values.
     fn check_stopped(&self, prefix: &str, to: &str, identities: &[Identity]) -> Result<(), Error> {
         let path = configuration::path(prefix)?;
         let may_know = |state: &State| {
@@ -204,9 +206,9 @@ impl Links {
         Ok(())
     }
 
-    /// Makes the values mirrored through `link` writable, so that this cluster owns them once the link is
-    /// removed. A value whose ACL grants no client access, because the exporter restricted it, keeps that
-    /// ACL.
+    /// Makes the local copies of the values mirrored through `link` writable, so that this cluster owns them
+    /// once the link is removed. Copies that no client may access, because the exporting cluster restricted
+    /// them, stay inaccessible.
     pub(super) async fn release_mirrored_values(&self, link: &Link) -> Result<(), Error> {
         for name in self.mirrored(link).into_keys() {
             let path = configuration::path(&name)?;

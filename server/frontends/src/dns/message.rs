@@ -47,7 +47,7 @@ pub struct Request {
 pub struct Response {
     /// The response code.
     pub code: ResponseCode,
-    /// The answers. Their owner is the question's name.
+    /// The data of the answer records. Each record has the name that was queried.
     pub answers: Vec<RData>,
     /// The TTL of the answers, in seconds.
     pub ttl: u32,
@@ -173,9 +173,10 @@ impl Request {
     }
 }
 
-/// An answer record that encodes its name as a compression pointer to the question. It replaces [`Record`],
-/// because the hickory DNS library compresses only the first 120 names of a message, so a TCP response would
-/// hold only a third as many addresses.
+/// An answer record that encodes its name as a compression pointer to the question.
+///
+/// It is used instead of [`Record`] because the hickory DNS library compresses only the first 120 names of a
+/// message. With the remaining names uncompressed, a TCP response would hold only a third as many addresses.
 struct Answer<'a> {
     data: &'a RData,
     ttl: u32,

@@ -22,7 +22,7 @@ pub enum QueryName {
     EmptyNonTerminal,
     /// A service, or a name below it.
     Service(ServiceQuery),
-    /// A reverse lookup of an address, or a name above one.
+    /// A name under `in-addr.arpa` or `ip6.arpa` that encodes an IP address or a prefix of one.
     Reverse(ReverseName),
     /// A name inside the domain that does not follow the naming scheme, and so never exists.
     Nonexistent,

@@ -1,7 +1,8 @@
-//! Turns DNS queries into responses, depending on this member's serving state.
+//! Turns DNS queries into responses.
 //!
-//! A stale member still responds, and marks its responses with an extended error (RFC 8914). It responds with
-//! SERVFAIL if its data is too old or of unknown age.
+//! A member whose data may be out of date, for example because it has lost the quorum, still responds, and
+//! marks its responses as stale with an extended error (RFC 8914). It responds with SERVFAIL if its data is
+//! too old or of unknown age.
 
 use std::time::Duration;
 

@@ -16,8 +16,9 @@ use super::{Handler, Origin, RETRY_DELAY};
 /// A connection is closed after this long without a query, or if sending a response takes this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Accepts and serves connections until the future is dropped. Beyond `connections_max`, a new connection
-/// closes the oldest one of the client that has the most, so that one client cannot lock out the others.
+/// Accepts and serves connections until the future is dropped. If `connections_max` are open, accepting
+/// another one closes the oldest connection of the client with the most connections. One client therefore
+/// cannot lock out the others.
 pub(super) async fn serve(listener: &TcpListener, connections_max: usize, handler: &Handler) {
     // Each connection's client and task, oldest first.
     let mut connections: Vec<(IpAddr, TaskGuard)> = Vec::new();
@@ -44,7 +45,7 @@ pub(super) async fn serve(listener: &TcpListener, connections_max: usize, handle
     }
 }
 
-/// Closes the oldest connection of the client that has the most.
+/// Finds the client with the most connections, and closes its oldest one.
 fn close_one(connections: &mut Vec<(IpAddr, TaskGuard)>) {
     let mut counts: BTreeMap<IpAddr, usize> = BTreeMap::new();
     for (client, _) in connections.iter() {

@@ -32,7 +32,7 @@ struct Datagram {
 /// The local address at which a datagram arrived, in the form in which it is set as a source address.
 enum Destination {
     V4(in_pktinfo),
-    /// On a dual-stack socket, this also holds IPv4 addresses, mapped to IPv6.
+    /// An IPv6 address, or an IPv4-mapped address if an IPv4 datagram arrived on a dual-stack socket.
     V6(in6_pktinfo),
 }
 

@@ -1,11 +1,11 @@
-//! Finds the records of a query name in the service registry.
+//! Finds the DNS records for a query name in the service registry.
 //!
 //! - A service name resolves to the instances that [receive the client's traffic](Service::select), in random
-//!   order. The client's zone is derived from its network.
-//! - An existing name without records of the requested type gets NODATA, not NXDOMAIN (RFC 2308). So does a
-//!   name that only has names below it (RFC 8020). NXDOMAIN would make resolvers discard those records too.
-//! - A name with a CNAME record has no other records (RFC 1034), and an SRV target is never an alias
-//!   (RFC 2782).
+//!   order. The client's availability zone is derived from its IP address.
+//! - A name that exists but has no records of the requested type gets NODATA (RFC 2308). So does an empty
+//!   non-terminal (RFC 8020). NXDOMAIN would tell resolvers that nothing exists at or below the name.
+//! - A name with a CNAME record has no other records (RFC 1034), and an SRV target is never an alias (RFC
+//!   2782).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -39,7 +39,7 @@ pub(super) struct Lookup<'a> {
     pub identities: [Identity; 1],
     /// The address at which the query arrived.
     pub server: IpAddr,
-    /// More answers than this do not fit in the response.
+    /// An upper bound on the number of answer records that fit in the response.
     pub answers_max: usize,
 }
 
@@ -115,7 +115,8 @@ impl Lookup<'_> {
         self.discovery.visible(service.name(), entries, &self.identities)
     }
 
-    /// Returns those of `entries` that receive the client's traffic.
+    /// Selects the instances among `entries` that the querying client should use, according to the service's
+    /// policy and the client's availability zone. Returns them in weighted groups.
     fn select<'e>(&self, service: &Service, entries: Vec<&'e Arc<Entry>>) -> Vec<Pool<'e>> {
         let zone = self.settings.zones.iter().find(|(network, _)| roles::is(network, &self.identities));
         let locale =

@@ -23,7 +23,8 @@ use super::request_metrics::methods;
 use super::stale_streams::end_when;
 use crate::credentials::{authenticate, has_credentials};
 
-/// Unary methods that can wait indefinitely, and are therefore treated like streams.
+/// Unary methods that can block indefinitely. Like streams, these calls are ended if the caller's access is
+/// revoked.
 const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections/Campaign"];
 
 /// A request extension that holds the caller's identities. The authorization layer sets those that come from
@@ -42,14 +43,16 @@ impl CallIdentities {
     }
 }
 
-/// The layer that authenticates calls and rechecks streams.
+/// The tower layer that authenticates every call, and ends long-lived calls when the caller's access is
+/// revoked.
 #[derive(Clone)]
 pub(super) struct Authorize(Arc<Shared>);
 
 struct Shared {
     coordinator: Coordinator,
     authenticator: Authenticator,
-    /// The methods that respond promptly, and need no recheck.
+    /// The paths of the unary methods that respond promptly. Their calls are not monitored for revoked
+    /// access.
     unary: BTreeSet<String>,
 }
 
@@ -139,8 +142,8 @@ where
     }
 }
 
-/// Returns which kind of access the long-lived method `path` relies on. This determines which changes of
-/// access end a call in progress.
+/// Returns which of the caller's permissions the long-lived gRPC method `path` depends on, such as its
+/// built-in role or its rules for znode paths. Losing those permissions ends a call in progress.
 fn dependency_of(path: &str) -> Dependency {
     match path.split('/').nth(1).unwrap_or_default() {
         "quorate.v1.Session" => Dependency::None,

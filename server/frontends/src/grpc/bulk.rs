@@ -20,7 +20,8 @@ use crate::administration::Administration;
 const PAGE_NODES_MAX: usize = 2_000;
 /// The size in bytes at which a page of nodes ends.
 const PAGE_BYTES: usize = 1 << 20;
-/// The number of blocks of the change log, of about 16 KiB each, that are searched for one page of deletions.
+/// How much of the change log (the retained history of znode changes) is scanned for one page of a
+/// `ListDeletions` response, in blocks of about 16 KiB.
 const PAGE_BLOCKS: usize = 16;
 
 /// The `Bulk` service.
@@ -143,7 +144,7 @@ impl v1::bulk_server::Bulk for BulkService {
     }
 }
 
-/// Reads one page of deletions from the change log.
+/// Returns one page of recently deleted znodes, newest first, from the retained history of znode changes.
 fn deletions(state: &State, request: &v1::ListDeletionsRequest) -> v1::ListDeletionsResponse {
     let since = Position::after(Zxid(request.since));
     let mut before = Some(request.before.map_or(Position::after(state.zxid()), Into::into));

@@ -30,8 +30,8 @@ impl ServiceContext {
         ServiceContext { coordinator: discovery.coordinator().clone(), discovery, authenticator }
     }
 
-    /// Verifies a credential of a session, whose identities so far are `known`. Returns the identities that it
-    /// establishes.
+    /// Verifies a credential that a session presents, and returns the identities that the credential
+    /// establishes. `known` holds the identities that the session already has.
     ///
     /// # Errors
     /// The same as [`Authenticator::log_in`].

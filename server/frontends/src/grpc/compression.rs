@@ -1,5 +1,5 @@
-//! Compresses and decompresses gRPC messages without tonic's codec. That codec always runs on a worker
-//! thread, and its memory cannot be charged to a client's budget.
+//! Compresses and decompresses gRPC messages. tonic's own codec is not used for this, because it blocks a
+//! tokio worker thread, and its allocations cannot be counted against the per-client memory limit.
 
 use std::io::{self, Read, Write};
 

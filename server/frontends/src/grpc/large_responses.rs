@@ -30,7 +30,7 @@ pub type Streamed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 /// One message of a response stream.
 pub(super) enum Reply<M> {
     Message(M),
-    /// An encoded message in several parts, which other streams may share.
+    /// An already encoded message, given as buffers to send in order. Other streams may share the buffers.
     Parts(Vec<Bytes>),
 }
 
@@ -46,7 +46,7 @@ enum Large {
 #[derive(Clone, Debug)]
 struct BypassSlot {
     message: Arc<Mutex<Option<Large>>>,
-    /// Counts the large messages until they are sent.
+    /// Counts the bytes of large messages against the limit on unsent data, until they are sent.
     backlog: Backlog,
 }
 
@@ -62,15 +62,17 @@ pub(super) fn prefix(is_compressed: bool, length: usize) -> [u8; PREFIX_BYTES] {
     [is_compressed.into(), a, b, c, d]
 }
 
-/// Builds a response whose large messages bypass tonic's encoder. The `decoding` layer charges them to the client.
+/// Builds a streaming response whose large messages bypass tonic's encoder. Their memory is not counted here:
+/// the `decoding` layer counts it against the client's limits.
 pub fn streaming<M: Message + 'static>(
     messages: impl Stream<Item = Result<M, Status>> + Send + 'static,
 ) -> Response<Streamed<M>> {
     streaming_replies(messages.map(|message| message.map(Reply::Message)), Backlog::default())
 }
 
-/// Like [`streaming`], for messages that may be encoded already. Each part is sent as an HTTP frame of its own.
-/// What is encoded or compressed here counts towards `backlog` until it is sent.
+/// Like [`streaming`], but also accepts messages that are already encoded (`Reply::Parts`). Each buffer of
+/// such a message is sent as its own HTTP frame. Large messages that are encoded or compressed here count
+/// towards `backlog`, the total of unsent bytes, until they are sent.
 pub(super) fn streaming_replies<M: Message + 'static>(
     replies: impl Stream<Item = Result<Reply<M>, Status>> + Send + 'static,
     backlog: Backlog,
@@ -104,8 +106,11 @@ fn framed_if_large(message: &impl Message) -> Option<Bytes> {
     Some(framed.into())
 }
 
-/// Sends the large messages of a response built by [`streaming`]. Must be applied to every gRPC response.
-/// Messages that wait to be compressed count towards the `backlog` of `client`.
+/// Wraps the body of a response built by [`streaming`], so that it also sends the large messages that bypass
+/// tonic's encoder. Other responses are returned unchanged. Every gRPC response must pass through this
+/// function.
+///
+/// Messages that wait to be compressed count towards the unsent bytes of `client` in `backlog`.
 pub(super) fn enable_bypass(
     response: http::Response<Body>,
     backlog: &Backlog,
@@ -117,8 +122,10 @@ pub(super) fn enable_bypass(
 }
 
 impl Large {
-    /// Returns the HTTP frames that carry the message. Compression makes a copy for each stream, so it is skipped
-    /// while the backlog of the `client` is full. The compressed message counts towards `backlog`.
+    /// Returns the HTTP frames that carry the message, compressed if `compression` is set.
+    ///
+    /// `client` tracks the client's unsent bytes. While it is full, the message is sent uncompressed, because
+    /// compression allocates a copy. A compressed copy counts towards `backlog` until it is sent.
     fn into_frames(
         self,
         compression: Option<Compression>,

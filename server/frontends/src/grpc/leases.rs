@@ -184,7 +184,8 @@ async fn create_parents(coordinator: &Coordinator, path: &str, identities: &[Ide
 struct Contender<'a> {
     coordinator: &'a Coordinator,
     connection: Connection,
-    /// The number of the session's last write.
+    /// The sequence number of the last write that was sent in the contender's session, or 0 if there was
+    /// none.
     written: WriteNumber,
     xid: u64,
 }
@@ -248,9 +249,9 @@ impl<'a> Contender<'a> {
         self.send(Incoming::Write { number: self.written, acknowledged: WriteNumber(0), operation }).await
     }
 
-    /// Leaves the queue by closing the session. The close is sent on this connection, so it has no effect if
-    /// a retry has meanwhile moved the session to another connection. Returns whether the session has ended
-    /// or moved.
+    /// Leaves the lock's queue by closing the contender's session. Has no effect if a retry of the acquire
+    /// call has meanwhile resumed the session on another connection. Returns true if the session has ended or
+    /// was resumed elsewhere.
     async fn leave(&mut self) -> bool {
         let session = self.connection.attachment.session;
         let operation = Operation::CloseSession { session, reason: CloseReason::ByOwner };

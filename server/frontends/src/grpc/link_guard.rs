@@ -1,7 +1,7 @@
-//! Confines a linked cluster to `Links.Follow`.
+//! Restricts callers from a linked cluster to `Links.Follow`, the method that streams exported data to them.
 //!
-//! A certificate from a link's CA passes the TLS handshake of the client port. Without this layer, its holder
-//! could use everything that is open to all clients.
+//! The client port accepts certificates issued by a linked cluster's CA. Without this layer, the holder of
+//! such a certificate could call every method that is open to ordinary clients.
 
 use std::future::{Ready, ready};
 use std::task::{Context, Poll};
@@ -28,7 +28,7 @@ impl<S> Layer<S> for ConfineLinks {
     }
 }
 
-/// A service that linked clusters can use only to follow their exports.
+/// Wraps a gRPC service and rejects all calls from linked clusters, except calls to `Links.Follow`.
 #[derive(Clone)]
 pub(super) struct Confined<S>(S);
 

@@ -21,8 +21,8 @@ use super::caller::{ServiceContext, caller_of, to_status};
 use crate::Backend;
 use crate::administration::Administration;
 
-/// The size in bytes at which an update is split into another message. It is well below gRPC's default
-/// receive limit of 4 MiB.
+/// The approximate size in bytes of each message in which exported data is sent to a linked cluster. It is
+/// well below gRPC's default receive limit of 4 MiB.
 const MESSAGE_BYTES: usize = 1 << 20;
 
 /// The `Links` service.
@@ -225,8 +225,8 @@ impl v1::links_server::Links for LinksService {
     }
 }
 
-/// Splits an update into messages of about [`MESSAGE_BYTES`]. An empty update still yields one message, which
-/// serves as a heartbeat.
+/// Converts `exported`, the changes to send to a linked cluster, into messages of about [`MESSAGE_BYTES`]
+/// each. If there are no changes, it still returns one message, which serves as a heartbeat.
 fn messages(coordinator: &Coordinator, exported: Exported, is_first: bool) -> Vec<v1::FollowResponse> {
     let (own, former) = (coordinator.link_id(), coordinator.former_link_ids());
     let empty = || v1::FollowResponse {

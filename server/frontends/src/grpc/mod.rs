@@ -76,13 +76,14 @@ use crate::linkerd::LinkerdService;
 use crate::scaler::ScalerService;
 use crate::xds::XdsService;
 
-/// Maximum size of a session's frame in bytes: the highest allowed `request_bytes` (64 MiB) plus
-/// encoding overhead. `decoding` applies a lower limit to each request.
+/// Maximum size in bytes of one gRPC message, such as a session's batch of requests. It is the highest
+/// allowed value of the setting `request_bytes` (64 MiB) plus encoding overhead. The `decoding` layer applies
+/// a lower limit to each request.
 const MESSAGE_BYTES_MAX: usize = 72 << 20;
 /// Interval and timeout of HTTP/2 keepalive pings.
 const KEEP_ALIVE: Duration = Duration::from_secs(10);
-/// While this member is stale, it sends GOAWAY on its client connections at this interval, so that clients
-/// reconnect.
+/// How often this member sends GOAWAY on its client connections while its data may be out of date, for
+/// example without a quorum. GOAWAY makes the clients reconnect, possibly to another member.
 const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
 /// Maximum number of streams per connection that the client may cancel (reset) before this member has
 /// accepted them. Such streams pile up while the member is stalled. Exceeding the limit closes the
@@ -209,8 +210,8 @@ pub async fn serve(
     }
 }
 
-/// Resolves when this member becomes stale. If it is already stale, resolves after [`GOAWAY_PERIOD`] unless
-/// it has caught up by then.
+/// Resolves when clients should reconnect to another member, because this one has become stale (its data may
+/// be out of date). If it is already stale, resolves after [`GOAWAY_PERIOD`] unless it has caught up by then.
 async fn until_clients_should_move(coordinator: &Coordinator) {
     if timeout(GOAWAY_PERIOD, coordinator.until_current()).await.is_ok() {
         coordinator.until_stale().await;

@@ -22,7 +22,8 @@ pub type Observed<M> = Pin<Box<dyn Stream<Item = Result<M, Status>> + Send>>;
 /// Maximum number of watch events per batch. The holder is read once per batch.
 const EVENT_BATCH_MAX: usize = 1024;
 
-/// Streams the holder of `path`, converting each update to a message with `show`.
+/// Streams the current holder of the lock or election at `path`, and then every change of holder. `show`
+/// converts each update to a response message.
 pub async fn observe<M: Send + 'static>(
     coordinator: Coordinator,
     path: String,

@@ -34,8 +34,8 @@ pub fn reject_unrouted(
     router.fallback(move || std::future::ready(status_from_error(&make_error()).into_http::<Body>()))
 }
 
-/// Returns the connections that may be served, and starts their timeouts. Plaintext connections to a port that requires TLS are diverted
-/// to a server that rejects every call.
+/// Filters plaintext connections out of `incoming` if the port requires TLS, and diverts them to a server
+/// that rejects every call. Also starts the handshake and idle timeouts of each connection.
 pub fn reject_plaintext(incoming: BoxStream<'static, Socket>) -> impl Stream<Item = io::Result<Socket>> {
     let (sender, rejected) = mpsc::channel(QUEUED_MAX);
     let rejecting = TaskGuard::spawn("plaintext rejection", serve_rejections(rejected));

@@ -13,10 +13,11 @@ use quorate_core::error::{Error, ErrorKind};
 
 use super::wire::{malformed, next_field};
 
-/// Requests up to this many bytes are not counted, because they cannot contain many elements.
+/// Requests of up to this many bytes skip the check on the number of repeated protobuf elements, because they
+/// cannot contain many.
 pub(super) const SMALL_BYTES: usize = 512;
-/// Determines how many repeated elements a request may have: one for every this many bytes of the request
-/// size limit. Elements with real content are larger than this.
+/// The request size limit is divided by this number of bytes to derive the limit on a request's repeated
+/// protobuf elements. Elements with real content are larger than this.
 const BYTES_PER_ELEMENT: usize = 20;
 /// The approximate memory of a decoded element that is a message.
 const MESSAGE_BYTES: usize = 256;
@@ -28,7 +29,8 @@ const DEPTH_MAX: usize = 32;
 /// their number in a request.
 const OPERATIONS: [&str; 2] = [".quorate.v1.MultiOperation", ".quorate.v1.Read"];
 
-/// The message types of the API, identified by their index, and the limits on their elements.
+/// Describes the protobuf message types of the gRPC API, and limits how many repeated elements a request may
+/// contain. A message type is identified by its index in `types`.
 #[derive(Debug, Default)]
 pub(super) struct Schema {
     /// For each message type, its fields that are repeated or contain a message.

@@ -1,8 +1,9 @@
 //! Splits a request body into gRPC messages, and decompresses them.
 //!
-//! A message that announces too many bytes is rejected before they are received, and decompression stops at
-//! the limit. Buffers grow as data arrives and are charged as they grow, so a client cannot use up the budget
-//! with messages that it never sends. No buffer outlives its message.
+//! A message whose length prefix exceeds the size limit is rejected before its bytes are received, and
+//! decompression stops at that limit. A buffer counts against its client's memory budget, and grows only as
+//! data arrives. A client therefore cannot use up the budget by announcing messages that it never sends. No
+//! buffer outlives its message.
 
 use std::future::poll_fn;
 use std::io::{self, Read};
@@ -28,7 +29,7 @@ use crate::grpc::large_responses::PREFIX_BYTES;
 /// A call fails if an incomplete message makes no progress for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An uncompressed message, and the charge for its memory.
+/// An uncompressed gRPC message, with a guard that counts its memory against the client's memory budget.
 pub(super) struct Message {
     pub bytes: Bytes,
     pub charge: Charge,
@@ -39,7 +40,7 @@ pub(super) trait Sink: Send {
     fn put(&mut self, bytes: &[u8]) -> Result<(), Error>;
 }
 
-/// A buffer whose capacity is charged to a client.
+/// A growable buffer whose capacity counts against a client's memory budget.
 pub(super) struct Buffer {
     bytes: Vec<u8>,
     /// The expected size of the contents, in bytes. Beyond it, the capacity grows only as needed, instead of
@@ -101,7 +102,8 @@ impl Messages {
         Messages { body, unread: Bytes::new(), compression, limits, client }
     }
 
-    /// Continues with `unread`, which was taken from the body before it was passed to [`Messages::new`].
+    /// Prepends `unread` to the body's data. These are bytes that the caller had already read from the body
+    /// before calling [`Messages::new`].
     pub fn starting_with(self, unread: Bytes) -> Messages {
         Messages { unread, ..self }
     }

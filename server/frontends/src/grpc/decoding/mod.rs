@@ -1,12 +1,12 @@
-//! Bounds the memory that gRPC calls take. Requests are checked before anything is decoded.
+//! Bounds the memory that gRPC calls use. Requests are checked before anything is decoded.
 //!
-//! A layer around all services charges each call to its client, and replaces tonic's reading of request
-//! bodies:
-//! - `read_ahead` charges the data of a request stream that waits for its handler;
-//! - `messages` receives and decompresses one message at a time, within the size limit and the request budget;
+//! A tower layer around all services counts (charges) the memory of each call against its client's memory
+//! budget. The layer also reads request bodies in place of tonic:
+//! - `read_ahead` charges the streamed request data that the handler has not read yet;
+//! - `messages` receives and decompresses one message at a time, within the size limit and the budget;
 //! - `elements` counts a message's repeated elements, each of which takes far more memory once decoded;
-//! - `session_frames` decodes the frames of a session stream one request at a time;
-//! - `wire` parses protobuf field headers for those two.
+//! - `session_frames` decodes the messages of a session stream one request at a time;
+//! - `wire` parses protobuf field headers for `elements` and `session_frames`.
 //!
 //! The same layer charges the large responses that the client has not received yet: see `responses`.
 
@@ -103,15 +103,17 @@ impl<S> Layer<S> for LimitRequests {
     }
 }
 
-/// A response extension with which a handler keeps a charge for its whole result until that has been sent. The
-/// layer then does not charge the single messages.
+/// A response extension that counts a handler's whole result against the client's memory budget until the
+/// result has been sent. If it is present, the response's messages are not also counted individually.
 #[derive(Clone)]
 pub(super) struct ResponseCharge {
     _charge: Arc<Charge>,
 }
 
 impl ResponseCharge {
-    /// Charges a response of `bytes` to `caller`. A small response is covered by the charge for its call.
+    /// Counts a response of `bytes` against the memory budget of `caller`, and fails if that exceeds the
+    /// budget. Returns `None` for a small response, which fits in the fixed amount that is reserved for every
+    /// call.
     pub(super) fn new(
         budget: &RequestBudget,
         caller: &Caller,
@@ -131,7 +133,8 @@ struct Call {
     shared: Arc<Shared>,
     client: Option<IpAddr>,
     charge: Charge,
-    /// The charge for the most recent request message.
+    /// Counts the most recent request message against the client's memory budget, until the next one replaces
+    /// it.
     message: Mutex<Option<Charge>>,
 }
 
@@ -184,8 +187,10 @@ where
     }
 }
 
-/// The request body to pass to tonic. Most requests are one small, uncompressed message in one frame, which needs
-/// no check and is passed on as it is. From the first other frame on, all data goes through [`checked`].
+/// The request body that is passed to tonic, with the request limits enforced.
+///
+/// An HTTP/2 frame that holds exactly one small, uncompressed message, as most do, is passed on unchecked.
+/// Once any other data arrives, the rest of the body goes through [`checked`].
 struct RequestBody {
     body: Body,
     rest: Option<BoxStream<'static, Result<Bytes, Status>>>,
@@ -226,7 +231,8 @@ fn is_one_small_message(data: &[u8]) -> bool {
         .is_some_and(|(head, message)| message.len() <= SMALL_BYTES && *head == prefix(false, message.len()))
 }
 
-/// Returns the messages with their prefixes. Each has been decompressed and checked against the limits.
+/// Decompresses each request message and checks it against the size and memory limits. Returns the results as
+/// a stream of length-prefixed gRPC messages, for tonic to decode.
 fn checked(
     messages: Messages,
     message_type: Option<usize>,
@@ -272,7 +278,7 @@ mod tests {
 
     const DISCOVER: &str = "/quorate.v1.Registry/Discover";
 
-    /// Returns a layer whose backlog rejects a client beyond 960 KiB.
+    /// Returns a layer that rejects a client's large responses once it has more than 960 KiB of them unsent.
     fn layer() -> LimitRequests {
         let limits = RequestLimits { bytes: 1 << 20, configured_bytes: 0, schema: Schema::new(100, 1 << 20) };
         let (budget, backlog) = (RequestBudget::new(64 << 20), Backlog::new(1 << 20));

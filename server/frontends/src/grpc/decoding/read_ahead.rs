@@ -29,7 +29,8 @@ const READ_AHEAD_BYTES: usize = 128 << 10;
 
 type Sender = mpsc::Sender<Result<Message, Status>>;
 
-/// Returns a body with the same data, which is charged to `client` while it waits to be read.
+/// Spawns a task that reads `body` ahead of the request handler, and returns a body that yields the same
+/// data. Data that the handler has not read yet counts against the memory budget of `client`.
 pub(super) fn read_ahead(body: Body, client: Charge) -> Body {
     let (sender, mut receiver) = mpsc::channel(1);
     let task = TaskGuard::spawn("read ahead", async move {

@@ -1,7 +1,8 @@
-//! Charges the large messages of a response to its client, until HTTP/2 has written them to the socket.
+//! Counts large response messages against their client's limit on unsent data, until HTTP/2 has written them
+//! to the socket.
 //!
-//! The charge travels with the message's buffer, so it also outlives the call. While the client's backlog is
-//! exceeded, a call ends with an error instead of queuing another large message.
+//! A message is counted until its buffer is freed, which may be after the call has ended. While a client
+//! exceeds its limit, its calls end with an error instead of queuing more large messages.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -18,23 +19,27 @@ use tonic::body::Body;
 use super::{CALL_BYTES, Call, ResponseCharge, SESSION};
 use crate::grpc::caller::to_status;
 
-/// The writes whose response can be large.
+/// The paths of the gRPC methods that perform a write and can return a large response.
 const LARGE_WRITES: [&str; 2] = ["/quorate.v1.Znodes/Multi", "/quorate.v1.Bulk/Write"];
 
-/// How a response is charged.
+/// How the memory of a response is counted against its client's limits.
 pub(super) enum Accounting {
-    /// Each large message is charged to the client's backlog.
+    /// Each large message counts against the client's limit on unsent data. Beyond that limit, the call fails
+    /// with `Overloaded`.
     Read,
-    /// Like `Read`, but the request has taken effect, so the error must not be `Overloaded`.
+    /// Like `Read`, but exceeding the limit fails the call with `OutcomeUnknown`. The write has already taken
+    /// effect, and `Overloaded` would tell the client that it had not.
     Write,
-    /// The handler has charged its whole result.
+    /// The handler has already counted its whole result against the client's memory budget.
     Whole(ResponseCharge),
-    /// A session charges its own messages, because it knows which parts other sessions share.
+    /// The response is a session stream. The session accounts for the memory of its messages itself, because
+    /// it knows which buffers it shares with other sessions.
     Session,
 }
 
 impl Accounting {
-    /// Returns how the response of the method `path` is charged, unless its handler charges it.
+    /// Returns the default memory accounting for responses of the gRPC method `path`. A handler can override
+    /// it by attaching a `ResponseCharge`.
     pub fn of(path: &str) -> Accounting {
         match path {
             SESSION => Accounting::Session,
@@ -44,7 +49,8 @@ impl Accounting {
     }
 }
 
-/// A response body that keeps its call's charges, and charges its own frames.
+/// A response body that counts its large frames against the client's memory limits. It also keeps the memory
+/// of the call itself counted until the body is dropped.
 pub(super) struct ChargedBody {
     pub body: Body,
     pub call: Arc<Call>,
@@ -52,8 +58,12 @@ pub(super) struct ChargedBody {
 }
 
 impl ChargedBody {
-    /// Returns `data` with its charge. Except in a session, a frame consists of whole messages, so the response
-    /// may end before it.
+    /// Returns the response frame `data`, wrapped so that a large frame counts against the client's memory
+    /// limits until it is freed.
+    ///
+    /// Fails if the client has too much unsent data. Ending the response here cannot truncate a message,
+    /// because frames hold whole messages. Session streams are the exception, and their frames are never
+    /// rejected.
     fn charge(&self, data: Bytes) -> Result<Bytes, Error> {
         let is_write = match &self.accounting {
             Accounting::Whole(charge) => return Ok(with_charge(data, charge.clone())),

@@ -1,8 +1,9 @@
-//! Decodes the frames of a session stream, one request at a time.
+//! Decodes the `ClientFrame` messages of a session stream. Each frame holds a batch of requests, which are
+//! decoded one at a time.
 //!
 //! A request that exceeds a limit must not end the stream, because the client would send it again after
-//! reconnecting. So its contents are discarded while they arrive, and only its xid and write number are kept
-//! for the error reply.
+//! reconnecting. So its contents are discarded as they arrive, and only its `xid` and `write_number` fields
+//! are kept, to identify it in the error reply.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -35,7 +36,8 @@ pub(in crate::grpc) struct SessionFrames {
     request_type: Option<usize>,
 }
 
-/// The request extension that passes the frames from the layer to the handler.
+/// The request extension through which the `LimitRequests` layer passes a session's incoming stream to the
+/// `Session.Open` handler.
 #[derive(Clone)]
 struct Attached(Arc<Mutex<Option<SessionFrames>>>);
 
@@ -82,7 +84,8 @@ impl SessionFrames {
         extensions.insert(Attached(Arc::new(Mutex::new(Some(frames)))));
     }
 
-    /// Takes the frames of a call to `Session.Open`.
+    /// Takes the incoming stream of a `Session.Open` call out of the extensions of `request`. Fails if the
+    /// `LimitRequests` layer has not put it there.
     pub fn of<M>(request: &tonic::Request<M>) -> Result<SessionFrames, Status> {
         let attached = request.extensions().get::<Attached>();
         let frames =
@@ -129,10 +132,12 @@ impl SessionFrames {
 }
 
 impl SessionFrame {
-    /// Decodes the next request.
+    /// Decodes the frame's next request, or returns `None` if none remains. A request that exceeds a size
+    /// limit is returned as `Undecoded`.
     ///
     /// # Errors
-    /// The stream must end, because the request is malformed or the request budget is used up.
+    /// Fails if the request is malformed or the client's memory budget is exhausted. The caller must then end
+    /// the stream.
     pub fn next_request(&mut self) -> Result<Option<Result<v1::Request, Undecoded>>, Error> {
         let bytes = loop {
             let Some((field, _)) = next_field(&mut &self.rest[..])? else { return Ok(None) };
@@ -165,7 +170,8 @@ impl SessionFrame {
     }
 }
 
-/// Buffers a frame as it arrives, but replaces each request that is too large by an empty one.
+/// Buffers an encoded `ClientFrame` (a batch of session requests) as its bytes arrive. Each request that
+/// exceeds the size limit is replaced with an empty one, so that its contents are never buffered.
 struct Filter<'a> {
     buffer: Buffer,
     limits: &'a RequestLimits,
@@ -173,7 +179,8 @@ struct Filter<'a> {
     header: Vec<u8>,
     /// The bytes that remain of the current field's payload.
     payload: usize,
-    /// The bytes that remain of the request that is being discarded, which is the last of `discarded`.
+    /// How many more bytes of an oversized request must be discarded, or 0 if none is being discarded. That
+    /// request is the last entry of `discarded`.
     discarding: usize,
     requests: usize,
     discarded: VecDeque<(usize, Undecoded)>,

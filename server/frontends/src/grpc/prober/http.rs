@@ -12,7 +12,8 @@ const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// Maximum number of redirects that one check follows.
 const REDIRECTS_MAX: usize = 5;
 
-/// Where to send a request. The host is always the instance.
+/// The target of a health check's HTTP request. It has no host, because requests always go to the service
+/// instance that is being checked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Location {
     is_tls: bool,
@@ -105,8 +106,9 @@ async fn read_head(stream: &mut (impl AsyncRead + Unpin)) -> Result<(u16, Option
     }
 }
 
-/// Resolves a redirect. Returns `None` unless it stays on the instance, whose `host:port` is `address`. A check
-/// must not probe other hosts, nor send its headers to them.
+/// Resolves the `Location` header of a redirect against the previous target, `from`. Returns `None` if the
+/// redirect leads away from the service instance being checked, whose `host:port` is `address`. A health
+/// check must not probe other hosts, nor send its headers to them.
 fn follow(from: &Location, address: &str, location: &str) -> Option<Location> {
     let own = if from.is_tls { "https" } else { "http" };
     let location = location.split('#').next().unwrap_or_default();

@@ -23,7 +23,8 @@ pub(super) struct TlsDialer {
 }
 
 impl TlsDialer {
-    /// Secures `stream`. `host` is the name to verify, unless the settings have one.
+    /// Performs the client's TLS handshake on `stream`. The server name is `settings.server_name`, or `host`
+    /// if that is empty.
     pub(super) async fn connect(
         &self,
         stream: TcpStream,
