@@ -21,11 +21,13 @@ use crate::member::Member;
 /// How often a member retries to store `default_access = "deny"` in the policy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Starts access control: connects the audit log, and spawns the task that ends streams whose access is
-/// revoked. If the configuration denies access by default, waits until the cluster's access policy does too.
+/// Starts access control: enables audit logging if `audit` is set, and spawns the task that closes a client's
+/// streams when its access is revoked. With `default_access = "deny"`, also waits until that default is
+/// stored in the cluster's replicated access policy.
 ///
 /// # Errors
-/// The configuration denies by default, but the cluster version cannot enforce that; or the member has failed.
+/// Fails if the cluster version is too old to enforce `default_access = "deny"`, or if Raft stops during the
+/// wait.
 pub async fn start(
     config: &Config,
     member: &mut Member,
@@ -56,8 +58,9 @@ pub async fn start(
     Ok(access)
 }
 
-/// Sets deny-by-default in the replicated access policy, and retries until that succeeds. A local setting
-/// would not be enough, because the replicated state machine authorizes writes.
+/// Makes the replicated access policy deny access by default, and retries until that succeeds. The setting
+/// must be replicated because every member checks a write's permissions when it applies the write, and all
+/// must agree.
 async fn deny_by_default(backend: &Backend, access: &AccessAdmin) -> Result<(), ServerError> {
     let (coordinator, mut logged) = (&backend.coordinator, String::new());
     while !coordinator.access().policy().denies_by_default {

@@ -51,7 +51,7 @@ pub enum ServerError {
         /// The underlying I/O error.
         source: std::io::Error,
     },
-    /// The configuration denies by default, which the cluster version cannot enforce.
+    /// `default_access = "deny"` is configured, but the cluster version is too old to enforce it.
     #[error(
         "default_access = \"deny\" requires cluster version 3: remove default_access from the \
          configuration, run `quorate cluster upgrade`, and then add it back"

@@ -44,7 +44,8 @@ pub struct Frontends {
     backend: Arc<OnceLock<Backend>>,
     /// Gives the HTTP frontend access to the statistics of the ZooKeeper frontend.
     admin_server: Arc<OnceLock<zookeeper::ZooKeeperFrontend>>,
-    /// The handles of the tasks that reject clients during bootstrap. Dropping them stops those tasks.
+    /// Handles to the tasks that respond to clients with an error until bootstrap completes. Dropping the
+    /// handles stops those tasks.
     rejecting: (oneshot::Sender<()>, Vec<TaskGuard>),
     tasks: Vec<TaskGuard>,
 }

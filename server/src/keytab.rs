@@ -1,7 +1,8 @@
-//! Points the system's Kerberos library at the keytab of the JAAS file.
+//! Makes the system's Kerberos library use the keytab that the JAAS file names.
 //!
-//! The library's Rust binding takes the keytab only from the environment, which a running process cannot change
-//! safely. So the process replaces itself with a copy that has the variable, before it has started anything.
+//! The library's Rust binding takes the keytab's path only from the environment variable `KRB5_KTNAME`, and a
+//! running process cannot change its environment safely. So the process re-executes itself at startup with
+//! that variable set.
 
 use std::os::unix::process::CommandExt;
 use std::process::Command;
@@ -10,10 +11,11 @@ use crate::config::{ConfigError, Settings};
 
 const VARIABLE: &str = "KRB5_KTNAME";
 
-/// Selects the keytab if Kerberos is configured, and checks that it has the service's keys.
+/// If the JAAS file configures Kerberos, checks that the keytab has the keys of this server's service
+/// principal. First re-executes the process if `KRB5_KTNAME` does not yet point to the configured keytab.
 ///
 /// # Errors
-/// The JAAS file is invalid, or the keys cannot be loaded.
+/// Fails if the JAAS file is invalid, the process cannot be re-executed, or the keys cannot be loaded.
 pub fn select(settings: &Settings) -> Result<(), ConfigError> {
     let failed = |reason: String| ConfigError::Invalid { key: "zookeeper_jaas_file", reason };
     let sasl = settings.sasl()?;

@@ -32,7 +32,8 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Binds every configured port. The peer port is polled by `consensus`, and the others by the caller's runtime.
+    /// Binds every configured port. The listener for peers is registered with the `consensus` runtime, and
+    /// all others with the caller's runtime.
     pub async fn bind(
         config: Config,
         acceptors: Acceptors,
@@ -122,7 +123,8 @@ impl Acceptors {
         Dialer::new(mode, self.certificates.clone())
     }
 
-    /// Spawns the task that reloads the certificates when their files change. Returns `None` without TLS.
+    /// Spawns the task that reloads the certificates when their files change. Returns `None` if no port uses
+    /// TLS.
     pub fn renewal(&self) -> Option<TaskGuard> {
         let certificates = self.certificates.clone()?;
         Some(TaskGuard::spawn("certificates", certificates.run_renewal()))

@@ -50,8 +50,9 @@ pub struct Member {
     pub tasks: Vec<TaskGuard>,
 }
 
-/// Waits until this member may participate in Raft: it has existing data, has bootstrapped the cluster with
-/// the other initial members, or has been allowed to join.
+/// Waits until this member may participate in Raft. A member that already has data may do so at once. A new
+/// member must first bootstrap the cluster with the other initial members, or be accepted by a running
+/// cluster.
 pub async fn bootstrap(config: &Config, platform: &Platform) -> Result<Bootstrapped, ServerError> {
     let Platform { environment, transport, switch, disk, .. } = platform;
     let files = disk.files.as_ref();
@@ -132,8 +133,9 @@ impl Member {
     }
 }
 
-/// Spawns the background tasks that also run in the simulator, because they do I/O only through the
-/// [`Platform`]. The tasks that keep sessions alive run on the state thread, where busy clients cannot delay them.
+/// Spawns the background tasks that do I/O only through the [`Platform`], and so can also run in the
+/// simulator. The tasks that keep sessions alive run on the thread that applies log entries, where busy
+/// clients cannot delay them.
 fn spawn_tasks(
     backend: &Backend,
     local: &Arc<LocalState>,

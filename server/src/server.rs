@@ -168,7 +168,8 @@ fn spawn_host_tasks(
     ]
 }
 
-/// Periodically returns freed memory to the operating system. Each thread must release its own.
+/// Periodically drops cached read results and returns freed memory to the operating system. The allocator
+/// keeps freed memory per thread, so the release runs on every thread.
 async fn release_memory(local: Arc<LocalState>, threads: Threads) {
     loop {
         tokio::time::sleep(MEMORY_RELEASE_INTERVAL).await;

@@ -6,11 +6,11 @@ use tokio::sync::Notify;
 
 use crate::threads::Executor;
 
-/// A notification that, when sent from a worker thread, is delayed until that worker has run its other ready
-/// tasks.
+/// Wakes a receiver task on another thread after a batch of work has been queued for it.
 ///
-/// If the receiver woke at once, it would take the first item alone while the worker is still decoding the
-/// rest. Notifications from other threads are delivered at once.
+/// A notification from a worker thread is delayed until that worker has run its other ready tasks, which may
+/// queue more work. Otherwise the receiver would wake for the first item and process it alone. Notifications
+/// from other threads are delivered at once.
 #[derive(Debug, Default)]
 pub struct Handoff {
     workers: Executor,
@@ -38,8 +38,8 @@ impl Handoff {
         self.ready.notified().await;
     }
 
-    /// Forwards the notifications that are sent from worker threads to the receiver. Runs until the future is
-    /// dropped.
+    /// Delivers the notifications from worker threads to the receiver, each after yielding to the worker's
+    /// other ready tasks. Runs until the future is dropped.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.deferred.notified().await;

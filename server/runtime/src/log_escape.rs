@@ -31,7 +31,7 @@ impl<'a, W: MakeWriter<'a>> MakeWriter<'a> for EscapedJson<W> {
 }
 
 impl<W: io::Write> io::Write for EscapedJson<W> {
-    /// Writes one event. The subscriber passes each as a whole line.
+    /// Escapes and writes one log event. The tracing subscriber passes a whole line in each call.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let escaped = escape_json(String::from_utf8_lossy(line.trim_ascii_end()).into_owned()) + "\n";
         self.0.write_all(escaped.as_bytes()).map(|()| line.len())

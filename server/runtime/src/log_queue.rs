@@ -24,10 +24,10 @@ struct Queue {
 }
 
 impl LogQueue {
-    /// Starts the thread that writes the queued lines to `output`. It runs until the process exits.
+    /// Starts the thread that writes the queued lines to `output`. The thread runs until the process exits.
     ///
     /// # Errors
-    /// The operating system refused the thread.
+    /// Fails if the thread cannot be spawned.
     pub fn start(output: impl Write + Send + 'static) -> io::Result<LogQueue> {
         let queue = LogQueue::default();
         let source = queue.clone();

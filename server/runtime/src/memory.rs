@@ -16,8 +16,8 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Returns whether the process is close to running out of memory: free memory is below both 384 MiB and
-    /// a third of the total. The margin is needed for a checkpoint and for the writes in flight.
+    /// Returns whether the process is close to running out of memory: free memory is below both 384 MiB and a
+    /// third of the total. That much must stay free to write a checkpoint and to finish the writes in flight.
     pub fn is_low(self) -> bool {
         self.free < (self.total / 3).min(384 << 20)
     }
@@ -41,8 +41,9 @@ fn bounds(root: &Path) -> impl Iterator<Item = Memory> {
     [machine_memory(root), cgroup_memory(root), data_limit(root)].into_iter().flatten()
 }
 
-/// Reads `RLIMIT_DATA`. It limits address space, which includes thread stacks and what the allocator has
-/// reserved but not used. So only half of it counts as available for resident memory.
+/// Returns the free and total memory under `RLIMIT_DATA`, or `None` if that limit is not set. Only half of
+/// the limit counts as usable, because it also covers address space that is reserved but unused, such as
+/// thread stacks and the allocator's spare memory.
 fn data_limit(root: &Path) -> Option<Memory> {
     let number = |file: &str, name: &str| {
         let text = fs::read_to_string(root.join(file)).ok()?;

@@ -52,7 +52,7 @@ pub struct Gauges {
     pub znodes: IntGauge,
     /// Bytes of znode data.
     pub data_bytes: IntGauge,
-    /// Session writes that this member has not applied yet.
+    /// Writes that client sessions have sent to this member and that it has not applied yet.
     pub writes_in_flight: IntGauge,
     /// Commands waiting to be proposed.
     pub proposal_queue: IntGauge,
@@ -70,11 +70,12 @@ pub struct Gauges {
     pub apply_lag: IntGauge,
     /// The zxid of the last applied transaction.
     pub zxid: IntGauge,
-    /// The current cluster version.
+    /// The current cluster version, which determines how the state machines of all members apply commands.
     pub rules_version: IntGauge,
     /// The highest cluster version that this member supports.
     pub rules_version_known: IntGauge,
-    /// Seconds that this member's wall clock is ahead of the cluster's time.
+    /// Seconds by which this member's wall clock is ahead of the cluster time, the shared clock that the
+    /// leader maintains.
     pub clock_ahead: Gauge,
     /// Bytes of the log on disk.
     pub log_bytes: IntGauge,
@@ -82,10 +83,11 @@ pub struct Gauges {
     pub quotas: [IntGaugeVec; 2],
     /// Per backup: the Unix time up to which the backup contains all changes.
     pub backups: IntGaugeVec,
-    /// Two gauges per linked cluster: whether it is reachable (1 or 0), and the number of services whose
-    /// imported instances are stale.
+    /// Two gauges for each remote cluster from which service instances are imported: whether it is reachable
+    /// (1 or 0), and the number of services whose imported instances are stale.
     pub links: [IntGaugeVec; 2],
-    /// Per linked cluster: the age in seconds of the data that the leader has imported from it.
+    /// For each remote cluster from which the leader imports service instances: the age of the imported data,
+    /// in seconds.
     pub link_lags: GaugeVec,
     /// Resident memory of the process.
     pub resident_bytes: Gauge,

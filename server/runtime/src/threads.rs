@@ -1,10 +1,13 @@
 //! A member's threads, and the ways in which work moves between them.
 //!
-//! | thread | runs | may wait for |
+//! The table shows what each thread does, and whether it may block on the lock that guards the replicated
+//! state.
+//!
+//! | thread | work | may block on |
 //! |---|---|---|
-//! | consensus | Raft, peer traffic and the apply of small entries | nothing: no state lock and no file |
-//! | state | apply, session heartbeats and expiry | the state lock |
-//! | workers | client connections, discovery and administration | the state lock |
+//! | consensus | runs Raft, talks to peers and applies small log entries | nothing, not even file I/O |
+//! | state | applies log entries, handles session heartbeats and expiry | the state lock |
+//! | workers | serve clients, service discovery and administration | the state lock |
 //!
 //! The default [`Threads`] starts no thread and runs everything on the caller's runtime, which the simulator
 //! relies on. docs/decisions/0027-threads.md gives the reasons for this design.
@@ -25,7 +28,8 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 /// How long shutdown waits for a runtime's threads. A thread that is stuck in a DNS lookup could otherwise
 /// delay it indefinitely.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a worker in [`Threads::on_each`] waits for the other workers.
+/// The longest that [`Threads::on_each`] blocks a worker thread that has already run the action. Blocking it
+/// forces tokio to schedule the remaining calls on the other workers.
 const RENDEZVOUS_TIMEOUT: Duration = Duration::from_millis(2);
 
 thread_local! {
@@ -37,7 +41,8 @@ thread_local! {
 pub struct Executor(Option<Handle>);
 
 impl Executor {
-    /// Returns false for the default executor.
+    /// Returns whether this executor is bound to a specific runtime. The default executor is not: it uses the
+    /// caller's.
     pub fn has_threads(&self) -> bool {
         self.0.is_some()
     }
@@ -88,8 +93,8 @@ pub struct Threads {
 }
 
 impl Threads {
-    /// Calls `action` on the state thread and on each worker thread, to maintain thread-local data. A busy
-    /// worker may be skipped.
+    /// Calls `action` once on the thread that applies log entries and on each worker thread, for example to
+    /// free thread-local caches. This is best effort: a busy worker may be skipped.
     pub async fn on_each(&self, action: fn()) {
         self.state.run(async move { action() }).await;
         let count = self.workers.0.as_ref().map_or(0, |workers| workers.metrics().num_workers());
@@ -118,11 +123,11 @@ pub struct ThreadPool {
 }
 
 impl ThreadPool {
-    /// Starts the state thread and `workers` worker threads. The calling thread, which must be running a tokio
-    /// runtime, becomes the consensus thread.
+    /// Starts the state thread, which applies log entries, and `workers` threads that serve clients. The
+    /// calling thread, which must be running a tokio runtime, becomes the consensus thread, which runs Raft.
     ///
     /// # Errors
-    /// The operating system refused a thread or a file descriptor.
+    /// Fails if the operating system cannot provide a thread or a file descriptor.
     pub fn start(workers: usize) -> io::Result<ThreadPool> {
         IS_CONSENSUS_THREAD.set(true);
         let mut pool = ThreadPool { runtimes: Vec::new(), threads: Threads::default() };
@@ -173,8 +178,9 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// Runs a computation that takes a millisecond or more, while another thread serves this worker's other
-/// connections. At most one computation per core runs at a time, and callers take turns in arrival order.
+/// Runs a computation that takes a millisecond or more without stalling the calling worker's other tasks,
+/// which `block_in_place` moves to another thread. At most one computation per core runs at a time (two on a
+/// single core), and further callers wait in arrival order.
 ///
 /// On a single-threaded runtime, this simply calls `work`.
 pub async fn long_work<T>(work: impl FnOnce() -> T) -> T {

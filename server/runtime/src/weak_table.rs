@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 
-/// Gives all concurrent users of a key the same value. Its size is proportional to the largest number of values
-/// that were in use at one time.
+/// A map of weak references that gives all concurrent users of a key the same `Arc`. Entries of dropped
+/// values are removed lazily, so the map's size is proportional to the peak number of live values.
 #[derive(Debug)]
 pub struct WeakTable<K, V>(Mutex<HashMap<K, Weak<V>>>);
 

@@ -5,8 +5,8 @@ use clap::{Args, Command};
 use super::Settings;
 
 const PREFIX: &str = "QUORATE_";
-/// The valid `QUORATE_*` variables, without that prefix, that are not configuration keys: the variable for
-/// `--config`, and those that the CLI reads or sets.
+/// The names, without the `QUORATE_` prefix, of the environment variables that are valid although they set no
+/// configuration key. `CONFIG` stands for `--config`, and the `quorate` CLI reads or sets the others.
 const OTHERS: [&str; 15] = [
     "CONFIG",
     "AUTH",
@@ -25,7 +25,8 @@ const OTHERS: [&str; 15] = [
     "ZSTD",
 ];
 
-/// Returns a warning for each unknown variable among `names`. It names the most similar key's variable.
+/// Returns a warning for each unknown `QUORATE_*` variable in `names`. Each warning suggests the valid
+/// variable with the most similar name.
 pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     let command = Settings::augment_args(Command::new("quorated"));
     let known: Vec<&str> = command.get_arguments().filter_map(|key| key.get_env()?.to_str()).collect();
@@ -40,8 +41,9 @@ pub fn unknown_variables(names: impl Iterator<Item = String>) -> Vec<String> {
     names.filter(is_unknown).map(warning).collect()
 }
 
-/// Returns whether a variable, without its prefix, belongs to the CLI or to Kubernetes. Kubernetes sets
-/// `NAME_PORT…` and `NAME_SERVICE_…` for each of its services, such as `quorate`.
+/// Returns whether the variable `QUORATE_<name>` has a known use other than setting a configuration key. Some
+/// belong to the CLI. Others, such as `QUORATE_PORT` and `QUORATE_SERVICE_HOST`, are set by Kubernetes for a
+/// Service named `quorate`.
 fn is_for_others(name: &str) -> bool {
     OTHERS.contains(&name) || name.split('_').any(|word| matches!(word, "PORT" | "SERVICE"))
 }

@@ -10,14 +10,15 @@ use super::Settings;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DefaultAccess {
-    /// Unless the access policy denies by default, only ACLs apply.
+    /// Access is decided by ACLs alone, unless the cluster's access policy is already set to deny.
     Allow,
     /// Only admins have access.
     Deny,
 }
 
 impl Settings {
-    /// Returns the settings that protect this member, as lines of quorate.toml. Secrets are omitted.
+    /// Returns this member's security settings, such as TLS, access control and auditing, as lines of
+    /// quorate.toml. Secrets are omitted.
     pub(super) fn security_settings(&self) -> Vec<String> {
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
         let settings = [

@@ -8,15 +8,17 @@ use super::{ConfigError, Settings};
 
 /// The largest `worker_threads`.
 const WORKERS_MAX: usize = 256;
-/// The default client memory if the machine's memory is unknown.
+/// The default of the `client_memory_mb` setting, in bytes, if the machine's memory size is unknown.
 const UNKNOWN_CLIENT_MEMORY: usize = 2 << 30;
-/// Client memory must be at least this multiple of `request_bytes`, so that a request of that size fits into
-/// one client's share while it is decoded.
+/// The minimum ratio of the `client_memory_mb` setting to the maximum request size, `request_bytes`. One
+/// client may use only a fraction of that memory, and the fraction must be enough to decode the largest
+/// request.
 const REQUESTS_MIN: usize = 16;
-/// By default, a member admits one client connection per this many bytes of its memory. A busy connection takes
-/// up to 150 KiB that do not count as client memory, in buffers and short queues.
+/// By default, a member accepts one client connection per this many bytes of its memory. The buffers and
+/// queues of a busy connection take up to 150 KiB that the `client_memory_mb` limit does not cover.
 const MEMORY_PER_CONNECTION: u64 = 256 << 10;
-/// The lowest default limit on client connections, which still admits thousands of clients behind one proxy.
+/// The lower bound of the default limit on client connections. It lets even a member with little memory
+/// accept thousands of clients, such as those behind one proxy.
 const CONNECTIONS_MIN: u64 = 4096;
 
 /// The threads, connections and memory that a member gives to its clients.

@@ -38,7 +38,8 @@ pub struct Settings {
     /// Address to listen on for gRPC clients.
     #[arg(long, env = "QUORATE_CLIENT_LISTEN")]
     pub client_listen: Option<String>,
-    /// Accept gRPC clients on client_listen. If false, only the admin socket accepts them. Default: true.
+    /// Accept gRPC clients on client_listen. If false, gRPC is served only on the local admin socket.
+    /// Default: true.
     #[arg(long, env = "QUORATE_GRPC_CLIENTS", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub grpc_clients: Option<bool>,
@@ -49,7 +50,8 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_HTTP_LISTEN")]
     pub http_listen: Option<String>,
     /// Comma-separated Host headers that http_listen accepts, or * for any; guards against DNS rebinding. IP
-    /// addresses and names without a dot are always accepted. Default: *, or empty on a loopback address.
+    /// addresses and names without a dot are always accepted. Default: *, but an empty list if http_listen is
+    /// a loopback address.
     #[arg(long, env = "QUORATE_HTTP_HOSTS")]
     pub http_hosts: Option<String>,
     /// Address to listen on for the web console. Default: disabled.
@@ -72,7 +74,8 @@ pub struct Settings {
     /// TTL of DNS records, in seconds.
     #[arg(long, env = "QUORATE_DNS_TTL_S")]
     pub dns_ttl_s: Option<u32>,
-    /// A stale member responds to DNS queries with SERVFAIL once its data is this many seconds old. Default: never.
+    /// Respond to DNS queries with SERVFAIL if this member is partitioned or lagging and its data is this
+    /// many seconds old. Default: never.
     #[arg(long, env = "QUORATE_DNS_MAX_STALE_S")]
     pub dns_max_stale_s: Option<u32>,
     /// Comma-separated map from client networks to availability zones, such as `10.1.0.0/16=a,10.2.0.0/16=b`.
@@ -90,7 +93,8 @@ pub struct Settings {
     /// Comma-separated addresses or networks of proxies whose X-Forwarded-For header identifies a Consul client.
     #[arg(long, env = "QUORATE_CONSUL_PROXIES")]
     pub consul_proxies: Option<String>,
-    /// Make the service ids of Consul clients unique in the cluster, instead of on each client's host.
+    /// Treat the service ids that Consul clients register as cluster-wide. By default, an id is scoped to the
+    /// client's host.
     #[arg(long, env = "QUORATE_CONSUL_SHARED_IDS", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub consul_shared_ids: Option<bool>,
@@ -110,7 +114,8 @@ pub struct Settings {
     #[arg(long, env = "QUORATE_ZOOKEEPER_RECONFIG", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub zookeeper_reconfig: Option<bool>,
-    /// Maximum size of a ZooKeeper request, in bytes (jute.maxbuffer). Default: 1048575, or enough for znode_bytes.
+    /// Maximum size of a ZooKeeper request, in bytes (jute.maxbuffer). Default: 1048575, raised if needed to
+    /// fit a larger znode_bytes.
     #[arg(long, env = "QUORATE_ZOOKEEPER_FRAME_BYTES")]
     pub zookeeper_frame_bytes: Option<usize>,
     /// Comma-separated four-letter commands to enable. Default: all.
@@ -119,7 +124,8 @@ pub struct Settings {
     /// JAAS file whose Server section configures SASL for ZooKeeper clients.
     #[arg(long, env = "QUORATE_ZOOKEEPER_JAAS_FILE")]
     pub zookeeper_jaas_file: Option<PathBuf>,
-    /// Comma-separated schemes, such as sasl. A ZooKeeper client must have an identity of one of them.
+    /// Comma-separated authentication schemes, such as sasl. Every ZooKeeper client must authenticate with
+    /// one of these schemes.
     #[arg(long, env = "QUORATE_ZOOKEEPER_REQUIRED_AUTH")]
     pub zookeeper_required_auth: Option<String>,
     /// Omit the host of a Kerberos principal from its sasl identity.
@@ -164,7 +170,8 @@ pub struct Settings {
     /// PEM file with the private key of tls_peer_certificate.
     #[arg(long, env = "QUORATE_TLS_PEER_KEY")]
     pub tls_peer_key: Option<PathBuf>,
-    /// Directory with the CAs of each linked cluster, in a file named LINK.pem.
+    /// Directory with the CA certificates of linked remote clusters: one file per link, named LINK.pem after
+    /// the link.
     #[arg(long, env = "QUORATE_TLS_LINK_CAS")]
     pub tls_link_cas: Option<PathBuf>,
     /// File with certificate revocation lists, as PEM or DER.
@@ -176,7 +183,7 @@ pub struct Settings {
     /// Comma-separated IANA names of the enabled cipher suites. Default: all supported ones.
     #[arg(long, env = "QUORATE_TLS_CIPHER_SUITES")]
     pub tls_cipher_suites: Option<String>,
-    /// File with the password of the TLS files that are PKCS12 or JKS key stores.
+    /// File with the password for any certificate, key or CA file that is a PKCS12 or JKS key store.
     #[arg(long, env = "QUORATE_TLS_STORE_PASSWORD_FILE")]
     pub tls_store_password_file: Option<PathBuf>,
     /// The passwords that a zoo.cfg gives for its key stores. This is not a configuration key.
@@ -227,9 +234,9 @@ pub struct Settings {
     /// Memory for the requests, queues and watches of all clients, in MiB. Default: half of the memory limit.
     #[arg(long, env = "QUORATE_CLIENT_MEMORY_MB")]
     pub client_memory_mb: Option<usize>,
-    /// Networks that health checks may connect to, comma-separated, such as `10.0.0.0/8,fd00::/8`. Empty
-    /// allows no checks. Default: all but loopback, link-local, multicast and broadcast addresses, and
-    /// loopback too if this member serves clients on loopback only.
+    /// Comma-separated networks that health checks may connect to, such as `10.0.0.0/8,fd00::/8`. An empty
+    /// list disables checks. Default: all except loopback, link-local, multicast and broadcast addresses.
+    /// Loopback is also allowed if this member serves clients only on loopback.
     #[arg(long, env = "QUORATE_CHECK_TARGETS")]
     pub check_targets: Option<String>,
     /// Write a checkpoint after this many MiB of log.
@@ -251,7 +258,8 @@ pub struct Settings {
     /// Who may administer the cluster: any client (anyone), or only clients with a role (roles).
     #[arg(long, env = "QUORATE_ADMIN_ACCESS", value_enum)]
     pub admin_access: Option<AdminAccess>,
-    /// With deny, only admins may access paths for which no role has a rule. Default: allow.
+    /// Access to paths that no role has a rule for: decided by ACLs (allow), or for admins only (deny).
+    /// Default: allow.
     #[arg(long, env = "QUORATE_DEFAULT_ACCESS", value_enum)]
     pub default_access: Option<super::DefaultAccess>,
     /// Write an audit log to this file, as JSON lines. Default: disabled.

@@ -117,7 +117,8 @@ impl Settings {
         Ok(passwords)
     }
 
-    /// Rejects keys that would have no effect without another key.
+    /// Rejects settings that depend on another setting that is missing or off, such as `tls_peer_ca` without
+    /// `peer_tls`.
     fn check_dependent_keys(&self, tls: &Tls) -> Result<(), ConfigError> {
         let verifies_clients = tls.clients != TlsMode::Off && self.tls_client_auth != Some(ClientAuth::None);
         let has_peer_tls = tls.members != TlsMode::Off;

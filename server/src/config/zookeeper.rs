@@ -11,7 +11,8 @@ use super::{ConfigError, Settings};
 
 /// The valid range of `zookeeper_frame_bytes`. The upper end is that of `request_bytes`.
 const FRAME_BYTES: std::ops::RangeInclusive<usize> = 1 << 10..=64 << 20;
-/// Space in a request for the path and the ACL of a node that has the largest allowed data.
+/// The bytes added to `znode_bytes` to derive the default size limit of a ZooKeeper request. They leave space
+/// for the node's path and ACL.
 const FRAME_OVERHEAD_BYTES: usize = 16 << 10;
 /// The schemes of the identities that a ZooKeeper client can have.
 const SCHEMES: [&str; 6] = ["sasl", "x509", "spiffe", "user", "digest", "ip"];

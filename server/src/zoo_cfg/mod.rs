@@ -1,9 +1,10 @@
 //! Reads ZooKeeper's `zoo.cfg` and `myid` as Quorate's settings, so that a member can replace a ZooKeeper
 //! server.
 //!
-//! `server.N=HOST:A:B` names ZooKeeper's quorum and election ports. Quorate uses the first for peers and the
-//! second for gRPC clients, so no new port has to be opened. The `properties` module parses the file format.
-//! A `security` key is enforced or is an error. Other unsupported keys get a warning from `ignored_keys`.
+//! `server.N=HOST:A:B` names ZooKeeper's quorum port A and election port B. Quorate uses A for peers and B
+//! for gRPC clients, so no new port has to be opened. A security-related key that Quorate cannot enforce is
+//! an error (see the `security` module). Any other unsupported key causes only a warning (see
+//! `ignored_keys`). The `properties` module parses the file format.
 
 mod ignored_keys;
 mod properties;
@@ -70,8 +71,8 @@ pub fn parse(
     parse_with(text, "", &Settings::default(), open)
 }
 
-/// Like [`parse`], but also reads the Java system properties in `jvm_flags`. `given` holds the settings from
-/// flags and environment variables, which will override the result.
+/// Like [`parse`], but also reads the Java system properties in `jvm_flags`. The `given` argument holds the
+/// settings from flags and environment variables, which take precedence over the returned settings.
 fn parse_with(
     text: &str,
     jvm_flags: &str,

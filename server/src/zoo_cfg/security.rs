@@ -1,8 +1,8 @@
 //! Converts the security keys of a `zoo.cfg` to Quorate's settings. If a key cannot be enforced, the member
 //! does not start.
 //!
-//! Quorate has a gRPC port and administrative commands that ZooKeeper lacks. A restriction on ZooKeeper clients
-//! would be worthless if those stayed open, so it extends to them.
+//! Quorate has a gRPC port and administrative commands that ZooKeeper lacks. Clients could use them to bypass
+//! the restrictions in the file, so those restrictions are applied to the gRPC port and the commands too.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,8 @@ use quorate_transport::security::{AdminAccess, ClientAuth, TlsMode};
 use super::File;
 use crate::config::Settings;
 
-/// The prefixes of ZooKeeper's TLS keys: for clients, and between servers.
+/// The prefixes of the TLS keys in `zoo.cfg`: `ssl.quorum.` for connections between servers, and `ssl.` for
+/// clients.
 const TLS_PREFIXES: [&str; 2] = ["ssl.quorum.", "ssl."];
 /// The accepted TLS keys, without their prefix. Each is either converted to a setting, or can be ignored
 /// without weakening security. Any other TLS key is an error.
@@ -71,7 +72,8 @@ const UNSUPPORTED: [(&str, &str); 3] = [
 ];
 /// The package of ZooKeeper's own authentication providers.
 const PROVIDER_PACKAGE: &str = "org.apache.zookeeper.server.auth.";
-/// The providers whose schemes are built in.
+/// The ZooKeeper authentication providers whose schemes Quorate implements, by the start of their Java class
+/// names.
 const PROVIDERS: [&str; 4] = ["SASL", "X509", "Digest", "IP"];
 /// The Java system property that names the JAAS file.
 pub(super) const JAAS_FILE: &str = "java.security.auth.login.config";

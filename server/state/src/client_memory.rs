@@ -1,4 +1,4 @@
-//! The memory that clients can make a member hold outside the replicated state.
+//! Limits the memory that a member uses on behalf of clients, apart from the replicated state.
 //!
 //! The setting `client_memory_mb` is divided into three equal parts:
 //!
@@ -10,8 +10,9 @@
 //!
 //! The setting also determines the limits on sessions, which are part of the replicated state.
 //!
-//! A client is an IP address, and may use three quarters of each part. Callers without one, on the admin socket,
-//! are exempt from the limits, so that an operator can always act.
+//! Clients are identified by IP address, and one client may use three quarters of each part. Callers on the
+//! local admin socket have no IP address. They are exempt from the per-client limits and from the request
+//! budget, so that an operator can always send commands.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -24,22 +25,26 @@ use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_runtime::weak_table::WeakTable;
 
-/// The size in bytes below which a session's queue counts as short. Queues are limited to this size while the
-/// [`Backlog`] is full. They are also charged to the backlog in multiples of it, so that short queues never
-/// touch the shared counter. Each of a client's 10,000 connections can fill several short queues, so this must
-/// stay small.
+/// The size limit in bytes of each session's queue while the [`Backlog`], which counts the queued bytes of
+/// all connections, is full.
+///
+/// A queue's size is also rounded down to a multiple of this before it is counted, so that shorter queues
+/// never update the shared counter. The value must stay small, because one client may have 10,000 connections
+/// with several queues each.
 pub const SHORT_QUEUE_BYTES: usize = 8 << 10;
-/// The number of elements for which an empty queue of a connection may keep memory. That memory is not charged.
+/// The capacity, in elements, to which a connection's queue is shrunk when it becomes empty. The memory that
+/// it keeps does not count towards the client's memory limit.
 pub const IDLE_QUEUE_CAPACITY: usize = 32;
-/// The threshold in bytes for large messages. A large response is rejected while the [`Backlog`] is exceeded,
-/// and a large gRPC message bypasses tonic's codec.
+/// The size in bytes from which a message counts as large. Large responses are rejected while the queued
+/// bytes in the [`Backlog`] are well over their limit. Large gRPC messages also bypass tonic's codec.
 pub const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// The longest that [`Backlog::wait_for_capacity`] waits.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 /// The interval at which [`Backlog::wait_for_capacity`] checks the backlog.
 const PAUSE_STEP: Duration = Duration::from_millis(20);
 
-/// Returns how much of a limit one client may use. The rest is kept for other clients.
+/// Returns how much of the memory limit `limit` a single client may use: three quarters. The rest is kept for
+/// other clients.
 pub fn client_share(limit: usize) -> usize {
     limit / 4 * 3
 }
@@ -63,7 +68,7 @@ struct Used {
     by_client: HashMap<IpAddr, usize>,
 }
 
-/// Bytes that are charged to a client until this is dropped.
+/// A reservation of bytes from the `RequestBudget` for one client. Dropping it releases the bytes.
 #[derive(Debug)]
 pub struct Charge {
     budget: RequestBudget,
@@ -77,7 +82,7 @@ impl RequestBudget {
         RequestBudget { bytes_max, used: Arc::default() }
     }
 
-    /// Returns an empty charge for `client`.
+    /// Returns a reservation of zero bytes for `client`, which `Charge::add` can then increase.
     pub fn charge(&self, client: Option<IpAddr>) -> Charge {
         Charge { budget: self.clone(), client: client.map(|client| client.to_canonical()), bytes: 0 }
     }
@@ -140,11 +145,12 @@ impl Drop for Charge {
     }
 }
 
-/// The bytes in the queues of all connections, and optionally those of one client. The default has no limit.
-/// Cheap to clone.
+/// Counts the bytes that are queued on all client connections, and compares them with a limit. A handle from
+/// `for_client` also counts and limits the bytes of that one client. The default has no limit. Cheap to
+/// clone.
 ///
-/// A client's bytes count towards the total only up to the client's share. So one client can fill its own
-/// backlog, but never that of the others.
+/// A client's bytes count towards the total only up to the per-client limit. So a single slow client cannot
+/// make the backlog full for the other clients.
 #[derive(Clone, Debug, Default)]
 pub struct Backlog {
     total: Arc<Total>,
@@ -158,7 +164,7 @@ struct Total {
     accounts: WeakTable<IpAddr, Account>,
 }
 
-/// One client's bytes in the [`Backlog`].
+/// The number of bytes queued for one client, and that client's limit in the [`Backlog`].
 #[derive(Debug)]
 struct Account {
     address: IpAddr,
@@ -173,8 +179,8 @@ pub struct BacklogShare {
     bytes: usize,
 }
 
-/// A single backlog charge for data that is sent on several connections. It is released when the last of them
-/// has sent the data. Cheap to clone.
+/// Lets several connections that send the same data count its memory only once in the `Backlog` of queued
+/// bytes. The data stays counted until the last connection has sent it. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCharge(Arc<Mutex<Weak<BacklogShare>>>);
 
@@ -197,12 +203,13 @@ pub fn with_charge(data: Bytes, charge: impl Send + 'static) -> Bytes {
 }
 
 impl Backlog {
-    /// Creates a backlog that is full beyond `bytes_max`.
+    /// Creates an empty backlog, which counts as full once more than `bytes_max` bytes are queued.
     pub fn new(bytes_max: usize) -> Backlog {
         Backlog { total: Arc::new(Total { bytes_max: Some(bytes_max), ..Total::default() }), client: None }
     }
 
-    /// Returns a handle that also charges `client`, and is also limited by that client's share.
+    /// Returns a handle to this backlog for `client`. Bytes added through the handle count towards both the
+    /// total limit and the per-client limit.
     #[must_use]
     pub fn for_client(&self, client: Option<IpAddr>) -> Backlog {
         let client = client.zip(self.total.bytes_max).map(|(address, bytes_max)| {
@@ -216,15 +223,15 @@ impl Backlog {
         Backlog { total: self.total.clone(), client }
     }
 
-    /// Returns whether the total exceeds its limit, or the client its share. While that is so, each session's
-    /// queue is limited to `SHORT_QUEUE_BYTES`.
+    /// Returns whether the queued bytes exceed the total limit or, for a client's handle, the per-client
+    /// limit. While they do, each session's queue is limited to `SHORT_QUEUE_BYTES`.
     pub fn is_full(&self) -> bool {
         self.total.bytes_max.is_some_and(|max| self.total.bytes.load(Ordering::Relaxed) > max)
             || self.client.as_ref().is_some_and(|own| own.bytes.load(Ordering::Relaxed) > own.bytes_max)
     }
 
-    /// Waits while the backlog is full, but for at most [`PAUSE_MAX`]. Call this before copying shared data into
-    /// a response, so that many readers are delayed instead of being rejected.
+    /// Waits until the backlog is no longer full, but for at most [`PAUSE_MAX`]. Call this before building a
+    /// response that many clients may request at once, so that they are delayed instead of rejected.
     pub async fn wait_for_capacity(&self) {
         let deadline = tokio::time::Instant::now() + PAUSE_MAX;
         while self.is_full() && tokio::time::Instant::now() < deadline {
@@ -232,10 +239,11 @@ impl Backlog {
         }
     }
 
-    /// Checks that a new response of `bytes` may be queued. A small one always may.
+    /// Checks that a new response of `bytes` bytes may be queued. Responses below `LARGE_MESSAGE_BYTES` are
+    /// always accepted.
     ///
     /// # Errors
-    /// Those of [`Backlog::admit_large`].
+    /// For larger responses, fails in the same cases as [`Backlog::admit_large`].
     pub fn admit(&self, bytes: usize) -> Result<(), Error> {
         if bytes < LARGE_MESSAGE_BYTES { Ok(()) } else { self.admit_large() }
     }
@@ -243,8 +251,9 @@ impl Backlog {
     /// Checks that a new large response may be queued.
     ///
     /// # Errors
-    /// `Overloaded` if the total or the client's share is exceeded by more than a quarter. Up to that point,
-    /// queues are only kept short, which slows clients down without failing their reads.
+    /// Returns `Overloaded` if the queued bytes exceed the total limit or the per-client limit by more than a
+    /// quarter. A smaller excess only shortens the sessions' queues, which slows clients down without failing
+    /// their reads.
     pub fn admit_large(&self) -> Result<(), Error> {
         let exceeds =
             |bytes: &AtomicUsize, max: usize| bytes.load(Ordering::Relaxed) > max.saturating_add(max / 4);
@@ -294,7 +303,8 @@ impl Backlog {
         BacklogShare { backlog: self.clone(), bytes }
     }
 
-    /// Adds `bytes`. The addition wraps around, so this also subtracts.
+    /// Adds `bytes` to the client's counter and to the total. The addition wraps, so a caller subtracts by
+    /// passing a two's complement negative value.
     fn add(&self, mut bytes: usize) {
         if let Some(own) = &self.client {
             let before = own.bytes.fetch_add(bytes, Ordering::Relaxed);
@@ -305,12 +315,13 @@ impl Backlog {
 }
 
 impl BacklogShare {
-    /// Returns the backlog of which this is a part.
+    /// Returns the backlog in which these bytes are counted.
     pub(crate) fn backlog(&self) -> &Backlog {
         &self.backlog
     }
 
-    /// Records that the queue now holds `bytes`.
+    /// Sets the number of bytes that this share counts in the backlog to `bytes`, rounded down to a multiple
+    /// of `SHORT_QUEUE_BYTES`.
     pub fn set(&mut self, bytes: usize) {
         let bytes = bytes - bytes % SHORT_QUEUE_BYTES;
         if bytes != self.bytes {

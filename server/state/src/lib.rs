@@ -1,6 +1,7 @@
 //! This member's in-memory copy of the replicated state, its watches, and the message queues of its sessions.
 //!
-//! Consensus applies committed entries to [`local_state`]. Responses and events leave through [`sessions`].
+//! The Raft layer applies committed log entries to the state in [`local_state`]. The resulting responses and
+//! watch events are queued for clients in [`sessions`].
 
 pub mod client_memory;
 pub mod local_state;

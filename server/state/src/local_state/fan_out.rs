@@ -1,8 +1,9 @@
-//! Queues the events of a transaction for their watchers.
+//! Queues the watch events of a transaction for the connections that watch the changed nodes.
 //!
-//! A large transaction below many recursive watches fires millions of events while the state is locked. So
-//! consecutive events that match the same watches and need the same permissions form a batch. Permissions are
-//! checked once for each batch and connection, and all connections queue the same [`SharedEvents`].
+//! A large transaction that matches many recursive watches can fire millions of events while the state is
+//! locked. To make that cheap, consecutive events that match the same watches and need the same permissions
+//! form a batch. Permissions are checked once for each batch and connection, and all connections queue the
+//! same [`SharedEvents`].
 
 use std::sync::Arc;
 
@@ -67,7 +68,9 @@ impl Inner {
 }
 
 impl Batch<'_> {
-    /// Returns whether another event may join the batch. A single watch has nothing to share.
+    /// Returns whether an event may join this batch: the batch must not be full, and the event must match the
+    /// same watches and need the same permissions. Events that match only one watch are not batched, because
+    /// batching would save nothing.
     fn accepts(
         &self,
         state: &State,
@@ -119,9 +122,9 @@ impl Batch<'_> {
     }
 }
 
-/// Filters an event by the caller's roles. Returns `None` if the roles do not permit reading the event's
-/// path. If the change is to a child that the caller may not read, returns the event without the child's stat
-/// and value.
+/// Returns as much of a watch event as the roles of `identities` permit them to read, or `None` if they may
+/// not read the event's path. If the event reports a change to a child node that they may not read, the
+/// child's stat and value are removed.
 pub(super) fn filter_by_roles(
     state: &State,
     change: &Change,
@@ -155,7 +158,7 @@ mod tests {
     use crate::local_state::LocalState;
     use crate::sessions::outbox::{OutboxReader, client_outbox};
 
-    /// Returns a member whose backlog is full beyond 1 MiB.
+    /// Returns an empty member state that limits the bytes queued for clients to 1 MiB.
     fn member() -> LocalState {
         LocalState::new(MemberId(1), State::new(), 0).with_client_memory(3 << 20)
     }

@@ -1,9 +1,9 @@
 //! Recognizes expensive reads, and shares large results between the sessions that request them.
 //!
-//! When a watch fires, all its watchers read the same node at once. A large value or list of children is then
-//! built once and encoded once per protocol. A cached result is valid while its node has the same Stat. Each
-//! caller's permission is checked when the Stat is read, and only results that are the same for all permitted
-//! callers are cached.
+//! When a watch fires, all its watchers tend to read the same node at once. A large value or list of children
+//! is therefore cached, so that it is built only once and encoded once per protocol. A cached result is valid
+//! until its node's `Stat` changes. Every request first reads that `Stat`, which also checks the caller's
+//! permission. Only results that are the same for all permitted callers are cached.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
@@ -24,7 +24,7 @@ use crate::sessions::outbox::weight_of_read;
 const LARGE_CHILDREN: u32 = 1000;
 /// A value of at least this many bytes is large.
 const LARGE_DATA_BYTES: usize = 64 << 10;
-/// A multi-read with more parts than this is expensive, whatever the parts are.
+/// A request that combines more than this many reads counts as expensive, even if each read is cheap.
 const MULTI_PARTS_MAX: usize = 32;
 /// The number of cached results beyond which the oldest is dropped.
 const CACHED_MAX: usize = 32;
@@ -51,13 +51,14 @@ pub struct SharedRead {
     /// The result's estimated size in bytes.
     pub weight: usize,
     encodings: [OnceLock<Bytes>; 3],
-    /// Charges `weight` to the backlog of unsent responses once, however many connections queue the result.
+    /// Counts the result's size towards the memory limit for unsent responses. The size is counted once,
+    /// however many connections queue the result.
     share: BacklogShare,
 }
 
 impl SharedRead {
-    /// Returns the result in `encoding`. Only the first call for an encoding runs `encode`. The encoding
-    /// counts towards the backlog until its last clone is dropped.
+    /// Returns the result in `encoding`. Only the first call for each encoding runs `encode`. The encoded
+    /// bytes count towards the memory limit for unsent responses until their last clone is dropped.
     pub fn encoded(&self, encoding: Encoding, encode: impl FnOnce(&ReadReply) -> Bytes) -> Bytes {
         self.encodings[encoding as usize]
             .get_or_init(|| self.share.backlog().hold(encode(&self.reply)))
@@ -65,7 +66,8 @@ impl SharedRead {
     }
 }
 
-/// The outcome of a read.
+/// The reply to a read: either built for this caller alone, or a large cached result that is shared with
+/// other callers.
 pub(super) enum Found {
     Own(ReadReply),
     Shared(Arc<SharedRead>),
@@ -103,14 +105,16 @@ impl LocalState {
         }
     }
 
-    /// Frees the cached results. Call this periodically.
+    /// Drops all cached results of large reads. Call this periodically, because they do not expire by
+    /// themselves.
     pub fn clear_shared_reads(&self) {
         let cached = std::mem::take(&mut *self.cache());
         drop(cached);
     }
 
-    /// Serves a read. Returns a shared result if it is large, and otherwise the caller's own reply.
-    /// A new shared result is charged to `backlog`, that of the first client to request it.
+    /// Serves a read. A large result is cached and shared with other callers, and any other is built for this
+    /// caller alone. If this call adds a result to the cache, its memory is counted in `backlog`, the
+    /// caller's count of unsent bytes.
     pub(super) fn read_shared(
         &self,
         state: &State,
@@ -147,7 +151,8 @@ impl LocalState {
         }
     }
 
-    /// Checks that `backlog` has capacity for a new response of `bytes`, if necessary by freeing the cache.
+    /// Checks that a new response of `bytes` bytes fits within the memory limit of `backlog`. If it does not,
+    /// drops the cached read results, which count towards that limit, and checks again.
     pub(super) fn admit_response(&self, backlog: &Backlog, bytes: usize) -> Result<(), Error> {
         backlog.admit(bytes).or_else(|_| {
             self.clear_shared_reads();
@@ -181,9 +186,11 @@ impl LocalState {
     }
 }
 
-/// Returns a node's Stat if the caller may read the node. It uses `Get`, because `Exists` also succeeds for a
-/// caller that may only traverse the node. Such a caller sees a filtered list of children, and so must not
-/// get the shared result.
+/// Returns a node's `Stat` if the caller may read the node.
+///
+/// This uses `Get`, because `Exists` also succeeds for a caller that may only pass through the node to reach
+/// a descendant. Such a caller may see only some of the children, and so must not be served the full list
+/// from the cache.
 fn stat_of(state: &State, path: &str, caller: &Caller<'_>) -> Option<Stat> {
     match state.read(&ReadRequest::Get { path: path.into(), watch: None }, caller) {
         Ok(ReadResult::Data { stat, .. }) => Some(stat),

@@ -1,23 +1,25 @@
 //! This member's copy of the replicated state, its watches, and the clients that wait for responses.
 //!
-//! A read-write lock guards the state, and a mutex guards the watches and the waiting clients. To apply a
-//! command, the state thread takes both, changes the state, queues the watch events and then queues the reply
-//! to the writer. A read holds the state's read lock until it has registered its watch and queued its reply.
-//! So reads run in parallel, events and replies on a connection are in zxid order, and a reply never overtakes
-//! the event for a change that it reflects. This module never waits for a client.
+//! A read-write lock guards the state, and a mutex guards the watches and the waiting clients. Applying a
+//! command takes both locks, changes the state, queues the watch events and then queues the reply to the
+//! client that wrote. A read holds the state's read lock until it has registered its watch and queued its
+//! reply. So reads run in parallel, events and replies on a connection are in zxid order, and a client
+//! receives the event for a change before any reply that reflects the change. This module never waits for a
+//! client.
 //!
 //! Invariants:
 //! - the state changes only by applying committed commands, in log order;
 //! - a session is attached to this member from the time its Attach command is applied until the session ends
 //!   or attaches to another connection;
-//! - the state is locked before the clients, and no lock is held across an await;
-//! - the consensus thread waits for neither lock: it reads the [`summary`], applies [`small_entries`] if the locks
-//!   are free, and runs all other work on the state thread.
+//! - the state lock is taken before the mutex, and no lock is held across an await;
+//! - the thread that runs Raft never waits for either lock. It reads a copy of the state's metadata
+//!   ([`summary`]), applies small entries itself if the locks are free ([`small_entries`]), and passes all
+//!   other work to a dedicated state thread.
 //!
 //! [`subscribers`] tracks waiting clients, [`watches`] serves reads and registers watches, and [`fan_out`]
-//! fires them. [`large_reads`] shares large results between sessions. [`session_owners`] limits the sessions of
-//! each client.
-//! `quorate_consensus` replicates the commands, which `quorate_coordination` builds from requests.
+//! fires them. [`large_reads`] shares large results between sessions. [`session_owners`] limits the sessions
+//! of each client. `quorate_coordination` builds commands from requests, and `quorate_consensus` replicates
+//! them.
 
 mod fan_out;
 mod large_reads;
@@ -59,7 +61,8 @@ use self::watches::Watcher;
 use crate::client_memory::{Backlog, RequestBudget, client_share};
 use crate::sessions::outbox::Outbox;
 
-/// The number of nodes that are hashed at a time when the digest is recomputed.
+/// The number of znodes that are hashed in one step when the digest (the hash of the whole state) is
+/// recomputed. The state lock is released between steps.
 const DIGEST_STEP_NODES: u32 = 2048;
 
 /// A hook for the simulator's invariant checks. It is called for every applied command, while the state is
@@ -96,7 +99,7 @@ pub struct LocalState {
     tenants: watch::Sender<Arc<Tenants>>,
     pending_wakes: Notify,
     wake_queue: WakeQueue,
-    /// Allows one recomputation of the digest at a time.
+    /// Ensures that only one task at a time recomputes the digest, the hash of the whole state.
     digest_scan: Semaphore,
     request_budget: RequestBudget,
     backlog: Backlog,
@@ -116,10 +119,12 @@ struct Inner {
     gap_seen: bool,
     /// The number of applied commands that were submitted at this member.
     completed_writes: u64,
-    /// The tasks to wake once the current entry has been applied. If they were woken earlier, they would only
-    /// wait for the locks, and send the entry's replies one at a time.
+    /// The connection tasks to wake once the current log entry has been fully applied. Waking them earlier
+    /// would make them block on the locks that are held during apply, and send the replies one at a time
+    /// instead of in a batch.
     wakes: Vec<Wake>,
-    /// Outboxes with a queued event whose reader task has not been woken yet. See [`LocalState::run_event_wakes`].
+    /// The outgoing queues of connections that have a new watch event, but whose sending task has not been
+    /// woken yet. See [`LocalState::run_event_wakes`].
     pending_wakes: VecDeque<Outbox>,
 }
 
@@ -139,7 +144,7 @@ pub struct Sizes {
     /// The number of writes and unary calls that were submitted at this member and applied since the member
     /// started.
     pub completed_writes: u64,
-    /// Messages waiting in all outboxes.
+    /// The number of messages waiting in the outgoing queues of all connections.
     pub outbox_messages: usize,
 }
 
@@ -169,7 +174,8 @@ impl LocalState {
         }
     }
 
-    /// Sets the state thread. By default, [`LocalState::on_state_thread`] runs on the caller's thread.
+    /// Sets the executor on which [`LocalState::on_state_thread`] runs its work, such as applying log
+    /// entries. By default, that work runs on the caller's thread.
     pub fn written_by(mut self, writer: Executor) -> LocalState {
         self.writer = writer;
         self
@@ -184,7 +190,8 @@ impl LocalState {
         self
     }
 
-    /// Returns the budget to which frontends charge the requests that they receive.
+    /// Returns the memory budget for incoming requests. Frontends reserve bytes from it for each request that
+    /// they receive.
     pub fn request_budget(&self) -> &RequestBudget {
         &self.request_budget
     }
@@ -230,8 +237,8 @@ impl LocalState {
         quotas
     }
 
-    /// If the tenants have changed, updates the watch limits and notifies the subscribers of
-    /// [`LocalState::tenants`].
+    /// If the set of paths with quotas (the tenants) or their quotas have changed, updates the limits on
+    /// watches and notifies the subscribers of [`LocalState::tenants`].
     fn sync_tenants(&self, state: &State, inner: &mut Inner) {
         if !Arc::ptr_eq(state.tenants(), &self.tenants.borrow()) {
             let tenants = state.tenants().clone();
@@ -266,14 +273,15 @@ impl LocalState {
         inspect(self.progress_now().index, &state)
     }
 
-    /// Runs `change` on the state. Use this only for checkpointing: to freeze the state, or to read the
-    /// changed records from the frozen view.
+    /// Runs `change` with mutable access to the state. Use this only to write a checkpoint: to take a
+    /// point-in-time view of the changed records, or to read from that view.
     pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(&mut self.state_mut())
     }
 
-    /// Recomputes the digest from all records, and returns by how much it differs from the incrementally
-    /// maintained one: 0 unless the state is corrupt. Entries are applied and reads are served meanwhile.
+    /// Recomputes the state's digest (a hash of all its records) from scratch, and returns its difference
+    /// from the digest that is maintained incrementally. The result is 0 unless the state is corrupt. Entries
+    /// are applied and reads are served meanwhile.
     pub async fn digest_drift(self: &Arc<Self>) -> u128 {
         let _turn = self.digest_scan.acquire().await;
         self.on_state_thread(|local| local.state_mut().reset_digest_scan()).await;
@@ -376,9 +384,9 @@ impl LocalState {
         }
     }
 
-    /// Updates the `Summary`, the facts that consensus reads without the state lock, after the entry at
-    /// `index` has been applied. The state is still locked, so no read can return anything newer than the
-    /// summary.
+    /// After the entry at `index` has been applied, updates the copy of the state's metadata that the Raft
+    /// thread reads without the state lock. This runs while the state is still locked, so no client can read
+    /// data that is newer than the copy.
     fn finish_entry(&self, state: &State, index: u64) -> Progress {
         if let Some(observer) = &self.observer {
             observer.entry(self.member, state, index);
@@ -402,8 +410,9 @@ impl LocalState {
 }
 
 impl Inner {
-    /// Fires the watches for an applied command, then responds to its client if that client is connected to
-    /// this member. Returns the client's session if it has deferred reads that can now run.
+    /// Fires the watches for an applied command, then responds to the command's client if that client is
+    /// connected to this member. Returns the client's session if it has reads that were waiting for this
+    /// write and can now run.
     fn publish(
         &mut self,
         state: &State,
