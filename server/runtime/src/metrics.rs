@@ -221,7 +221,7 @@ impl Gauges {
             outbox_messages: gauge("quorate_outbox_messages", "Messages queued for clients of this member."),
             has_leader: gauge(
                 "quorate_has_leader",
-                "1 if this member can reach a leader that has a quorum, else 0.",
+                "1 if this member can reach a leader that has a quorum and whose disk is not full, else 0.",
             ),
             is_leader: gauge("quorate_is_leader", "1 if this member is the leader, else 0."),
             term: gauge("quorate_raft_term", "The Raft term."),
