@@ -39,7 +39,8 @@ pub fn split(line: &str) -> Result<Vec<String>, String> {
                 let text = rest.split_whitespace().next().unwrap_or_default();
                 if text.contains(char::is_alphanumeric) && lacks_value(&words) {
                     return Err(format!(
-                        "{text} would begin a comment: write '{text}' for a value, or put a space after # for a comment"
+                        "ambiguous {text}: an unquoted # starts a comment; write '{text}' if it is a value, \
+                         or put a space after # if it is a comment"
                     ));
                 }
                 break;

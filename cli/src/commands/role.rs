@@ -22,8 +22,9 @@ use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
-const PERMISSION_HINT: &str = "listing roles requires the operator role, and changing them the admin role; a member's admin socket requires \
-                       neither: quorate --endpoints unix:DATA_DIR/admin.sock role …";
+const PERMISSION_HINT: &str = "listing roles requires the operator role, and changing roles requires the \
+                               admin role; without them, use the admin socket on a member's host: \
+                               quorate --endpoints unix:DATA_DIR/admin.sock role …";
 
 /// The maximum number of attempts for a change that conflicts with concurrent writers.
 const ATTEMPTS_MAX: usize = 8;
@@ -262,7 +263,7 @@ pub(super) async fn warn_if_granted(context: &mut Context, identity: &Identity) 
         if roles::lines(role.data.as_deref().unwrap_or_default()).flatten().any(|line| line == holder) {
             context.output.note(&format!(
                 "The role {0} is still granted to the name {name}, so a new account with that name would \
-                 get it. To prevent that: quorate role revoke {0} {holder}",
+                 get the role. To prevent that, run: quorate role revoke {0} {holder}",
                 role.name
             ));
         }

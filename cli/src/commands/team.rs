@@ -125,7 +125,7 @@ pub async fn run(arguments: TeamArguments, context: &mut Context) -> Outcome {
     if !denies_by_default(context).await {
         context.output.warn(
             "teams can still interfere with each other, because paths without a role rule are open by \
-             default; to prevent that: quorate policy set --default-access deny",
+             default; to prevent that, run: quorate policy set --default-access deny",
         );
     }
     let document =

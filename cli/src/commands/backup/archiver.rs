@@ -417,8 +417,10 @@ impl<'a> Archiver<'a> {
             Ok(_) => {}
             // A cluster that is low on disk space or memory rejects the report, but still needs its backup.
             Err(failure) if failure.is(ErrorKind::Overloaded) => self.bar.suspend(|| {
-                let warning =
-                    format!("the backup is stored, but `cluster status` will not show it: {failure}");
+                let warning = format!(
+                    "the backup is stored, but the cluster could not record it, so \
+                     `quorate cluster status` will not show it: {failure}"
+                );
                 self.context.output.warn(&warning);
             }),
             Err(failure) => return Err(failure),

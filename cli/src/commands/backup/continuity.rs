@@ -116,8 +116,9 @@ impl Tail {
             return Ok(());
         }
         Err(Failure::conflict(format!(
-            "{} may be the backup of another cluster: this cluster has no record of it. The cluster ids \
-             match, but clusters created by Quorate 0.1.0 share an id if they have the same name",
+            "{} may be the backup of another cluster: this cluster has no record of it. The backup has \
+             this cluster's id, but that is not proof: clusters created by Quorate 0.1.0 share an id if \
+             they have the same name",
             store.location()
         ))
         .with_hint("use a new location, or pass --adopt if you are sure that the backup is of this cluster"))

@@ -82,8 +82,10 @@ pub async fn run(arguments: DigestArguments, context: &mut Context) -> Outcome {
             "the digest comparison is incomplete: some members did not respond",
         ));
     }
-    Err(Failure::conflict("digest mismatch: the members hold different data")
-        .with_hint("stop the member that differs, keep its data directory for inspection, and replace it: quorate cluster replace"))
+    Err(Failure::conflict("digest mismatch: the members hold different data").with_hint(
+        "stop the member whose digest differs and keep its data directory for inspection; to replace the \
+         member, run: quorate cluster replace",
+    ))
 }
 
 fn table(style: &Style, document: &DigestsJson, with_recomputed: bool) -> String {

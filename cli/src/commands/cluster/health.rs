@@ -204,7 +204,7 @@ async fn probe_from_here(context: &mut Context, health: &mut v1::HealthResponse)
     }
     evaluate(health);
     if health.digests.is_empty() {
-        let what = "a test write did not complete, so writes may not be committing";
+        let what = "a test write did not complete, so the cluster may be unable to commit writes";
         let remedy = "check the leader's disk and log, and the network between the members";
         add_finding(health, Finding::new(Severity::Critical, Cause::Unknown, what, remedy));
     }
@@ -236,7 +236,8 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
                  member {} is in cluster {ours}",
                 reporter.member_id
             );
-            let remedy = "correct the endpoints; if these members should be one cluster, keep one and add the others with empty disks";
+            let remedy = "correct the endpoints; if these members should form one cluster, keep one of \
+                          the clusters and add the other members to it with empty data directories";
             Some(Finding::new(Severity::Critical, Cause::Endpoint, what, remedy))
         }
         Ok(status) if status.member_id != reporter.member_id && is_removed(health, status) => {

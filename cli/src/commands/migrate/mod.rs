@@ -152,7 +152,7 @@ async fn execute(command: MigrateCommand, context: &Context, progress: &Arc<Prog
         }
         MigrateCommand::Cutover { data_dir, log_dir, confirm_stopped, ignore_digest } => {
             if !log_dir.is_empty() && log_dir.len() != data_dir.len() {
-                return Err(Failure::usage("pass one --log-dir for each --data-dir, or none"));
+                return Err(Failure::usage("pass one --log-dir for each --data-dir, or omit --log-dir"));
             }
             let mut log_dirs = log_dir.iter().map(PathBuf::as_path);
             let servers = data_dir.iter().map(|directory| ServerFiles::open(directory, log_dirs.next()));

@@ -249,8 +249,8 @@ pub async fn write_subtree(
     let excluded = Scope::restored(&options.path).excluded;
     if !excluded.is_empty() {
         context.output.warn(&format!(
-            "{} are left as they are, because restoring them could bring back revoked access; to restore \
-             one of them, pass its path to --subtree",
+            "the subtrees {} are left as they are, because restoring them could bring back revoked access; \
+             to restore one of them, pass its path to --subtree",
             excluded.join(" and ")
         ));
     }

@@ -89,7 +89,7 @@ impl Preflight {
         let path = &change.path;
         let require = |node: Option<&Node>, permission, to: &str| match node {
             Some(node) if !acl::permits(&node.acl, permission, identities) => {
-                Err(Error::new(ErrorKind::NoAuth, format!("{path}: the ACL does not let this caller {to}")))
+                Err(Error::new(ErrorKind::NoAuth, format!("{path}: the ACL does not allow you to {to}")))
             }
             _ => Ok(()),
         };
@@ -148,7 +148,7 @@ impl Preflight {
                     rejected.extend(denied.filter(|_| error.kind == ErrorKind::NoAuth).map(|change| {
                         Error::new(
                             ErrorKind::NoAuth,
-                            format!("{}: none of this caller's roles permits writing the node", change.path),
+                            format!("{}: none of your roles permits writing the node", change.path),
                         )
                     }));
                 }

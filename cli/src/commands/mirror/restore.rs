@@ -62,9 +62,9 @@ pub(super) async fn run(
             );
             if has_forgotten && plan.changes.iter().any(|change| change.action == Action::Create) {
                 output.warn(
-                    "the cluster no longer has all changes since the restore point, so deleted nodes are \
-                     recreated with their versions and sequence counters from the backup; these may be \
-                     lower than the values that clients last saw",
+                    "the cluster no longer retains the full change history since the restore point, so \
+                     deleted nodes are recreated with the versions and sequence counters in the backup, \
+                     which may be lower than the values that clients last saw",
                 );
             }
         }

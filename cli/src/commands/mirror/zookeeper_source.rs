@@ -80,7 +80,7 @@ impl Source {
                 Found::Nothing => {}
                 Found::Ephemeral => self.ephemerals.push(path),
                 Found::Unreadable if !is_user_path(&path) => self.hidden_quotas.push(path),
-                Found::Unreadable => problem("ZooKeeper does not let this caller read the node"),
+                Found::Unreadable => problem("ZooKeeper denied permission to read the node"),
                 Found::Node(_, children)
                     if path == KEEPER_ROOT && children.iter().any(|name| is_keepers(name)) =>
                 {

@@ -132,7 +132,8 @@ fn parse_check(text: &str) -> Result<HealthCheck, String> {
         ("tcp" | "tls", "") => Probe::Tcp,
         ("http" | "https", path) if path.starts_with("//") => {
             return Err(
-                "a check always probes the instance's address; give only the path, as in http:/healthz"
+                "an HTTP health check takes a path, not a URL, because it always connects to the instance's \
+                 address; for example: http:/healthz"
                     .into(),
             );
         }

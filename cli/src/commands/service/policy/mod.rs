@@ -272,7 +272,8 @@ pub async fn run(arguments: PolicyArguments, context: &mut Context) -> Outcome {
         // A member of an earlier release ignores the routes in the request.
         if has_new_routes && read(context, &service).await?.routes.is_empty() {
             return Err(Failure::other(
-                "the routes were not stored; upgrade all members, then run: quorate cluster upgrade",
+                "the routes were not stored, because a member runs an older release that does not support \
+                 routes; upgrade all members, then run: quorate cluster upgrade",
             ));
         }
         return Ok(());
