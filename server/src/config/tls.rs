@@ -136,7 +136,7 @@ impl Settings {
                 "tls_link_cas",
                 self.tls_link_cas.is_some(),
                 verifies_clients,
-                "requires client_tls with client certificates",
+                "requires client_tls to be enabled and to verify client certificates (see tls_client_auth)",
             ),
             (
                 "consul_listen",

@@ -22,7 +22,7 @@ const KNOWN: [(&str, &str); 30] = [
     ("localSessions", "all sessions are global"),
     ("maxCnxns", "connections are bounded by the limit on open files"),
     ("metricsProvider.", "Prometheus metrics are served at /metrics on the HTTP port"),
-    ("peerType", "all initial members are voters; add observers with quorate cluster add"),
+    ("peerType", "all initial members are voters; to add an observer, run: quorate cluster add"),
     ("portUnification", "TLS between members is controlled only by sslQuorum"),
     ("preAllocSize", "log segments have a fixed size"),
     ("quorum.", "members authenticate with certificates; set sslQuorum"),
@@ -50,7 +50,8 @@ pub fn warning_for(key: &str) -> String {
     }
     if let Some(id) = key.strip_prefix("server.") {
         return format!(
-            "{key} is an observer and is not an initial member; add it with quorate cluster add {id}"
+            "{key} is an observer and is not an initial member; to add it after the cluster has started, \
+             run: quorate cluster add {id}"
         );
     }
     match KNOWN.iter().find(|(begin, _)| key.starts_with(begin)) {

@@ -65,7 +65,7 @@ const FIXED: [(&str, &str, &str); 9] = [
 const UNSUPPORTED: [(&str, &str); 3] = [
     (
         "requireClientAuthScheme",
-        "ZooKeeper ignores this key too; sessionRequireClientSASLAuth=true requires SASL",
+        "it has no effect in ZooKeeper either (to require SASL, set sessionRequireClientSASLAuth=true)",
     ),
     ("metricsProvider.ssl.", "metrics are served on the HTTP port; set http_tls"),
     ("metricsProvider.httpsPort", "metrics are served on the HTTP port; set http_tls"),
@@ -161,11 +161,14 @@ fn reject_unsupported(file: &mut File, context: &Context<'_>) -> Result<(), Stri
     }
     for key in ["ssl.crl", "ssl.quorum.crl"] {
         if file.flag(key)? && context.given.tls_crl.is_none() {
-            return reject(key, "revocation lists are not downloaded, so pass them with --tls-crl FILE");
+            return reject(key, "Quorate does not download revocation lists (pass them with --tls-crl FILE)");
         }
     }
     if context.has_admin_server && file.flag("admin.needClientAuth")? {
-        return reject("admin.needClientAuth", "the HTTP port does not request client certificates");
+        return reject(
+            "admin.needClientAuth",
+            "Quorate does not support this key on its HTTP port, which replaces the AdminServer",
+        );
     }
     Ok(())
 }

@@ -333,7 +333,7 @@ impl WatchState {
                     if waiting.is_empty() {
                         return Err(Error::new(
                             ErrorKind::Unavailable,
-                            "the watch's connection has ended; start the watch again",
+                            "the member has closed the watch stream; start the watch again",
                         ));
                     }
                 }

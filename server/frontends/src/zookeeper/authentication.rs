@@ -95,7 +95,7 @@ impl ZooKeeperFrontend {
         if self.settings.sasl.is_empty() {
             self.record_failure(
                 known,
-                "the client uses SASL, but zookeeper_jaas_file configures no mechanism",
+                "the client uses SASL, but no SASL mechanism is configured; see zookeeper_jaas_file",
             );
         }
         let Some(name) = step.name else { return Ok((step.token, Vec::new())) };

@@ -312,7 +312,8 @@ impl Inner {
             CommandOutcome::Stale(error) if call.was_resent && error.kind.is_retryable() => Err(Error::new(
                 ErrorKind::OutcomeUnknown,
                 format!(
-                    "the write was resent to the leader, and one copy was rejected ({}); retry with the same request_id",
+                    "the write may have taken effect: it was sent to the leader more than once, and one \
+                     attempt was rejected ({}); retry with the same request_id",
                     error.detail
                 ),
             )),

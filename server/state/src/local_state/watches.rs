@@ -242,7 +242,7 @@ impl LocalState {
         let Some(reader) = inner.reader(watcher, None) else {
             return Err(Error::new(
                 ErrorKind::Unavailable,
-                "cannot add the watch: the watch's connection has ended",
+                "cannot add the watch: the client's connection has ended",
             ));
         };
         let result = if is_watch_request(request) {

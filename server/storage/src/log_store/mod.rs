@@ -191,7 +191,7 @@ impl LogStore {
                 let thread = std::thread::Builder::new()
                     .name("quorate-log".into())
                     .spawn(move || writer.run(receiver))
-                    .map_err(LogError::io("start the writer of", &directory))?;
+                    .map_err(LogError::io("start the writer thread for", &directory))?;
                 Worker::Thread { queue: Some(sender), thread: Some(thread) }
             }
         };
@@ -295,7 +295,7 @@ impl Drop for LogStore {
         if let Worker::Thread { queue, thread } = &mut self.worker {
             queue.take();
             if thread.take().map(JoinHandle::join).is_some_and(|ended| ended.is_err()) {
-                tracing::error!("the log's writer panicked");
+                tracing::error!("the Raft log writer thread panicked");
             }
         }
     }
@@ -368,5 +368,5 @@ fn make_directory(files: &dyn Files, directory: &Path) -> Result<(), LogError> {
 }
 
 fn writer_gone() -> io::Error {
-    io::Error::other("the log's writer has stopped")
+    io::Error::other("the Raft log writer thread has stopped")
 }

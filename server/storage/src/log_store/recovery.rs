@@ -313,7 +313,7 @@ impl Replay {
         let before = inherited.last.map(|id| id.index);
         if self.first_segment > 1 && before > self.state.purged.map(|id| id.index) {
             let path = directory.join(segment::file_name(self.first_segment - 1));
-            let what = "this log segment is still needed, because its entries had not been purged".into();
+            let what = "this log segment contains entries that the member still needs".into();
             return Err(LogError::Missing { path, what });
         }
         // Discard a commit index that is beyond the last durable entry. Lowering it to that entry would be

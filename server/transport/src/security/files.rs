@@ -194,8 +194,8 @@ impl TlsFiles {
             });
             let remedy = match is_behind {
                 true => {
-                    ", but of a later one in that file: put the member's own first, followed by the CA \
-                     certificates"
+                    ", but of a later certificate in that file; reorder the certificates: put the member's \
+                     own first, followed by the CA certificates"
                 }
                 false => ": use the certificate and key that were made together",
             };

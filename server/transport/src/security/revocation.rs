@@ -51,7 +51,8 @@ impl Revocations {
         };
         if encoded.is_empty() {
             return Err(
-                "the file contains no certificate revocation list; create one with quorate tls revoke".into(),
+                "the file contains no certificate revocation list; to create one, run: quorate tls revoke"
+                    .into(),
             );
         }
         let authorities: Vec<_> =

@@ -64,7 +64,9 @@ impl TlsFiles {
         let files = [&self.authorities, &self.peer_authorities, &self.revocations];
         let mut paths: Vec<_> = files.into_iter().flatten().cloned().collect();
         if let Some(directory) = &self.link_authorities {
-            let unreadable = |error| at(directory, format!("{error}: specify a directory of LINK.pem files"));
+            let unreadable = |error| {
+                at(directory, format!("{error}: specify a directory with a CA file NAME.pem for each link"))
+            };
             for entry in std::fs::read_dir(directory).map_err(unreadable)? {
                 let path = entry.map_err(unreadable)?.path();
                 paths.extend(self.link_name(&path).is_some().then_some(path));

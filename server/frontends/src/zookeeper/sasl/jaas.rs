@@ -81,7 +81,7 @@ impl Parser<'_> {
             let key = match self.token()? {
                 Token::Symbol(';') => return Ok(LoginModule { class, options }),
                 Token::Text(key) => key,
-                _ => return Err("expected an option, or ; after the last one"),
+                _ => return Err("expected an option of the login module, or a closing ';'"),
             };
             self.symbol('=', "expected = after the name of the option")?;
             match self.token()? {

@@ -52,7 +52,9 @@ impl Acceptor {
         }
         // The choice may be followed by an authorization id. As in ZooKeeper, that does not change the identity.
         if self.context.unwrap(token).map_err(failed)?.first() != Some(&NO_SECURITY_LAYER) {
-            return Err("the client requires a SASL security layer; use TLS instead".into());
+            return Err(
+                "the client requires a SASL security layer, which is not supported; use TLS instead".into()
+            );
         }
         let text = |name: Result<Name, _>| {
             let bytes = name.and_then(|name| name.display_name()).map_err(failed)?;
