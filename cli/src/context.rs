@@ -99,7 +99,7 @@ impl Context {
             Ok(client) => Ok(client),
             Err(quorate::Error::Connect(cause)) => {
                 Err(Failure::unavailable(format!("no member accepted a session: {cause}"))
-                    .with_hint("`quorate cluster status` shows which members are up"))
+                    .with_hint("`quorate cluster status` shows which members run"))
             }
             Err(error) => Err(Failure::from_client(&error, "")),
         }

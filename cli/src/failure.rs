@@ -251,7 +251,7 @@ fn hint_of(kind: ErrorKind) -> Option<&'static str> {
         NoAuth => "authenticate with --auth scheme:credential; `quorate acl get PATH` shows the node's ACL",
         WatchGap => "run the command again without --since or --version to start from the current state",
         OutcomeUnknown => "check whether the request took effect before you try again",
-        Unavailable => "`quorate cluster status` shows which members are up",
+        Unavailable => "`quorate cluster status` shows which members run",
         ReconfigInProgress => {
             "try again when the other membership change has finished; `quorate cluster status` shows the members"
         }
