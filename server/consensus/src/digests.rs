@@ -76,8 +76,8 @@ impl Inner {
         };
         let Some(digest) = digest else {
             return Err(
-                "the member has no digest of its state at the compared log index, because it lags or has \
-                 since installed a snapshot; retry"
+                "cannot compare this member's data with the other members': it lags behind the leader, or \
+                 has just caught up from a snapshot, and has no digest (checksum) to compare; retry"
                     .into(),
             );
         };

@@ -59,7 +59,11 @@ impl Inner {
         let unavailable = |detail| Error::new(ErrorKind::Unavailable, detail);
         let committed = timeout(PROGRESS_TIMEOUT, self.raft.write_blank()).await;
         let committed = committed
-            .map_err(|_| unavailable("the membership was not changed, because the current voters cannot commit a log entry; run quorate cluster check".into()))?
+            .map_err(|_| {
+                let detail = "the membership was not changed, because the current voters cannot commit a \
+                              log entry; to find the cause, run: quorate cluster check";
+                unavailable(detail.into())
+            })?
             .map_err(|error| unavailable(error.to_string()))?;
         let check = |replicating: &BTreeSet<u64>| {
             if let Some(member) = new.difference(old).find(|member| !replicating.contains(member)) {

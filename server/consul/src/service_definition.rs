@@ -55,7 +55,7 @@ pub fn parse(mut fields: Fields, node: &Node) -> Result<(Instance, Alias), Failu
     fields.flag("EnableTagOverride")?;
     fields.reject(&["Kind", "Connect", "Proxy"], "Consul Connect")?;
     fields.reject(&["TaggedAddresses", "SocketPath"], "additional addresses for an instance")?;
-    fields.reject(&["Locality", "Ports"], "such field in this API")?;
+    fields.reject(&["Locality", "Ports"], "equivalent of this Consul field")?;
     fields.finish()?;
     Ok((instance, alias))
 }

@@ -34,7 +34,7 @@ impl Coordinator {
     ) -> Result<(), Error> {
         self.wait_first_upgrade().await?;
         if !self.shared.local.with_state(|state| state.cluster_version().supports_roles()) {
-            self.check_admin(identities, "roles and links")?;
+            self.check_admin(identities, "role assignments and links to other clusters")?;
         }
         self.shared.local.with_state(|state| validation::check_write(state, operation))
     }

@@ -169,7 +169,11 @@ impl Limits {
 
     pub(super) fn check_data(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.znode_bytes {
-            return Err(too_large("bytes of data exceed the znode_bytes limit", bytes, self.znode_bytes));
+            return Err(too_large(
+                "the node's data has more bytes than the znode_bytes limit",
+                bytes,
+                self.znode_bytes,
+            ));
         }
         Ok(())
     }

@@ -96,7 +96,10 @@ impl Coordinator {
         }
         let confirmed = timeout(READY_TIMEOUT, self.shared.replica.read_barrier()).await;
         confirmed.unwrap_or_else(|_| {
-            Err(Error::new(ErrorKind::Unavailable, "no quorum answered; are a majority of members up?"))
+            Err(Error::new(
+                ErrorKind::Unavailable,
+                "no quorum answered in time; check that a majority of the members are running",
+            ))
         })
     }
 

@@ -212,7 +212,7 @@ impl Bootstrap {
         Ok(Some(format!(
             "the first start needs all initial members; waiting for member {}",
             if pending_peers.is_empty() {
-                "confirmations (all members have responded and are exchanging their startup ids)".to_owned()
+                "confirmations (all members have responded, but the handshake is not complete yet)".to_owned()
             } else {
                 pending_peers.join(", ")
             }

@@ -226,8 +226,9 @@ impl Inner {
         if missing > 0 {
             tracing::warn!(
                 missing,
-                "this data directory is from an unfinished bootstrap and may be an old copy; this member \
-                 does not vote until more of the initial members are running"
+                "this data directory was last used before the cluster's bootstrap finished, so it may be an \
+                 outdated copy; this member does not vote until more of the initial members are \
+                 running"
             );
         }
         Ok(())

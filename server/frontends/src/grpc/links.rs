@@ -184,7 +184,8 @@ impl v1::links_server::Links for LinksService {
             }
             None if caller.authenticated.iter().any(|identity| identity.scheme == "x509") => tracing::warn!(
                 link = message.name,
-                "a linked cluster authenticates as a client, so its CA can issue any client's identity; move that CA from tls_client_ca to tls_link_cas"
+                "a linked cluster's CA is trusted for client certificates, so that cluster can impersonate \
+                 any client; move that CA from tls_client_ca to tls_link_cas"
             ),
             _ => {}
         }

@@ -191,7 +191,10 @@ impl Messages {
     async fn take(&mut self, limit: usize) -> Result<Bytes, Status> {
         if self.unread.is_empty() {
             let stalled = || {
-                let detail = format!("no part of the request arrived for {} s", STALL_TIMEOUT.as_secs());
+                let detail = format!(
+                    "the request timed out: the client sent no data for {} s",
+                    STALL_TIMEOUT.as_secs()
+                );
                 to_status(Error::new(ErrorKind::Unavailable, detail))
             };
             if !timeout(STALL_TIMEOUT, self.fill()).await.map_err(|_| stalled())?? {
