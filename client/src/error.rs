@@ -27,8 +27,8 @@ pub enum Error {
     /// this session have been applied since. A retry would see those writes, so the SDK does not retry. Read
     /// again to get the current state.
     #[error(
-        "the connection failed during a read, which cannot be retried in order because later \
-         writes of this session were applied: read again"
+        "the connection failed during a read; the read was not retried, because it would see writes \
+         that this session sent after it: read again to get the current data"
     )]
     Overtaken,
     /// The client was closed.

@@ -168,8 +168,8 @@ fn last_leader<'a>(
     let alternative = format!("pass --data-dir for {} of the servers", ensemble.blocking_count());
     if !options.is_stop_confirmed {
         return Err(Error::conflict(
-            "the given data directories do not prove that they hold the last transaction: another \
-             ZooKeeper server may have later ones",
+            "the data directories passed with --data-dir do not prove that no transaction is missing: \
+             another ZooKeeper server may have newer transactions",
         )
         .with_hint(format!(
             "if the followers stopped before the leader and no server can start again, pass \
@@ -185,14 +185,14 @@ fn last_leader<'a>(
     };
     let Some(files) = servers.get(&leader) else {
         let error = Error::conflict(format!(
-            "server {leader} was the last leader, but its data directory was not given"
+            "server {leader} was the last leader, but no --data-dir option names its directory"
         ));
         return Err(error.with_hint(format!("pass that server's dataDir, or {alternative}")));
     };
     if files.accepted_epoch()? != record.epoch {
         let error = Error::conflict(format!(
-            "server {leader} may not be the last leader: its files show that it did not stop in \
-             epoch {}, when it was the leader",
+            "ZooKeeper server {leader} may not be the last leader: it did not stop in epoch {}, in which \
+             it was the leader (its acceptedEpoch file has a different epoch)",
             record.epoch
         ));
         return Err(error.with_hint(alternative));

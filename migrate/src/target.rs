@@ -190,7 +190,9 @@ impl<'a, C: Cluster> Target<'a, C> {
         match path.or(left.sessions.first().map(|id| format!("session {id:#x}"))) {
             None => Ok(()),
             Some(what) => {
-                let error = Error::conflict(format!("the copy differs from ZooKeeper's state at {what}"));
+                let error = Error::conflict(format!(
+                    "verification failed: {what} differs between ZooKeeper and the Quorate cluster"
+                ));
                 Err(error
                     .with_hint("another client may be writing to the cluster; run the command again")
                     .into())

@@ -111,7 +111,7 @@ impl RegistrationTask {
                 _ if error.is_retryable() => {}
                 _ => return RegistrationState::Failed(error),
             }
-            tracing::debug!(service = %self.service, id = self.instance.id, %error, "registration check failed; retrying");
+            tracing::debug!(service = %self.service, id = self.instance.id, %error, "failed to verify the instance's registration; retrying");
             sleep(backoff(failures)).await;
             failures = failures.saturating_add(1);
         }

@@ -153,7 +153,7 @@ impl Task {
             let left = give_up.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return Err(Error::Connect(last.map_or_else(
-                    || "the connect timeout elapsed before the first attempt".into(),
+                    || "the connect timeout elapsed before any member was contacted".into(),
                     |last| last.to_string(),
                 )));
             }

@@ -61,7 +61,8 @@ fn unreachable(view: &ClusterView, member: &MemberView) -> Option<Finding> {
         what.push_str(&format!(" (problems in its last report: {})", member.last_problems.join("; ")));
     }
     let remedy = format!(
-        "check the member's host, network and log, and start the member if it is down; if its disk is lost, run quorate cluster replace {id} NEW_ID …"
+        "check the member's host, network and log, and start the member if it is down; \
+         if its disk is lost, run: quorate cluster replace {id} NEW_ID …"
     );
     Some(Finding::new(Severity::Warning, Cause::Unreachable, what, remedy))
 }
@@ -71,7 +72,7 @@ fn disk(member: &MemberView) -> Option<Finding> {
     let what =
         format!("the disk of member {} has not completed a write for {}", member.id, duration(stalled));
     let remedy =
-        "check the member's disk and kernel log; if the disk has failed, run quorate cluster replace";
+        "check the member's disk and kernel log; if the disk has failed, run: quorate cluster replace";
     Some(Finding::new(Severity::Warning, Cause::DiskStalled, what, remedy))
 }
 

@@ -58,7 +58,8 @@ pub(super) fn of_member(
     }
     if !member.is_voter {
         let remedy = format!(
-            "no action is needed if this is intended; to make the member a voter, run quorate cluster promote {id}"
+            "no action is needed if this is intended; to make the member a voter, \
+             run: quorate cluster promote {id}"
         );
         findings.push(Finding::new(
             Severity::Note,
@@ -84,7 +85,7 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
             false => format!("the link to cluster {name} reports a problem"),
         };
         let remedy = if link.problem.is_empty() {
-            format!("run quorate link show {name}")
+            format!("for details, run: quorate link show {name}")
         } else {
             link.problem.clone()
         };
@@ -116,7 +117,7 @@ pub(super) fn of_cluster(view: &ClusterView, findings: &mut Vec<Finding>) {
 fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
     let id = member.id;
     let check_directly = format!(
-        "run quorate cluster check with the reader role from a host that can reach {}",
+        "on a host that can reach {}, and with the reader role, run: quorate cluster check",
         member.client
     );
     let (severity, what, remedy) = match &member.report {
@@ -147,9 +148,10 @@ fn unknown(view: &ClusterView, member: &MemberView) -> Option<Finding> {
         Some(_) if view.digests.get(&id) == Some(&None) => (
             Severity::Note,
             format!(
-                "cannot compare the data of member {id} with that of the other members: it sent no digest in time"
+                "cannot compare the data of member {id} with that of the other members: \
+                 it did not send its checksum (digest) in time"
             ),
-            "run quorate cluster digest, which has a longer timeout".into(),
+            "to compare the data with a longer timeout, run: quorate cluster digest".into(),
         ),
         Some(_) => return None,
     };
@@ -204,7 +206,8 @@ fn different_data(view: &ClusterView) -> Option<Finding> {
         [only] => format!("member {only} holds data that differs from the majority"),
         _ => format!("{} hold data that differs from the majority", name_members(minority)),
     };
-    let remedy = "the member's memory or disk is corrupt: stop it, keep its data directory, and run quorate cluster replace";
+    let remedy = "the member's memory or disk is corrupt: stop it, keep its data directory, \
+                  and run: quorate cluster replace";
     Some(Finding::new(Severity::Critical, Cause::DataDiffers, what, remedy))
 }
 
@@ -235,7 +238,7 @@ fn releases(view: &ClusterView) -> Option<Finding> {
         Severity::Note,
         Cause::Upgrade,
         what,
-        "once you no longer need to roll back to the previous release, run quorate cluster upgrade",
+        "once you no longer need to roll back to the previous release, run: quorate cluster upgrade",
     ))
 }
 
@@ -262,7 +265,7 @@ fn backups(view: &ClusterView, findings: &mut Vec<Finding>) {
     }
     if view.backups.is_empty() {
         let remedy =
-            "run quorate backup run --to DIRECTORY for a continuous backup with point-in-time recovery";
+            "for a continuous backup with point-in-time recovery, run: quorate backup run --to DIRECTORY";
         findings.push(Finding::new(Severity::Note, Cause::Backup, "no backup is registered", remedy));
     }
 }

@@ -35,7 +35,7 @@ impl Quorum {
         if up < needed {
             findings.push(critical(
                 format!("there is no quorum: {up} of {voters} voters respond, {needed} are required; writes are unavailable"),
-                "start the unreachable members; if their disks are permanently lost, use quorated recover",
+                "start the unreachable members; if their disks are permanently lost, use `quorated recover`",
             ));
             if view.members.iter().all(|member| member.id == view.reporter || !view.is_up(member)) {
                 let id = view.reporter;
@@ -54,7 +54,7 @@ impl Quorum {
             ));
         } else if voters == 2 && up == 2 {
             let what = "there are only 2 voters: if either fails, writes stop";
-            let remedy = "add a third voter: run quorate cluster add, then quorate cluster promote";
+            let remedy = "add a third voter: run `quorate cluster add`, then `quorate cluster promote`";
             findings.push(Finding::new(Severity::Warning, Cause::TwoVoters, what, remedy));
         }
         findings

@@ -102,7 +102,7 @@ impl StateLoader {
             _ => {}
         }
         if part != 0 {
-            return Err(LoadError::Inconsistent("a record does not begin with its first part"));
+            return Err(LoadError::Inconsistent("the first part of a multi-part record is missing"));
         }
         self.accept_partial()?;
         self.partial = Some(PartialRecord { id, key: key.into(), part, value: value.into() });

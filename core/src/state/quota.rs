@@ -128,7 +128,7 @@ impl State {
     /// so this check bounds the work of one transaction.
     pub(super) fn check_quota_fill(&self, transaction: &Transaction<'_>, path: &str) -> Result<(), Error> {
         if transaction.counted >= COUNTED_MAX && stats_subtree(path).is_some() {
-            let detail = "the transaction counts too many nodes for new quotas; create this zookeeper_stats \
+            let detail = "the transaction sets up quotas on too many nodes; create this zookeeper_stats \
                           node in a separate transaction";
             return Err(Error::new(ErrorKind::TooLarge, detail));
         }

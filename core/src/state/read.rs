@@ -110,7 +110,7 @@ impl State {
             ReadRequest::AddWatch { .. }
             | ReadRequest::RemoveWatch { .. }
             | ReadRequest::CheckWatch { .. } => {
-                Err(Error::new(ErrorKind::Unimplemented, "watch requests cannot be served as reads"))
+                Err(Error::new(ErrorKind::Unimplemented, "a watch cannot be sent as a read request"))
             }
         }
     }

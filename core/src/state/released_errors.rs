@@ -18,11 +18,7 @@ const REWORDED: &[(ErrorKind, &str, &str)] = &[
     (BadArguments, "has a \".\" or \"..\" segment; relative paths are not allowed", "is relative"),
     (BadArguments, "an ephemeral node can be created only in a session", "an ephemeral needs a session"),
     (BadArguments, "this operation cannot be sent in a session", "not an operation of a session"),
-    (
-        BadArguments,
-        "this caller may not close the session with the given close reason",
-        "reason does not fit who asks",
-    ),
+    (BadArguments, "the caller may not close this session", "reason does not fit who asks"),
     (
         BadArguments,
         " is not a valid quota limit: expected sessions=NUMBER, watches=NUMBER or writes=NUMBER, \
@@ -50,7 +46,7 @@ const REWORDED: &[(ErrorKind, &str, &str)] = &[
     (TooLarge, "in total cannot be deleted at once; delete the subtree in parts", "would be deleted"),
     (
         TooLarge,
-        "the transaction counts too many nodes for new quotas; create this zookeeper_stats node in a \
+        "the transaction sets up quotas on too many nodes; create this zookeeper_stats node in a \
          separate transaction",
         "the transaction has filled zookeeper_stats of large subtrees: create this in another",
     ),

@@ -34,7 +34,7 @@ impl<R: Read> LogReader<R> {
     pub fn new(file: R) -> Result<LogReader<R>, ReadError> {
         let mut input = Input::new(file);
         if input.bytes(8)? != b"ZKLG\0\0\0\x02" {
-            return Err(input.corrupt("not a ZooKeeper transaction log of format 2"));
+            return Err(input.corrupt("not a ZooKeeper transaction log (format version 2)"));
         }
         let _database = input.long()?;
         Ok(LogReader { input })
@@ -58,6 +58,8 @@ impl<R: Read> LogReader<R> {
             return Err(input.corrupt("the checksum of a record does not match"));
         }
         let transaction = Transaction::decode(body);
-        transaction.map(LogEntry::Transaction).map_err(|_| input.corrupt("unknown type of transaction"))
+        transaction
+            .map(LogEntry::Transaction)
+            .map_err(|_| input.corrupt("a record has an unknown transaction type"))
     }
 }

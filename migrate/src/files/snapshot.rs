@@ -47,7 +47,7 @@ pub fn read_file(
         Compression::Snappy => Box::new(SnappyReader::new(file)?),
     });
     if input.bytes(8)? != b"ZKSN\0\0\0\x02" {
-        return Err(input.corrupt("not a ZooKeeper snapshot of format 2"));
+        return Err(input.corrupt("not a ZooKeeper snapshot (format version 2)"));
     }
     let _database = input.long()?;
     let (tree, node_zxid) = read_tree(&mut input, progress)?;

@@ -161,7 +161,10 @@ impl ObserverThread {
         let (replica, configuration) =
             connection.synchronize(&|nodes| self.report.progress(Stage::Reading, nodes as u64))?;
         let ensemble = Ensemble::parse(&configuration, address.ip()).ok_or_else(|| {
-            let error = Error::invalid("the leader did not list its servers, as ZooKeeper 3.5 and later do");
+            let error = Error::invalid(
+                "the ZooKeeper leader did not send the ensemble's server list: following an ensemble \
+                 requires ZooKeeper 3.5 or later",
+            );
             Interruption::Fatal(error.with_hint("stop the ensemble, and use `quorate migrate files`"))
         })?;
         let leader = ensemble.id_at(address);
