@@ -1,9 +1,8 @@
 //! The key-value records in which the replicated state is stored, and the encoding of their keys
 //! (docs/formats.md, "Records").
 //!
-//! A record holds, for example, a node, a session with its cached replies, or a block of the log of recent
-//! changes. A value above 32 KiB is split into parts, each with its own key, so that no stored value is
-//! large.
+//! A record holds, for example, one znode, one session, or a batch of recent znode changes. A value above 32
+//! KiB is split into parts, each with its own key, so that no stored value is large.
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128_with_seed;
@@ -53,11 +52,11 @@ pub(crate) enum RecordId {
     Cluster,
 }
 
-/// The tag byte that is hashed in front of each reply that a session caches for retries. The state digest (a
-/// checksum of the replicated state) hashes each such reply separately from its session's record.
+/// The prefix byte used when a session's cached reply is hashed into the state digest (a checksum of the
+/// replicated state). Each reply is hashed separately from its session's record.
 pub(crate) const ELEMENT_REPLY: u8 = 0x41;
-/// The tag byte that is hashed in front of each entry of the log of recent changes. These entries are stored
-/// in blocks, but the state digest (a checksum of the replicated state) hashes each one separately.
+/// The prefix byte used when an entry of the znode change log is hashed into the state digest (a checksum of
+/// the replicated state). Each entry is hashed separately, although entries are stored in blocks.
 pub(crate) const ELEMENT_CHANGE: u8 = 0x42;
 
 impl RecordId {

@@ -23,8 +23,8 @@ pub const HEADER: usize = 24;
 pub const CHUNK_HEADER: usize = 16;
 /// The size in bytes of the footer.
 pub const FOOTER: usize = 28;
-/// The maximum size of a chunk in bytes. The writer completes a chunk at 1 MiB at the latest, and the extra
-/// 128 KiB allows for the record that crosses that size.
+/// The maximum size of a chunk in bytes. The writer ends a chunk once it reaches 1 MiB. The last record can
+/// run past that size, so the limit is 128 KiB higher.
 pub const CHUNK_LIMIT: usize = (1 << 20) + (128 << 10);
 /// The version of the file format.
 pub const VERSION: u32 = 1;

@@ -27,8 +27,9 @@ impl WriteReply {
         }
     }
 
-    /// Returns the number of results in an encoded reply. Returns 1 for a malformed reply, which the loader
-    /// rejects separately.
+    /// Returns the number of results in an encoded reply. A successful multi has one per operation, and any
+    /// other reply has one. A malformed reply also counts as one; the code that loads the state from disk
+    /// rejects it separately.
     pub(crate) fn results_in(bytes: &[u8]) -> u32 {
         postcard::from_bytes(bytes).map_or(1, |reply: WriteReply| reply.results())
     }

@@ -111,8 +111,7 @@ pub struct WatchId(pub u64);
 /// The kind of a watch, which determines the events that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum WatchKind {
-    /// Fires once, when the node's data changes or the node is deleted. Once registered, it is stored
-    /// together with the node's `Exists` watches.
+    /// Fires once, when the node's data changes or the node is deleted.
     Data,
     /// Fires once, when the node is created, changed or deleted.
     Exists,

@@ -7,12 +7,11 @@
 //!
 //! Since cluster version 3, each entry records the client that sent the write (its [`Owner`]). Two rules keep
 //! a single client from filling the table:
-//! - A client may add an entry only while its entries take less than a fixed multiple of the remaining free
-//!   space. One busy client therefore always leaves some space free, and several busy clients get equal
-//!   shares.
-//! - Large replies may take at most half of the table. Beyond that, the table drops the oldest large reply of
-//!   the client whose large replies take the most space. The request id is kept, so a retry still cannot take
-//!   effect twice.
+//! - A client may fill at most 3/4 of the space that other clients are not using. Some space thus stays free
+//!   for new clients, and several busy clients end up with equal shares.
+//! - Large replies may take at most half of the table. Beyond that, the table picks the client that uses the
+//!   most space for large replies, and drops that client's oldest one. The request id is kept, so a retry
+//!   still cannot take effect twice.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -32,16 +31,16 @@ const ENTRY_BYTES: u64 = 64;
 /// The size in bytes above which a table entry counts as a large reply. Large replies may be dropped early to
 /// save space.
 const SMALL_ENTRY_BYTES_MAX: u64 = 512;
-/// Limits one client's share of the request table: its entries may take at most this multiple of the
-/// remaining free space. A single client can therefore fill at most 3/4 of the table. A client is identified
-/// by its authenticated identities, or by its IP address if it has none.
+/// Limits one client to 3/4 of the request table's space that other clients are not using. The client may add
+/// an entry only while `client's bytes < PRINCIPAL_SHARE * free bytes`. A client is identified by its
+/// authenticated identities, or by its IP address if it has none.
 const PRINCIPAL_SHARE: u64 = 3;
-/// Limits one IP address's share of the request table: the entries of all clients at that address may take at
-/// most this multiple of the remaining free space, which is at most 7/8 of the table. A limit per identity
-/// alone could be evaded, because a client can make up any number of `digest` (user and password) identities.
+/// Limits one IP address to 7/8 of the request table's space that other addresses are not using. The address
+/// may add an entry only while `address's bytes < ADDRESS_SHARE * free bytes`. A limit per identity is not
+/// enough, because a client can make up any number of `digest` (user and password) identities.
 const ADDRESS_SHARE: u64 = 7;
-/// Administrators may exceed the request table's size limit by that limit divided by this number, so that
-/// they can still write when other clients have filled the table.
+/// Administrators may exceed the request table's size limit by `limit / RESERVE_DIVISOR` bytes. This lets
+/// them write even when other clients have filled the table.
 const RESERVE_DIVISOR: u64 = 8;
 
 /// Identifies the client that sent a write, by hashes of its identities and of its IP address. The write's
@@ -129,8 +128,8 @@ struct LargeReplies {
     /// The (client hash, request id) pair of each large reply. Each client's pairs are sorted oldest first.
     ids: BTreeSet<(u64, RequestId)>,
     principals: Usage,
-    /// For each client, the total size in bytes of its large replies, paired with the hash that identifies
-    /// the client. The last pair belongs to the client that uses the most space.
+    /// One `(total bytes of large replies, client hash)` pair per client. The last pair belongs to the client
+    /// that uses the most space.
     ranking: BTreeSet<(u64, u64)>,
 }
 
@@ -205,8 +204,9 @@ impl RequestTable {
         self.principals.of(owner.principal) < free.saturating_mul(PRINCIPAL_SHARE)
     }
 
-    /// Returns the id of a request whose large reply must be dropped to make space for `new`, if any. Large
-    /// replies may take at most half of the table's size limit, `bytes_max`.
+    /// Chooses a cached reply to evict before `new` is inserted, and returns its request id. Eviction is
+    /// needed only if `new` is large, and large replies would then exceed half of the table's size limit,
+    /// `bytes_max`. Otherwise returns `None`.
     pub fn reply_to_drop(&self, new: &CachedRequest, bytes_max: u64) -> Option<RequestId> {
         if !new.is_large() || self.large.bytes + new.bytes() <= bytes_max / 2 {
             return None;

@@ -1,13 +1,14 @@
 //! An in-memory index of the services that are registered in the znode tree, updated incrementally.
 //!
-//! Each cluster member keeps one catalog for all its clients, and the SDK keeps one for each service that it
-//! watches. The catalog's owner passes it the tree's nodes and changes in order, then calls
+//! Each cluster member keeps one catalog for all its clients. The SDK keeps one for each service that it
+//! watches. The caller feeds znodes and their changes to the catalog in order. It then calls
 //! [`Catalog::settle`], which builds a new [`Service`] for each service that changed.
 //!
 //! Invariants:
-//! - A service's version is the zxid of the last transaction that modified it: the highest `mzxid` (last data
-//!   change) or `pzxid` (last child change) among the nodes that make up the service. It depends only on the
-//!   tree, so all members report the same version, whether they applied each change or just loaded the tree.
+//! - A service's version is the zxid of the last transaction that modified the service. That is the highest
+//!   `mzxid` (last data change) or `pzxid` (last child change) among the service's znodes.
+//! - The version depends only on the tree. All members therefore report the same version, whether they
+//!   applied each change or just loaded the tree.
 //! - A request for an older version returns exactly that version or fails.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,9 +41,9 @@ struct Tracked {
     history: VecDeque<(Arc<Service>, Zxid)>,
     /// Whether the service's node exists.
     exists: bool,
-    /// The service's nodes whose data cannot be decoded, each with the zxid of its last change. The key is
-    /// the instance id. For a node with instances imported from another cluster, it is a dot and the node's
-    /// name.
+    /// The service's znodes whose data cannot be decoded, each with the zxid of its last change. An
+    /// instance's znode is keyed by the instance id. A znode that stores instances imported from another
+    /// cluster is keyed by `.<znode name>`.
     unreadable: BTreeMap<String, Zxid>,
     /// The instances imported from each linked cluster, by link name.
     imports: BTreeMap<String, ImportState>,
@@ -74,9 +75,9 @@ struct Pending {
     policy: Option<Option<Arc<PolicyEntry>>>,
     routes: Option<Arc<[Route]>>,
     exists: Option<bool>,
-    /// The changed nodes that store instances imported from other clusters, by node name. The value is the
-    /// node's contents and whether its source cluster is marked as unreachable, or `None` if the node was
-    /// deleted or cannot be decoded.
+    /// Changes to the znodes that store instances imported from other clusters, by znode name. Each value
+    /// holds the new contents, and a flag that is true if the source cluster is marked as unreachable. The
+    /// value is `None` if the znode was deleted or cannot be decoded.
     imports: BTreeMap<String, Option<(Import, bool)>>,
     stale: BTreeMap<String, Option<Timestamp>>,
     exports: BTreeMap<String, bool>,
@@ -162,10 +163,11 @@ impl Catalog {
         self.advance(stat.mzxid);
     }
 
-    /// Advances the version of the service that `path` belongs to, because transaction `zxid` changed that
-    /// node's data. Call it for a change notification that does not include the new data. Fetching the node
-    /// afterwards is not enough to learn `zxid`, because the node may have changed again or been deleted by
-    /// then.
+    /// Records that transaction `zxid` changed the data at `path`, and advances the version of the affected
+    /// service. Call this for a change notification that does not include the new data.
+    ///
+    /// Fetching the znode later may not reveal `zxid`, because the znode can change again or be deleted
+    /// first.
     pub fn touch(&mut self, path: &str, zxid: Zxid) {
         // Only the data of instances, policies and imports is part of a service.
         if let RegistryPath::Instance(name, _)
@@ -210,7 +212,8 @@ impl Catalog {
         dirty.into_iter().filter_map(|(name, pending)| self.settle_one(name, pending)).collect()
     }
 
-    /// Returns a service, if it has instances or a policy, or its node exists.
+    /// Returns the current version of the service `name`, or `None` if the service does not exist. A service
+    /// exists as long as it has a znode, an instance or a policy.
     pub fn service(&self, name: &ServiceName) -> Option<&Arc<Service>> {
         self.services.get(name).map(|tracked| &tracked.current)
     }
@@ -340,8 +343,8 @@ impl Catalog {
 }
 
 impl Tracked {
-    /// Applies the pending changes to imports (instances copied from linked clusters), and adds the resulting
-    /// instance additions and removals to `pending`.
+    /// Applies the pending changes to the instances that this service imports from other clusters. Records
+    /// the added and removed instances in `pending.entries`.
     fn merge_imports(&mut self, pending: &mut Pending) {
         let mut stale = std::mem::take(&mut pending.stale);
         // The changed links, each with whether its main node has a child, if that node was read.

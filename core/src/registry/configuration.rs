@@ -30,9 +30,9 @@ pub const REVISIONS: u32 = 32;
 /// The maximum size of a configuration value in bytes. The limit is low because up to [`REVISIONS`] revisions
 /// of each value are stored too.
 pub const VALUE_BYTES_MAX: usize = 64 * 1024;
-/// The maximum number of revisions by which one transaction built by [`mirror`] advances the local copy of
-/// another cluster's configuration value. Each revision takes one write. A copy that is further behind needs
-/// several transactions.
+/// The maximum number of writes to a configuration value in one transaction built by [`mirror`], which copies
+/// the value from another cluster. Each write advances the copy by one revision, so a copy that is further
+/// behind needs several transactions.
 const MIRROR_SETS_MAX: i32 = 5_000;
 
 /// Returns the path of a value's node. A name consists of DNS labels separated by dots.
@@ -110,12 +110,12 @@ pub struct MirrorStep {
     pub is_last: bool,
 }
 
-/// Builds the next transaction that updates the local, read-only copy of a value from another cluster.
-/// `revisions` lists the source's revisions, oldest first. `current` and `children` describe the local node,
-/// as for [`put`].
+/// Builds the next transaction that updates the local, read-only copy of a configuration value from another
+/// cluster. `revisions` lists the source's revisions, oldest first. As in [`put`], `current` is the version
+/// of the local znode, if it exists, and `children` are the names of its children.
 ///
-/// A value's revision is derived from its node's version, which each write increments by one. To reach the
-/// source's revision number, the local node must therefore be written as many times as the source node was.
+/// The copy must get the same revision number as the source. That number follows the znode's version, which
+/// each write increments by one. So the transaction writes the local znode once for each missed revision.
 ///
 /// # Errors
 /// The same as [`path()`].

@@ -1,5 +1,6 @@
-//! The instances of a service, stored so that its versions share most of their memory. Creating the next version,
-//! and comparing it with the previous one, visits only the instances near a change.
+//! A copy-on-write list of a service's instances. Successive versions of the service share the unchanged
+//! chunks of the list. Creating a new version, or comparing it with the previous one, therefore visits only
+//! the changed chunks.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,9 +17,9 @@ type Chunk = Arc<Vec<Arc<Entry>>>;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Entries {
     chunks: Vec<Chunk>,
-    /// The lowest id that belongs in each chunk, starting with the second chunk. Lookups binary-search this
-    /// list to find a chunk, because reading the ids from the chunks themselves would cost four cache misses
-    /// per step.
+    /// The ids that separate the chunks: `bounds[i]` is the inclusive lower bound of the ids in chunk `i +
+    /// 1`. Lookups binary-search this list, because reading ids from the chunks themselves would cost four
+    /// cache misses per step.
     bounds: Arc<Vec<Arc<str>>>,
 }
 

@@ -1,7 +1,9 @@
-//! The instance attributes that were added in cluster version 3: tags, the original names of an instance
-//! registered through Consul's API, a maintenance reason, [several health checks](super::health_check), and
-//! an opt-out from panic mode. (In panic mode, unhealthy instances receive traffic because too few are
-//! healthy.)
+//! The instance attributes that were added in cluster version 3:
+//! - tags;
+//! - the original names of an instance that was registered through Consul's API;
+//! - the reason for maintenance;
+//! - [several health checks](super::health_check) per instance;
+//! - an opt-out from panic mode, in which unhealthy instances receive traffic because too few are healthy.
 //!
 //! Older SDK releases decode instance records themselves and reject any change to the record format. So these
 //! attributes are stored as metadata entries with reserved keys, which those SDKs accept and preserve. The
@@ -52,13 +54,13 @@ const RESERVED_KEYS: [&str; 6] = [TAGS, CHECKS, ALIAS, MAINTENANCE_REASON, NO_PA
 pub struct Alias {
     /// The service's name as given.
     pub service: String,
-    /// The instance's id as given. It is unique on its node, ignoring case.
+    /// The instance id as the Consul client sent it. It is unique on the registering host, ignoring case.
     pub id: String,
     /// The name of the host that registered the instance.
     pub node: String,
     /// The address of that host.
     pub node_address: String,
-    /// Whether the registration had no address, so that the instance uses its node's.
+    /// Whether the instance uses the registering host's address, because the registration specified none.
     pub uses_node_address: bool,
     /// The weight to report while the instance's health is warning, if the registration set one.
     pub warning_weight: Option<u32>,
@@ -131,14 +133,15 @@ impl Instance {
         self.set_extension(MAINTENANCE_REASON, has_reason.then(|| reason.to_owned()));
     }
 
-    /// Returns whether panic mode may send traffic to the instance while it is critical. The default is `true`.
+    /// Returns whether the instance may receive traffic while it is critical, if the service is in panic mode
+    /// (too few instances are healthy). The default is `true`.
     pub fn allows_panic(&self) -> bool {
         !self.metadata.contains_key(NO_PANIC)
     }
 
-    /// Sets whether the instance may receive traffic while it is critical, if the service is in panic mode.
-    /// Turn this off if failing a check is normal, as for a database replica whose check passes only on the
-    /// primary.
+    /// Sets whether the instance may receive traffic while it is critical, if the service is in panic mode
+    /// (too few instances are healthy). Turn this off if a failing check is normal. For example, a database's
+    /// check may pass only on the primary, so that the replicas get no traffic.
     pub fn set_allows_panic(&mut self, allows_panic: bool) {
         self.set_extension(NO_PANIC, (!allows_panic).then(String::new));
     }

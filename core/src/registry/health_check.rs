@@ -19,8 +19,7 @@ use crate::error::Error;
 
 /// The maximum number of health checks of an instance.
 pub const CHECKS_MAX: usize = 8;
-/// The id under which the health check in the [`Instance::check`] field is listed. That field stores no id
-/// itself.
+/// The id reported for the health check in [`Instance::check`], which has no id of its own.
 pub const MAIN_CHECK: &str = "main";
 /// The minimum and maximum TTL of a [`Probe::Ttl`] check, in milliseconds: up to 30 days.
 pub const TTL_MS: (u32, u32) = (100, 2_592_000_000);

@@ -23,7 +23,8 @@ pub const METADATA_BYTES_MAX: usize = 16 * 1024;
 pub const TEXT_BYTES_MAX: usize = 256;
 /// The maximum reported load, in thousandths of the instance's capacity.
 pub const LOAD_MAX: u32 = 1_000_000;
-/// The longest deadline, in milliseconds, that can be set for a draining instance to deregister: one hour.
+/// The maximum drain timeout in milliseconds: one hour. A draining instance that has not deregistered within
+/// its timeout is removed.
 pub const DRAIN_MS_MAX: u32 = 3_600_000;
 /// The minimum and maximum interval between health checks, in milliseconds.
 pub const INTERVAL_MS: (u32, u32) = (100, 3_600_000);
@@ -189,8 +190,8 @@ impl Instance {
         }
     }
 
-    /// Sets the health that a newly registered instance starts with. Deprecated alias of
-    /// [`Instance::init_health`].
+    /// Deprecated alias of [`Instance::init_health`], which sets the initial health of an instance that is
+    /// being registered. `existing` is the registration that this one replaces, if any.
     #[deprecated(note = "renamed to `init_health`")]
     pub fn begin(&mut self, existing: Option<&Instance>) {
         self.init_health(existing);
@@ -263,10 +264,11 @@ impl Instance {
         }
     }
 
-    /// Returns whether the instance is expected to serve traffic, even if it is currently unhealthy. This is
-    /// true unless it is draining, in maintenance or [withheld](Instance::is_withheld) (critical, and barred
-    /// from all traffic). Only instances in rotation count when deciding whether enough of a service is
-    /// healthy.
+    /// Returns whether the instance is expected to serve traffic, even if it is currently unhealthy. Only
+    /// such instances count when deciding whether enough of a service is healthy.
+    ///
+    /// Returns false if the instance is draining, in maintenance or [withheld](Instance::is_withheld). A
+    /// withheld instance is critical and must not receive traffic even as a last resort.
     pub fn is_in_rotation(&self) -> bool {
         self.mode == Mode::Serving && !self.is_withheld()
     }

@@ -152,8 +152,8 @@ pub enum RegistryPath<'a> {
     Policy(ServiceName),
     /// The node that stores a service's request routing rules.
     Routes(ServiceName),
-    /// A service's `imports` or `exports` node. Their children record which instances were copied from other
-    /// clusters, and which clusters may copy this service.
+    /// A service's `imports` or `exports` node. The children of `imports` store instances copied from other
+    /// clusters. The children of `exports` name the clusters that may copy this service.
     Links(ServiceName),
     /// A node with instances imported from a linked cluster. The string is the [node's
     /// name](super::import::node_name): the link's name, plus a part number if the import spans several

@@ -12,8 +12,8 @@ pub struct Locale {
     pub cluster: String,
 }
 
-/// A sort key for an instance's distance from a caller; lower is nearer. It compares the instance's cluster
-/// first, then its failover priority, then its zone.
+/// A sort key for an instance's distance from a caller; lower is nearer. The fields are `((cluster is
+/// unreachable, cluster's failover position), instance's priority, zone's failover position)`.
 pub(super) type Rank = ((bool, usize), u32, usize);
 
 pub(super) fn rank(entry: &Entry, policy: &Policy, locale: &Locale) -> Rank {
@@ -25,8 +25,8 @@ pub(super) fn rank(entry: &Entry, policy: &Policy, locale: &Locale) -> Rank {
     (rank_of_cluster(entry, policy, &locale.cluster), instance.priority, zone)
 }
 
-/// Returns the sort key of an instance's cluster, for a caller in the cluster `own`. Unreachable linked
-/// clusters sort last.
+/// Returns the sort key of an instance's cluster: whether that cluster is unreachable, and its position in
+/// the policy's failover order. `own` is the caller's cluster, which has position 0.
 pub(super) fn rank_of_cluster(entry: &Entry, policy: &Policy, own: &str) -> (bool, usize) {
     (entry.is_stale, rank_in(&policy.failover_clusters, own, &entry.instance.cluster))
 }

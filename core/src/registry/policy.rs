@@ -14,9 +14,9 @@ use crate::ring::{RingSize, Sizing};
 pub const SPLIT_MAX: usize = 32;
 /// The maximum number of zones or clusters in a failover list.
 pub const FAILOVER_MAX: usize = 32;
-/// The upper limit for the [`Policy::ring_points_min`] setting. Every cluster member builds a hash ring of at
-/// least `ring_points_min` points, even for a service with one instance. Without a limit, a small service
-/// could use a lot of memory and CPU.
+/// The highest value allowed for [`Policy::ring_points_min`], the minimum size of a service's hash ring.
+/// Every cluster member builds a ring of at least that size, even for a service with one instance. Without a
+/// limit, a small service could use a lot of memory and CPU.
 pub const RING_POINTS_MIN_MAX: u64 = 1 << 17;
 /// The maximum weight of a target in a traffic split.
 pub const SPLIT_WEIGHT_MAX: u32 = 1_000_000;

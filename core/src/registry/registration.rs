@@ -42,10 +42,11 @@ pub fn check_supported(instance: &Instance, is_extended: bool) -> Result<(), Err
 }
 
 /// Keeps an instance in maintenance mode when it registers again, so that a restart does not undo an
-/// operator's decision. A serving `instance` is put into maintenance if its `existing` registration is in
-/// that mode, or if `marker` is given. `marker` is the data of the [maintenance
-/// node](ServiceName::maintenance_path), a znode that remembers the maintenance reason after an ephemeral
-/// instance is gone.
+/// operator's decision.
+///
+/// Switches `instance` from serving to maintenance if its `existing` registration is in maintenance, or if
+/// `marker` is `Some`. `marker` is the maintenance reason read from the [maintenance
+/// node](ServiceName::maintenance_path), a znode that outlives an ephemeral instance.
 pub fn inherit_maintenance(instance: &mut Instance, existing: Option<&Instance>, marker: Option<&[u8]>) {
     let reason = match existing.filter(|existing| existing.mode == Mode::Maintenance) {
         Some(existing) => Some(existing.maintenance_reason()),
@@ -193,10 +194,11 @@ fn guarded(
     Operation::Multi(std::iter::once(guard).chain(operations).collect())
 }
 
-/// Returns whether a write that changes the data at `path` from `old` to `new` updates only an instance's
-/// status: its health, mode, load or check states. Such a write is exempt from byte quotas, because rejecting
-/// it would keep traffic going to a dead instance. The exemption is safe because these fields are limited to
-/// a small size.
+/// Returns whether changing the data at `path` from `old` to `new` updates only a service instance's status:
+/// its health, mode, load or check states.
+///
+/// Such a write is exempt from byte quotas, because clients would keep calling a dead instance if its status
+/// could not be updated. These fields are small, so the exemption is safe.
 ///
 /// The state machine calls this function when it applies commands, so changing its result for any input
 /// requires a new cluster version.
@@ -224,8 +226,8 @@ mod tests {
     use crate::registry::{CheckState, Health, HealthCheck, Probe};
     use crate::state::State;
 
-    /// Returns whether an update to an instance, made by `change`, succeeds although the byte quota that
-    /// covers the instance is exhausted.
+    /// Registers an instance, exhausts the byte quota that covers it, and modifies the instance with
+    /// `change`. Returns whether the modified instance can still be written.
     fn passes_a_full_quota(cluster_version: u32, change: fn(&mut Instance)) -> bool {
         let mut state = State::new();
         let mut apply = |operation| {

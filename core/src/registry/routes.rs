@@ -98,9 +98,10 @@ impl Route {
         path.starts_with(&self.prefix) && self.headers.iter().all(is_met)
     }
 
-    /// Returns the instances that receive this route's requests, grouped by software version. They are taken
-    /// from the nearest failover tier in `selection` that has an instance of any of the route's versions. If
-    /// no tier has one, the result is empty and the route does not apply.
+    /// Returns the instances that receive this route's requests, grouped by software version. `selection`
+    /// groups the available instances into failover tiers, and this method uses the nearest tier that runs
+    /// any of the route's versions. If there is no such tier, the result is empty and the route does not
+    /// apply.
     pub fn pools<'a>(&self, selection: &Selection<'a>) -> Vec<Pool<'a>> {
         let in_tier = |tier: &Vec<&'a Arc<Entry>>| split_pools(&self.split, tier);
         selection.tiers.iter().map(in_tier).find(|pools| !pools.is_empty()).unwrap_or_default()

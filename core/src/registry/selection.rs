@@ -1,15 +1,16 @@
 //! Decides which instances receive a caller's traffic. The SDK and all frontends use [`Service::select`],
 //! which applies these rules:
 //!
-//! 1. **Health.** Passing and warning instances are available. If too few are (panic mode), critical
-//!    instances are available too, except those that are [withheld](super::withheld) from all traffic.
+//! 1. **Health.** Instances whose health is passing or warning are available. If too few are available, the
+//!    service enters panic mode, which makes critical instances available too. Instances that are
+//!    [withheld](super::withheld) from all traffic stay unavailable.
 //! 2. **Nearness.** Instances are grouped by their [rank](super::locality), which is their distance from the
-//!    caller. Each group forms a failover tier if at least half of it is available. Otherwise it shares a
-//!    tier with the next group. The nearest tier receives all traffic.
+//!    caller. A group forms its own failover tier if at least half of its instances are available. Otherwise
+//!    the group shares a tier with the next group. The nearest tier receives all traffic.
 //! 3. **Staleness.** Instances imported from an unreachable cluster never share a tier with other instances.
-//! 4. **Split.** The policy's traffic split divides the nearest tier's traffic between software versions. A
-//!    version with no instance in that tier gets none. If that is true of every version, the split is
-//!    ignored.
+//! 4. **Split.** The service's policy can split the nearest tier's traffic between software versions. A
+//!    version with no instance in that tier gets no traffic. The split is ignored if none of its versions has
+//!    an instance there.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,7 +34,7 @@ pub struct Selection<'a> {
     pub is_panicking: bool,
 }
 
-/// The instances that share one part of the traffic.
+/// A group of instances that together receive a weighted share of a service's traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Pool<'a> {

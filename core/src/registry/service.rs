@@ -71,7 +71,8 @@ pub struct Service {
     unreadable: u32,
     ring: OnceLock<Arc<ServiceRing>>,
     /// A lazily built second hash ring that also contains the draining instances, or `None` if no local
-    /// instance is draining. It shows which draining instance is still responsible for a key.
+    /// instance is draining. A draining instance owns its keys until it deregisters, and this ring finds
+    /// those keys' owners.
     owning: OnceLock<Option<Arc<Ring>>>,
     /// The ring of an earlier version, from which this version's ring is built incrementally.
     base: Option<Arc<ServiceRing>>,
@@ -207,9 +208,10 @@ impl Service {
         self.entries.iter().filter(|entry| may_serve(entry, is_panicking)).cloned().collect()
     }
 
-    /// Determines how far traffic fails over to other clusters. Returns the sort key of the farthest cluster
-    /// that receives traffic (`None` if all do), and whether the service is in panic mode, in which unhealthy
-    /// instances receive traffic too.
+    /// Determines which clusters receive this service's traffic, given the policy's failover order. Returns
+    /// two values:
+    /// - the sort key of the last cluster in that order that receives traffic, or `None` if all clusters do;
+    /// - whether the service is in panic mode, in which unhealthy instances receive traffic too.
     fn failover_limit(&self, policy: &Policy) -> (Option<ClusterRank>, bool) {
         let permille = u64::from(policy.panic_permille);
         // For each cluster, count the usable instances, and the instances that are meant to be serving. Released
@@ -252,8 +254,9 @@ impl Service {
         self.ring.get_or_init(|| Arc::new(self.build_ring())).clone()
     }
 
-    /// Returns whether the lazily built hash rings behind [`Service::ring`] and [`Service::handing_over`] are
-    /// already cached, so that both calls are cheap.
+    /// Returns whether both of the service's lazily built hash rings are cached: one without the draining
+    /// instances, and one with them. If so, [`Service::ring`] and [`Service::handing_over`] are cheap to
+    /// call.
     pub fn has_built_rings(&self) -> bool {
         self.ring.get().is_some() && self.owning.get().is_some()
     }

@@ -1,6 +1,6 @@
 //! Sets the initial health of a newly registered service instance, and decides which instances are
-//! *withheld*. A withheld instance gets no traffic even in panic mode, in which so few instances are healthy
-//! that the unhealthy ones get traffic too.
+//! *withheld*. A withheld instance gets no traffic, even in panic mode. (In panic mode, unhealthy instances
+//! get traffic because too few are healthy.)
 //!
 //! A critical instance is withheld if it has never passed its health checks since it registered, or if it has
 //! opted out of panic mode. A withheld instance does not count towards the panic threshold.
@@ -16,9 +16,9 @@
 //!   maintenance, critical, withheld   <->  maintenance, critical
 //! ```
 //!
-//! A leader that runs release 0.2.0 does not probe instances in maintenance, so they could never pass.
-//! Instances are therefore withheld only from cluster version 3 on. The leader then also withholds the
-//! instances that were registered before the upgrade or by an older SDK.
+//! Instances are withheld only from cluster version 3 on. Before that, the leader may run release 0.2.0,
+//! which does not probe instances in maintenance, so a withheld instance could never become healthy. After
+//! the upgrade, the leader also withholds eligible instances that were registered earlier or by an older SDK.
 
 use std::borrow::Cow;
 
@@ -32,8 +32,9 @@ pub(super) const UNCHECKED: &str = "has not passed a check yet";
 /// The `reason` text of an instance that has never passed its health checks, and therefore gets no traffic
 /// even in panic mode (it is withheld).
 const STARTING: &str = "has not passed its checks yet";
-/// The `reason` text that is stored instead of `STARTING` if the instance's metadata has no space for the
-/// entry that marks it as withheld. The text then serves as the marker.
+/// The stored `reason` text that marks an instance as withheld (excluded from all traffic) until it passes
+/// its health checks. The marker is normally a metadata entry. This text is the fallback for an instance
+/// whose metadata is full.
 const STARTING_UNMARKED: &str = "has not passed its checks yet; withheld";
 
 impl Instance {
@@ -70,8 +71,8 @@ impl Instance {
         self.health == Health::Critical && [UNCHECKED, STARTING].contains(&self.reason.as_str())
     }
 
-    /// Returns whether the instance has never passed its health checks, and has yet to be withheld, that is,
-    /// excluded from traffic even in panic mode.
+    /// Returns whether the instance has never passed its health checks, but is not yet marked as withheld. A
+    /// withheld instance gets no traffic, even when too few other instances are healthy.
     pub fn awaits_withholding(&self) -> bool {
         self.health == Health::Critical && self.reason == UNCHECKED && self.has_checks()
     }

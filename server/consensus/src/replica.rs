@@ -75,11 +75,12 @@ pub(crate) struct Inner {
     pub(crate) lost: watch::Sender<u64>,
     pub(crate) incarnation_ids: BTreeMap<u64, IncarnationId>,
     pub(crate) peer_table: Arc<PeerTable>,
-    /// The latest process start of each member that is recorded in the log entries that were still unapplied
-    /// when this member started. It is used to detect a member whose disk was rolled back.
+    /// Each member's latest boot (process start), by member id. The boots are read at startup from the log
+    /// entries that are not yet applied. They are used to detect a member whose disk was rolled back.
     pub(crate) boots_in_log: BTreeMap<u64, Boot>,
     pub(crate) boot_counter_file: BootCounterFile,
-    /// A cluster id derived from the cluster's name alone. Members use it while they bootstrap or join.
+    /// A provisional cluster id, derived from the cluster's name. Members use it while they bootstrap or
+    /// join, before they know the cluster's unique id.
     pub(crate) name_id: u128,
     /// Set to the reason when this member must stop.
     pub(crate) fatal: watch::Sender<Option<String>>,
@@ -96,9 +97,9 @@ pub(crate) struct Inner {
     pub(crate) timeouts: Timeouts,
     pub(crate) serving: ServingState,
     pub(crate) suspension: Arc<Suspension>,
-    /// A timer that is renewed whenever another part of a large append request arrives. On a slow link, such
-    /// a request delays the leader's heartbeats, but it also shows that the leader is alive. Until the timer
-    /// expires, this member neither starts an election nor grants pre-votes.
+    /// A lease that is valid while a large append request from the leader is still arriving. Each received
+    /// part renews the lease. On a slow link, such a request delays heartbeats although the leader is alive.
+    /// So this member neither starts an election nor grants pre-votes while the lease is valid.
     pub(crate) append_arriving: lease::Lease,
     /// How long the current log write has been stalled.
     pub(crate) disk_stall: watch::Sender<Duration>,
@@ -125,12 +126,13 @@ pub struct Wiring {
     /// The random id that each initial member generated when it first used its empty data directory, by
     /// member id.
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
-    /// A cluster id derived from the cluster's name alone. Members use it while they bootstrap or join.
+    /// A provisional cluster id, derived from the cluster's name. Members use it while they bootstrap or
+    /// join, before they know the cluster's unique id.
     pub name_id: u128,
     /// The handshake state and addresses of each peer.
     pub peer_table: Arc<PeerTable>,
-    /// The latest process start of each member that is recorded in the log entries not yet applied. It is
-    /// used to detect a member whose disk was rolled back.
+    /// Each member's latest boot (process start), by member id. The boots are read at startup from the log
+    /// entries that are not yet applied. They are used to detect a member whose disk was rolled back.
     pub boots_in_log: BTreeMap<u64, Boot>,
     /// The file with this member's boot counter.
     pub boot_counter_file: BootCounterFile,

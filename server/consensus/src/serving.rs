@@ -1,9 +1,10 @@
-//! The serving state: whether this member is current, or stale and why. All frontends, probes and metrics read it.
+//! Tracks whether this member is up to date and may serve clients, or is stale. All frontends, health probes
+//! and metrics read this state.
 //!
-//! The member runs a read index round twice a second. Once it has applied a round's index, it has everything
-//! that was committed when the round began. The member is stale if the last such round began too long ago, or
-//! if the watchdog has found a fault. The age limit is several times the duration of an election, so that an
-//! election disconnects no client.
+//! Twice a second, the member requests a Raft read index. Once it has applied that index, it has everything
+//! that was committed when it sent the request. The member is stale if the latest such request is too old, or
+//! if it has a fault such as a stalled disk. The age limit is several times the duration of an election, so
+//! that an election disconnects no client.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -52,7 +53,8 @@ pub enum StaleReason {
     /// A write to the log does not complete.
     #[error("the member's disk has stalled")]
     DiskStalled,
-    /// While this member was the leader, its heartbeats reached a quorum but its log entries did not.
+    /// This member could not replicate its log while it was the leader: its heartbeats reached a quorum, but
+    /// its log entries did not.
     #[error(
         "the member's heartbeats reached a majority, but its log entries did not; check the network's MTU"
     )]
@@ -86,8 +88,9 @@ pub(super) struct Timeouts {
 }
 
 impl Timeouts {
-    /// Derives the timeouts from the maximum election timeout. Both exceed the duration of an election, which
-    /// is up to twice `election_max`, plus one `election_max` for each split vote.
+    /// Derives the `stale` and `stall` timeouts from `election_max`, Raft's maximum election timeout. Both
+    /// timeouts are long enough for an election to finish. An election takes up to `2 * election_max`, and
+    /// each split vote adds another `election_max`.
     pub(super) fn new(election_max: Duration) -> Timeouts {
         Timeouts {
             stale: (5 * election_max).max(Duration::from_secs(3)),

@@ -27,9 +27,10 @@ impl Replica {
     /// Sends session heartbeats to the leader. Returns after the leader has recorded them and then confirmed
     /// its leadership with a quorum.
     ///
-    /// The caller must then wait until this member has applied the log index in the response. It may
-    /// acknowledge a heartbeat if the session is still attached to its connection at that point, and is not
-    /// in the response's `ending` list of sessions that are being expired.
+    /// Before acknowledging a heartbeat to its client, the caller must:
+    /// 1. wait until this member has applied the log index in the response;
+    /// 2. check that the session is still attached to the same connection;
+    /// 3. check that the session is not in the response's `ending` list, which names the expiring sessions.
     ///
     /// # Errors
     /// `Unavailable` if there is no leader or quorum, or the leader changed. The caller may retry.

@@ -42,11 +42,11 @@ impl Replica {
         self.inner.snapshots.export().await.map_err(unavailable)
     }
 
-    /// Reads log entries `first..=last`, stopping early at about the size of one message. Returns the index
-    /// and payload of each entry that carries commands, and the index of the last entry read.
+    /// Reads the log entries `first..=last`, or only the first 1 MiB or so of a larger range. Returns the
+    /// index and payload of each entry that carries commands, and the index of the last entry read.
     ///
     /// # Errors
-    /// `WatchGap` if entry `first` has been purged.
+    /// Returns `WatchGap` if entry `first` has been purged.
     pub fn log_entries(&self, first: u64, last: u64) -> Result<(Vec<(u64, Bytes)>, u64), Error> {
         let entries = self.inner.snapshots.entries(first, last)?;
         let through = entries.last().map_or(last, |entry| entry.log_id.index);

@@ -47,21 +47,21 @@ const SLOW_CHECKPOINT: Duration = Duration::from_secs(60);
 /// The approximate number of log bytes read at once.
 const ENTRIES_BYTES: usize = 1 << 20;
 
-/// Limits how much log the leader retains for a peer that is installing a snapshot, as a multiple of
-/// [`Checkpoints::log_bytes`]. Once the log has grown by more than that, it is purged anyway, and the peer
-/// needs a newer snapshot.
+/// The leader retains at most `HELD_MAX * log_bytes` bytes of new log for a peer that is installing a
+/// snapshot. Here, [`Checkpoints::log_bytes`] is the amount of log between two checkpoints. Beyond this
+/// limit, the log is purged anyway, and the peer needs a newer snapshot.
 const HELD_MAX: u64 = 16;
-/// The factor by which [`Checkpoints::log_bytes`], the amount of log between checkpoints, is multiplied
-/// during a bulk import of the whole znode tree. The tree then grows so fast that nearly every checkpoint
-/// triggers a compaction of the checkpoint store, and those compactions cost as much as the import itself.
+/// Checkpoints are this many times less frequent during a bulk import of the whole znode tree: their
+/// threshold, [`Checkpoints::log_bytes`], is multiplied by this factor. The tree grows so fast during an
+/// import that nearly every checkpoint triggers a costly compaction of the checkpoint store.
 const IMPORT_FACTOR: u64 = 4;
 
-/// Determines how much disk space must remain free when a snapshot file is built for an export: the
-/// configured disk reserve divided by this number. An export thus cannot push the free space below a quarter
-/// of the reserve, where all writes are rejected.
+/// Building a snapshot file for an export must leave `disk_reserve_bytes / EXPORT_RESERVE_DIVISOR` bytes of
+/// disk space free. This keeps a margin above `disk_reserve_bytes / 4`, below which all writes are rejected.
 const EXPORT_RESERVE_DIVISOR: u64 = 3;
-/// Building a snapshot file for a peer must leave `reserve / PEER_RESERVE_DIVISOR` bytes of disk space free.
-/// It may use more of the disk reserve than an export, because the quorum may depend on that peer.
+/// Building a snapshot file for a peer must leave `disk_reserve_bytes / PEER_RESERVE_DIVISOR` bytes of disk
+/// space free. This limit is looser than the one for backup exports, because the quorum may depend on that
+/// peer.
 const PEER_RESERVE_DIVISOR: u64 = 8;
 
 /// The snapshot data type that openraft passes around.
@@ -222,10 +222,10 @@ impl Snapshots {
         self.log.stats().purged.map_or(0, |id| id.index)
     }
 
-    /// Reads entries `first..=last`, limited to about the size of one message.
+    /// Reads the log entries `first..=last`, or only the first 1 MiB or so of a larger range.
     ///
     /// # Errors
-    /// `WatchGap` if entry `first` has been purged.
+    /// Returns `WatchGap` if entry `first` has been purged.
     pub fn entries(&self, first: u64, last: u64) -> Result<Vec<Entry>, Error> {
         let entries = self.log.read(first..last + 1, ENTRIES_BYTES);
         let entries = entries.map_err(|error| Error::new(ErrorKind::Internal, error.to_string()))?;
@@ -239,8 +239,8 @@ impl Snapshots {
         Ok(entries)
     }
 
-    /// Opens the durable checkpoint as a stream of chunks for `peer`, and retains the following log entries
-    /// for that peer.
+    /// Opens the durable checkpoint as a stream of snapshot chunks for `peer`. Also keeps the log entries
+    /// after the checkpoint from being purged, because the peer needs them next.
     pub async fn open_for_peer(&self, peer: u64) -> Result<(SnapshotMeta, Chunks, Transfer), String> {
         let (meta, pieces) = self.open_file(PEER_RESERVE_DIVISOR).await.map_err(|error| error.to_string())?;
         let transfer = self.holds.begin(peer, meta.applied.index, self.log.stats().bytes_written);

@@ -136,8 +136,8 @@ pub struct Started {
     pub raft: QuorateRaft,
     /// The manager of checkpoints and snapshot transfers.
     pub snapshots: Arc<Snapshots>,
-    /// The latest process start of each member that is recorded in the log entries not yet applied. It is
-    /// used to detect a member whose disk was rolled back.
+    /// Each member's latest boot (process start), by member id. The boots are read at startup from the log
+    /// entries that are not yet applied. They are used to detect a member whose disk was rolled back.
     pub boots_in_log: BTreeMap<u64, Boot>,
     /// A reader of Raft's log.
     pub log: LogReader,
@@ -247,9 +247,9 @@ pub async fn start_raft(
     Ok(Started { raft, snapshots, boots_in_log, log: tail, suspension })
 }
 
-/// Scans the log after index `applied` for the commands that record a member's process start, and returns the
-/// latest start of each member. Uncommitted entries count too: a member writes the start to its own disk
-/// before proposing it, so a disk that lacks it was rolled back.
+/// Returns each member's latest boot (process start) that the log records after index `applied`. A member
+/// whose own disk lacks that boot has been rolled back. This holds even for uncommitted entries, because a
+/// member saves a boot to its disk before proposing it.
 async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, Boot>, StorageError> {
     let mut boot_counter = BTreeMap::new();
     let mut next = applied + 1;

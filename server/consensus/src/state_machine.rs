@@ -22,8 +22,7 @@ use quorate_storage::types::{Entry, LogId, SnapshotMeta, StoredMembership, TypeC
 
 use crate::snapshots::{Snapshot, SnapshotHandle, Snapshots};
 
-/// The size, in bytes, at which a batch of committed entries is closed and passed to the state thread to be
-/// applied.
+/// Committed entries are applied in batches. A batch ends once it reaches this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 /// The maximum size, in bytes, of an entry that may be applied directly on the thread that runs Raft. Larger
 /// entries are decoded and applied on the state thread.

@@ -1,10 +1,11 @@
-//! Enforces write rate quotas. The leader applies them, so each limit holds for the whole cluster.
+//! Enforces write rate quotas with token buckets. The leader applies them, so each limit holds for the whole
+//! cluster.
 //!
-//! A write that appears unauthorized must not use up a path's quota. But it cannot simply be rejected either,
+//! A write that appears unauthorized must not use up a path's quota. But the leader cannot simply reject it,
 //! because an earlier write that is still in flight may grant the missing permission. Each quota therefore
-//! has a second token bucket of the same size for such writes. They are proposed while that bucket has
-//! tokens, and otherwise rejected with the authorization error that they would get in the leader's current
-//! state.
+//! has a second bucket of the same size for writes that appear unauthorized. The leader proposes these writes
+//! while that bucket has tokens. Once the bucket is empty, the leader rejects them with an authorization
+//! error.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,7 +38,8 @@ impl Throttle {
         &self.local
     }
 
-    /// Reloads the quotas and drops unused buckets. Returns `None` if no write rate is limited.
+    /// Reloads the quotas, and drops the token buckets of paths that no longer have a write rate limit.
+    /// Returns the quotas by path, or `None` if none of them limits the write rate.
     pub fn reload(&mut self) -> Option<Arc<Tenants>> {
         let tenants = self.tenants.borrow_and_update().clone();
         self.tokens.retain(|(path, _), _| tenants.get(path).is_some_and(|limits| limits.writes.is_some()));
@@ -138,7 +140,8 @@ mod tests {
         Throttle::new(Arc::new(LocalState::new(MemberId(1), state, 1)))
     }
 
-    /// Sends 100 writes of the space-separated `paths`, and returns the errors of those that are rejected.
+    /// Passes the same transaction through `throttle` 100 times, and returns the error of each rejection. The
+    /// transaction writes to each of the space-separated `paths`.
     fn rejections(throttle: &mut Throttle, identities: &[Identity], paths: &str) -> Vec<ErrorKind> {
         let set = |path: &str| MultiOperation::SetData { path: path.into(), data: None, version: -1 };
         let operation = Operation::Multi(paths.split(' ').map(set).collect());

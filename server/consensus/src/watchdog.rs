@@ -7,11 +7,12 @@
 //! - On the leader: followers respond to heartbeats, but too few of them can open a connection to the leader.
 //! - On a follower: the leader responds to small requests, but does not receive forwarded writes.
 //!
-//! A leader with such a fault cannot transfer its leadership, because the target lacks entries that only the
-//! leader has. It would also win the next election. So it is [suspended](crate::suspension) from sending Raft
-//! messages, provided that the other voters can form a quorum without it. A suspension lasts long enough for
-//! an election, and then until the log write completes or, for a network fault, a large test message reaches
-//! a quorum.
+//! A faulty leader has log entries that no follower has. It therefore cannot transfer its leadership, and it
+//! would win the next election. Instead, the leader is [suspended](crate::suspension) from sending Raft
+//! messages, provided that the other voters can form a quorum without it.
+//!
+//! A suspension lasts at least long enough for an election. After a disk fault, it ends when the log write
+//! completes. After a network fault, it ends when a large test message reaches a quorum.
 //!
 //! Durations are measured by counting polls, so that a paused process does not mistake its own pause for a
 //! stall.
@@ -35,8 +36,8 @@ use crate::serving::StaleReason;
 
 /// The interval between the watchdog's checks.
 const POLL: Duration = Duration::from_millis(500);
-/// A follower that has not responded to a heartbeat for this long counts as unresponsive, so its lag is not
-/// blamed on the leader.
+/// A follower that has not responded to a heartbeat for this long counts as unresponsive. If such a follower
+/// falls behind, the watchdog does not treat that as a fault of the leader.
 const RESPONSE_AGE_MAX: Duration = Duration::from_secs(1);
 /// The minimum number of newly acknowledged bytes that counts as replication progress. Smaller amounts are
 /// ignored, because empty appends still get through a link that drops large packets.
@@ -78,7 +79,8 @@ struct Follower {
 struct Sample {
     has_responded: bool,
     has_requested: bool,
-    /// The last log index that the follower is known to have, or `None` if it has the leader's whole log.
+    /// If the follower is behind the leader, the index of the last log entry that it is known to have. `None`
+    /// if it is caught up.
     behind_at: Option<u64>,
     acknowledged: u64,
 }

@@ -1,8 +1,9 @@
 //! Limits how many log entries the leader has in flight (proposed but not yet applied).
 //!
-//! The limit is normally low, so that commands accumulate into larger batches. But one entry can take long to
-//! apply on the leader alone, for example because the leader's clients have many watches. The limit then
-//! rises as long as the entries are small, so that the clients of other members can still write.
+//! The limit is normally low, so that commands accumulate into larger batches. But the leader can be much
+//! slower than its followers to apply an entry, for example if its own clients have many watches. A low limit
+//! would then block writes from the clients of all members. So the leader raises the limit, as long as the
+//! additional entries are small.
 
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ pub(super) const APPLY_WAIT: Duration = Duration::from_millis(10);
 /// The maximum number of log entries in flight (proposed but not yet applied), however slowly they are
 /// applied.
 const SLOTS_MAX: usize = 512;
-/// The leader stops raising its limit of entries in flight once it has proposed this many bytes since it was
-/// last below the usual limit. Further commands then wait in the proposal queue, which schedules clients
-/// fairly.
+/// The leader stops raising its limit of log entries in flight after proposing this many bytes. The count
+/// restarts whenever fewer than `ENTRIES_IN_FLIGHT` entries are in flight. Further commands wait in the
+/// proposal queue, which schedules clients fairly.
 const EXTRA_BYTES_MAX: usize = 512 << 10;
 
 /// The limit on the leader's log entries in flight (proposed but not yet applied). Each entry takes one slot.
@@ -38,8 +39,8 @@ impl Window {
         in_flight < self.slots
     }
 
-    /// Returns whether `in_flight` entries reach the current limit, and that limit may still be raised by
-    /// one.
+    /// Returns whether the limit on entries in flight may be raised by one. This is true only if `in_flight`
+    /// has reached the current limit, and the hard limits on entries and bytes have not been reached.
     pub fn can_grow(&self, in_flight: usize) -> bool {
         (self.slots..SLOTS_MAX).contains(&in_flight) && self.bytes < EXTRA_BYTES_MAX
     }

@@ -32,7 +32,7 @@ pub struct ClusterJson {
     pub zxid: u64,
     /// The time on the cluster's replicated clock, in milliseconds since the Unix epoch.
     pub time_ms: i64,
-    /// The current cluster version, and the highest version that this member supports.
+    /// Two cluster versions: first the one in effect, then the highest one that this member supports.
     #[serde(rename = "rules")]
     pub cluster_version: [u32; 2],
     /// Whether any client may administer the cluster without a role.
@@ -43,9 +43,8 @@ pub struct ClusterJson {
     pub disk: [u64; 2],
     /// All members, in id order.
     pub members: Vec<MemberJson>,
-    /// The latest restorable point of each of this cluster's backups. If the cluster was restored from
-    /// another one, the backup records that it inherited are omitted here, and are reported only in
-    /// `findings`.
+    /// This cluster's backups, each with the latest time to which it can be restored. If this cluster was
+    /// restored from another cluster, that cluster's backups are not listed.
     pub backups: Vec<BackupJson>,
     /// Links to other clusters.
     pub links: Vec<LinkJson>,
@@ -82,8 +81,8 @@ pub struct LinkJson {
     /// The link's connection status.
     #[serde(flatten)]
     pub stored: StoredStatus,
-    /// The numbers of services and of instances imported from the linked cluster, and the number of those
-    /// services that are marked stale because that cluster was unreachable.
+    /// What is imported from the linked cluster, as `[services, instances, stale services]`. A service is
+    /// stale if it was marked as out of date because the linked cluster was unreachable.
     pub counts: [usize; 3],
     /// The time since the latest update from the linked cluster, in milliseconds.
     pub lag_ms: Option<u64>,

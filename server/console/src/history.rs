@@ -15,8 +15,8 @@ use tokio::time::Instant;
 
 use crate::request::{JsonResult, Principal};
 
-/// The maximum time spent scanning for one page. The page ends earlier if it has [`PAGE_SIZE`] changes. Both
-/// limits are checked only between batches of the change log.
+/// The maximum time spent scanning the change log for one page of results. The scan stops sooner if it finds
+/// [`PAGE_SIZE`] changes. It reads the log in batches, so it can exceed either limit by one batch.
 const SCAN_TIME_MAX: Duration = Duration::from_millis(50);
 const PAGE_SIZE: usize = 50;
 /// The number of change log batches scanned before yielding to other tasks.

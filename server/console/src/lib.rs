@@ -62,7 +62,8 @@ const BODY_BYTES_MAX: usize = 8 << 20;
 pub struct ConsoleFrontend {
     /// The member's components. Unset until the member has joined its cluster.
     pub components: Arc<OnceLock<ConsoleComponents>>,
-    /// Reports what the member is waiting for before it has joined its cluster.
+    /// Provides the startup status text, which says what this member is still waiting for in order to join
+    /// its cluster.
     pub switch: PeerSwitch,
     /// The active password logins.
     pub logins: Logins,

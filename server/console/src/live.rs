@@ -26,14 +26,16 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 struct Subscription {
     next: Next,
     head: Parts,
-    /// The response body of the latest poll, or `None` once it has been sent or found to equal `last_sent`.
+    /// The latest response body from the polled route, until it is processed. The body is sent to the client
+    /// only if it differs from `last_sent`.
     polled: Option<Bytes>,
     last_sent: Bytes,
     poll_duration: Duration,
 }
 
-/// Forwards an ordinary request once, and polls an event stream request repeatedly. An error response ends
-/// the stream.
+/// Middleware that serves live updates. For a request that accepts `text/event-stream`, it calls the route's
+/// handler repeatedly and sends each changed response as an event. An error response ends the stream. Other
+/// requests pass through unchanged.
 pub async fn live(request: Request, next: Next) -> Response {
     if request.headers().get(header::ACCEPT).is_none_or(|accept| accept != "text/event-stream") {
         return next.run(request).await;

@@ -46,8 +46,7 @@ pub struct LockJson {
 #[derive(Debug, Serialize)]
 struct ContenderJson {
     name: String,
-    /// The contender's fencing token. Like the fields below, it is `None` if the caller may not read the
-    /// contender's znode.
+    /// The contender's fencing token, or `None` if the caller may not read the contender's znode.
     token: Option<u64>,
     since_ms: Option<i64>,
     session: Option<String>,

@@ -20,8 +20,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::request::{ApiError, JsonResult, Principal};
 
-/// The number of hashes sampled to estimate how many keys a weight change would move. They are evenly spaced,
-/// not random, so that the estimate agrees with each instance's share in the console's drawing of the ring.
+/// The number of hashes sampled to estimate how many keys a weight change would move. The hashes are evenly
+/// spaced around the hash ring, not random, so the estimate matches the shares that the console displays.
 const SAMPLE_HASHES: u64 = 10_000;
 /// The number of fallback instances listed after a key's owner.
 const FALLBACKS: usize = 2;

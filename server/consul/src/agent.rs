@@ -59,7 +59,8 @@ pub async fn service(call: &Call<'_>, id: &str) -> Result<Response, Failure> {
     Ok(Json(record.service()).into_response())
 }
 
-/// Handles `agent/checks`. Unlike the health queries, it reports each check's latest output, which only the leader has.
+/// Handles `agent/checks`: lists the health checks that the calling host has registered. Each check's latest
+/// output is fetched from the leader, because outputs are not replicated.
 pub async fn checks(call: &Call<'_>) -> Result<Response, Failure> {
     let mut found = own_instances(call, None).await?;
     found.sort_by(|(a, _), (b, _)| a.cmp(b));

@@ -26,11 +26,12 @@ use crate::views::{Encoded, View};
 const WAIT: Duration = Duration::from_secs(5 * 60);
 /// Consul's maximum for `wait`. A longer one is lowered to it.
 const WAIT_MAX: Duration = Duration::from_secs(10 * 60);
-/// How much longer a blocking query that accepts stale data waits after this member has become out of date.
-/// Without this delay, a client that cannot switch to another member would repeat its query in a tight loop.
+/// The delay before a blocking query returns once this member is out of date. It applies only to queries that
+/// accept stale data. Without this delay, a client that cannot switch to another member would repeat its
+/// query in a tight loop.
 const STALE_WAIT: Duration = Duration::from_secs(1);
-/// Scales the pause of a blocking query after a registry change that left its result the same. The pause is
-/// this factor times the time spent recomputing the result, clamped to [`PAUSE`]. This limits the cost of
+/// A blocking query recomputes its result after a registry change. If the result is unchanged, the query
+/// pauses for this many times the duration of the computation, clamped to [`PAUSE`]. This limits the cost of
 /// queries over a large registry that changes constantly.
 const PAUSE_FACTOR: u32 = 10;
 /// The minimum and maximum pause of a blocking query after a registry change that left its result the same.
@@ -143,9 +144,11 @@ async fn next_result(call: &Call<'_>, query: &Query, view: &View, index: u64) ->
     }
 }
 
-/// Resolves soon after this member has become out of date. That ends a blocking query, so that the client can
-/// repeat it on another member. Fails if this member can no longer provide the consistency that the request
-/// asks for.
+/// Waits until this member is out of date, plus a short delay if the request accepts stale data. A blocking
+/// query uses this to return early, so that its client can retry on another member.
+///
+/// # Errors
+/// Fails if this member can no longer provide the consistency that the request asks for.
 async fn until_stale(call: &Call<'_>) -> Result<(), Failure> {
     call.coordinator().until_stale().await;
     if call.consistency()? != Consistency::Linearizable {

@@ -18,7 +18,7 @@ pub struct Items(Vec<Item>);
 /// One service instance, and its encoded part of a query's JSON result.
 struct Item {
     entry: Arc<Entry>,
-    /// The instance's node and id, by which the result is sorted.
+    /// The sort key: the name of the instance's Consul node (its host), then the instance's id.
     order: (String, String),
     /// The instance's elements of the result's JSON array, separated by commas. This is a slice of the last
     /// response body, not a copy.

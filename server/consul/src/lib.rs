@@ -68,7 +68,8 @@ pub struct ConsulFrontend(Arc<Shared>);
 
 struct Shared {
     settings: ConsulSettings,
-    /// Reports what the member is waiting for before it has joined its cluster.
+    /// Provides the startup status text, which says what this member is still waiting for in order to join
+    /// its cluster.
     switch: PeerSwitch,
     components: OnceLock<Components>,
     views: Views,

@@ -151,7 +151,8 @@ impl Query {
     }
 }
 
-/// Returns whether `name` is the name or the id of `node`.
+/// Returns whether `name` refers to the Consul node called `node`. `name` may be the node's name, ignoring
+/// case, or its UUID.
 fn is_named(node: &str, name: &str) -> bool {
     node.eq_ignore_ascii_case(name) || node::id_of(node) == name
 }

@@ -195,7 +195,8 @@ pub async fn heartbeat(call: &Call<'_>, id: &str, health: Health, output: &str) 
     }
 }
 
-/// Returns the current instances that the caller's node has registered as `id`, newest first.
+/// Returns the instances that the calling host has registered under the Consul service id `id`, newest first.
+/// The read is linearizable.
 async fn find_instances(call: &Call<'_>, id: &str) -> Result<Vec<Found>, Failure> {
     let node = call.node()?;
     call.discovery().wait_directory(Consistency::Linearizable).await?;

@@ -47,8 +47,8 @@ pub struct Call<'a> {
     pub components: &'a Components,
     pub caller: Caller,
     pub identities: Vec<Identity>,
-    /// The roles and access policy, captured before the caller was authenticated so that any later change can
-    /// be detected.
+    /// A snapshot of the cluster's roles and access policy, taken just before the caller was authenticated. A
+    /// blocking query compares it with the current state to detect changes to the caller's permissions.
     pub access: Arc<Access>,
     pub namespace: String,
     headers: HeaderMap,
@@ -154,8 +154,8 @@ impl<'a> Call<'a> {
         self.nonempty(name).map(|text| duration::parse(name, text)).transpose()
     }
 
-    /// Returns the consistency level for a read. It is linearizable unless the request accepts stale data and
-    /// this member's data is currently no older than `max_stale`, if given.
+    /// Returns the consistency level for a read. The default is linearizable. A request that accepts stale
+    /// data gets a local read instead, unless this member's data is older than the request's `max_stale`.
     pub fn consistency(&self) -> Result<Consistency, Failure> {
         let has = |name| self.values(name).next().is_some();
         let age_max = self.duration("max_stale")?;

@@ -90,8 +90,8 @@ const ROUTES: [(&str, Endpoint); 23] = [
     ("status/peers", Endpoint::Read(Read::Peers)),
 ];
 
-/// The parts of Consul's API that Quorate does not implement. Each entry has the part's path prefixes, and
-/// its name and a suggested alternative for the error message.
+/// The features of Consul's API that Quorate does not implement, as `(path prefixes, feature name, suggested
+/// alternative)`. The name and the alternative appear in the error message.
 const UNSUPPORTED: [(&[&str], &str, &str); 6] = [
     (&["kv", "txn"], "Consul's KV store", "use nodes or `quorate config`"),
     (&["session"], "Consul's session API", "use Quorate's locks and elections"),

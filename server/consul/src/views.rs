@@ -1,15 +1,16 @@
-//! Caches the encoded result of each query, so that one encoding serves all callers that may see the same
-//! instances.
+//! Caches the encoded result of each Consul catalog or health query. Callers that may see the same instances
+//! share one cached result.
 //!
 //! Invariants:
-//! - A result's index (`X-Consul-Index`) is a zxid at which the query had that result, so it means the same
-//!   on every member.
-//! - The index changes only when the result does, or when a client presents a later index. Such an index
-//!   comes from another member, and may identify an intermediate result that this member never computed.
+//! - A result's index (`X-Consul-Index`) is a zxid at which the query had that result. An index therefore
+//!   means the same on every member.
+//! - The index advances when the result changes. It also advances when a client presents a later index from
+//!   another member, because that member may have seen an intermediate result that this member skipped.
 //! - Every caller may read what an anonymous caller may read. So a caller's permissions are checked only for
 //!   the remaining, *restricted* instances.
-//! - Whether an instance is restricted is determined again only if the instance, an ACL or the roles have
-//!   changed, or if its service has instances imported from another cluster.
+//! - The cache remembers which instances are restricted. It rechecks an instance only if the instance, an ACL
+//!   or the roles have changed. Services with instances imported from another cluster are rechecked in full
+//!   on every change.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -33,7 +34,8 @@ use crate::request::Call;
 /// How long a query's cached results (its view) are kept after its last request began. This must exceed the
 /// pause between a client's queries.
 const RETENTION: Duration = Duration::from_secs(60);
-/// When the cache has grown by this many bytes, all cached queries that no request is using are evicted.
+/// Each time this many bytes have been added to the query cache, all entries that no request is using are
+/// evicted.
 const GROWTH_BYTES_MAX: usize = 64 << 20;
 /// The estimated fixed overhead of one cached query, in bytes, excluding the query itself and its results.
 const VIEW_BYTES: usize = 1024;
@@ -244,9 +246,9 @@ impl Loaded {
         loaded
     }
 
-    /// Returns a copy of `self` updated to `service`, a newer version of the same service. Where possible, it
-    /// examines only the instances that have changed, so the ACLs and roles must be the same as when `self`
-    /// was loaded.
+    /// Returns a copy of `self` updated to `service`, a newer version of the same service. Where possible,
+    /// only the changed instances are examined. The caller must therefore ensure that no ACL or role has
+    /// changed since `self` was loaded.
     fn updated(&self, discovery: &Discovery, query: &Query, service: Arc<Service>) -> Loaded {
         let delta = service.since(&self.service);
         let (mut public, mut restricted) = (self.public.clone(), self.restricted.clone());

@@ -45,8 +45,8 @@ pub trait Auditor: Send + Sync + Debug {
 #[derive(Debug, Default)]
 pub(crate) struct AccessControl {
     auditor: OnceLock<Arc<dyn Auditor>>,
-    /// Whether this member has joined an existing cluster and may not yet have applied that cluster's access
-    /// policy from the log. While this is set, clients are held back.
+    /// Whether this member has joined an existing cluster and may not have applied that cluster's access
+    /// policy yet. While this is set, the member serves a client only after checking that it has caught up.
     awaits_policy: AtomicBool,
     /// Whether any caller has authenticated with a password or token since this member started.
     has_revocable_callers: AtomicBool,
@@ -117,7 +117,9 @@ impl Coordinator {
         check_connection(self.with_state(|state| state.access().policy().connections), caller)
     }
 
-    /// Audits a read that does not go through [`Coordinator::read`], if reads are audited.
+    /// Records a read of `path` in the audit log, if reads are audited. `what` names the kind of request, and
+    /// `rejection` is its error, if any. Reads through [`Coordinator::read`] are already audited and do not
+    /// need this call.
     pub fn audit_read(
         &self,
         what: &'static str,
@@ -154,10 +156,11 @@ impl Coordinator {
     }
 }
 
-/// Checks that a caller's connection is of the `required` kind. The admin socket always is.
+/// Checks that the caller's connection is as secure as `required`, which can demand TLS or a client
+/// certificate. A connection over the local admin socket always passes.
 ///
 /// # Errors
-/// `AuthFailed`, naming what the connection lacks.
+/// Returns `AuthFailed` with a message that names what the connection lacks.
 pub fn check_connection(required: Connections, caller: &Caller) -> Result<(), Error> {
     let lacking = match required {
         Connections::Any => return Ok(()),
