@@ -1,14 +1,15 @@
 //! Decides which writes a leader accepts while it is low on disk space or memory.
 //!
 //! The leader checks a command before it proposes it. The state machine does not repeat the check, so these
-//! rules may change without a new cluster version. Writes that can make the tree larger are rejected, except:
-//! - changes to roles and to links with other clusters, and an admin's changes to ACLs and quotas, so that an
-//!   admin can stop the client that filled the disk and delete its data;
-//! - the write that aborts a data migration;
-//! - writes that change a service instance's status, or that flag the services copied from a linked cluster
-//!   as stale, because rejecting them would keep traffic on instances that have failed or are about to stop;
-//! - the leader's own writes if only disk space is low, so that the services copied from linked clusters stay
-//!   current.
+//! rules may change without a new cluster version. Writes that can make the tree larger are rejected, with
+//! these exceptions:
+//! - Changes to roles and to links with other clusters are accepted, as are an admin's changes to ACLs and
+//!   quotas. An admin can thus stop the client that filled the disk, and delete its data.
+//! - The write that aborts a data migration is accepted.
+//! - Writes that change a service instance's status, or that flag services copied from another cluster as
+//!   stale, are accepted. Otherwise traffic would keep going to instances that have failed or are stopping.
+//! - If only disk space is low, the writes that the leader generates itself are accepted. These include the
+//!   updates to services copied from other clusters.
 
 use bytes::Bytes;
 
@@ -83,9 +84,9 @@ fn can_grow_tree(operation: &Operation) -> bool {
 /// Returns whether a bulk write (an admin's transaction that writes nodes with their metadata) can add data
 /// to the tree.
 ///
-/// Replacing a reserved system node does not count, nor does replacing the node whose version the first
-/// operation checks. This lets an operator abort a migration on a full disk, because the abort replaces only
-/// such nodes.
+/// An operator must be able to abort a data migration on a full disk. The two operations that an abort needs
+/// therefore do not count: replacing a reserved system node, and replacing the node whose version is checked
+/// at the start of `write`.
 fn imports_nodes(write: &BulkWrite) -> bool {
     let guard = match write.operations.first() {
         Some(BulkOperation::Check { path, version: Some(_) }) => Some(path),
@@ -128,8 +129,8 @@ fn marks_imports_stale(command: &Command) -> bool {
 }
 
 /// Returns whether the command is an authorized update of one service instance that changes only its status.
-/// The command may also delete nodes, and write the separate node that keeps the instance in maintenance mode
-/// across restarts.
+/// The same transaction may also delete nodes, and may write the instance's maintenance marker. That marker
+/// is a node that keeps the instance in maintenance mode across restarts.
 fn changes_only_status(state: &State, command: &Command) -> bool {
     let Operation::Multi(operations) = &command.operation else { return false };
     let [MultiOperation::Guard(_), MultiOperation::SetData { path, data: Some(new), .. }, further @ ..] =

@@ -21,8 +21,8 @@ const REPLIES_MAX: usize = 64 << 10;
 /// The maximum estimated size in bytes of a session's cached replies. When the session resumes, all of them
 /// may be resent at once, so they must fit in the connection's send queue.
 const REPLY_WEIGHT_MAX: usize = 32 << 20;
-/// The estimated memory overhead in bytes of each operation's result once a cached reply has been decoded.
-/// The reply cache adds it to the reply's encoded size when it enforces its size limit.
+/// The estimated memory in bytes that one operation's result takes in a decoded reply. The reply cache counts
+/// a reply's size as its encoded length plus this amount per result.
 const RESULT_WEIGHT: usize = 128;
 
 /// The size in bytes of the fixed part of a session's record.
@@ -94,7 +94,8 @@ impl Session {
         self.head_hash.wrapping_add(self.reply_hash)
     }
 
-    /// Updates the cached hash after a change to any field other than replies and ephemerals.
+    /// Recomputes the session's cached hash, which is part of the replicated state's checksum. Call this
+    /// after changing any field other than the cached replies and the ephemeral nodes.
     pub fn rehash(&mut self, id: SessionId, scratch: &mut Vec<u8>) {
         scratch.clear();
         RecordId::Session(id).put_prefix(scratch);
@@ -131,8 +132,8 @@ impl Session {
     }
 
     /// Returns whether the reply cache is so full that the client must acknowledge replies before its next
-    /// write. The threshold is below the cache's hard limits, to leave space for the replies to writes that
-    /// are already in flight.
+    /// write. Replies up to the write number `acknowledged` are not counted. The threshold is below the
+    /// cache's hard limits, to leave space for the replies to writes that are already in flight.
     pub fn is_reply_cache_full(&self, acknowledged: WriteNumber) -> bool {
         let is_reply_cache_full =
             |count, weight| count > REPLIES_MAX - REPLIES_MAX / 8 || weight > REPLY_WEIGHT_MAX / 2;

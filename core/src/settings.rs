@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 /// instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Unused, but part of the stored format.
-    /// [`State::cluster_version`](crate::state::State::cluster_version) returns the current cluster version.
+    /// An obsolete version number that has no effect. It remains only because it is part of the stored
+    /// format. For the cluster version, use [`State::cluster_version`](crate::state::State::cluster_version).
     pub rules_version: u32,
     /// The size limit in bytes of the change log, the history of recent changes from which watches resume. A
     /// watch that needs changes that have been evicted fails with `WatchGap`.

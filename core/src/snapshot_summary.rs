@@ -10,8 +10,8 @@ use crate::record::RecordId;
 /// (8 bytes) precede it.
 const TIME_OFFSET: usize = 1 + 8;
 
-/// Reads a snapshot's timestamp and cluster metadata. It is given all of the snapshot's key-value records,
-/// and keeps only the two that hold these.
+/// Extracts the timestamp and the cluster metadata from a snapshot. The caller pushes all of the snapshot's
+/// key-value records, and the summary discards those that it does not need.
 #[derive(Debug, Default)]
 pub struct SnapshotSummary {
     meta: Vec<u8>,

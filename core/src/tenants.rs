@@ -27,7 +27,8 @@ pub type Tenants = BTreeMap<String, Limits>;
 pub struct Limits {
     /// The maximum number of sessions with ephemeral nodes in the subtree.
     pub sessions: Option<u64>,
-    /// The maximum number of watches on each member.
+    /// The maximum number of watches on paths in the subtree. Each cluster member applies this limit
+    /// separately.
     pub watches: Option<u64>,
     /// The maximum number of writes per second.
     pub writes: Option<u64>,
@@ -68,8 +69,8 @@ impl fmt::Display for Limits {
     }
 }
 
-/// Looks up `path` and then its ancestors in `tenants`, a map that is keyed by subtree path. Returns the
-/// first key for whose value `has` returns `Some`, together with that result.
+/// Finds the innermost subtree that contains `path` and has a certain limit. `tenants` maps subtree paths to
+/// their quotas, and `has` extracts the limit from a quota. Returns the subtree's path and the limit.
 pub fn deepest<'a, V, T>(
     tenants: &'a BTreeMap<String, V>,
     path: &str,
@@ -78,7 +79,9 @@ pub fn deepest<'a, V, T>(
     covering(tenants, path, has).next()
 }
 
-/// Like [`deepest`], but returns all such entries, nearest first.
+/// Finds all subtrees that contain `path` and have a certain limit, starting with the [`deepest`] one.
+/// `tenants` maps subtree paths to their quotas, and `has` extracts the limit from a quota. Yields each
+/// subtree's path and limit.
 pub fn covering<'a, V, T>(
     tenants: &'a BTreeMap<String, V>,
     path: &str,

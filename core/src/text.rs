@@ -37,9 +37,9 @@ pub fn escape_bytes(data: &[u8], kept: &[char]) -> String {
     text
 }
 
-/// Replaces the [control characters](is_control) in a JSON document with `\uXXXX` escapes, so that it is safe
-/// to print. `json` must be compact (without line breaks or tabs between tokens); its value is then
-/// unchanged.
+/// Replaces the [control characters](is_control) in a JSON document with `\uXXXX` escapes, so that the
+/// document is safe to print. The result parses to the same JSON value. `json` must be compact, because line
+/// breaks or tabs between tokens would be escaped too.
 pub fn escape_json(json: String) -> String {
     if !json.contains(is_control) {
         return json;

@@ -85,10 +85,11 @@ impl State {
     /// Returns whether a write to `path` is allowed even though the normal permission check on the node in
     /// `slot` has failed. For a create or delete, `slot` is the parent. The exceptions are:
     /// - An admin may set any ACL.
-    /// - A caller may create or delete a node on which its role grants that permission, even if the role
-    ///   grants nothing on the parent. This lets teams share a parent such as `/quorate/config`. It requires
-    ///   that the role's rule uses a name prefix (`PREFIX*`), or that the access policy denies by default.
-    /// - A caller may try to create the ancestors of a subtree that its roles grant access to.
+    /// - A caller may create or delete a node if its role allows that on the node itself, though not on the
+    ///   parent. This lets teams share a parent such as `/quorate/config`. The exception applies only if the
+    ///   role's rule uses a name prefix (`PREFIX*`), or if the access policy denies by default.
+    /// - A caller may send a create for an ancestor of a subtree that its roles grant access to. Clients
+    ///   routinely create the ancestors of their nodes, and expect `NodeExists` rather than `NoAuth`.
     ///
     /// In the last two cases, the parent's ACL must still allow the write.
     pub(super) fn is_exempt(
@@ -195,9 +196,9 @@ impl State {
         }
     }
 
-    /// Returns whether these identities' roles let them read `path`. Role definitions can contain password
-    /// hashes, so reading them requires at least the `operator` role. Use this check to serve reads, not to
-    /// apply commands from the log.
+    /// Returns whether these identities' roles let them read `path`. Reading a role definition requires at
+    /// least the `operator` role, because definitions can contain password hashes. That extra rule is meant
+    /// only for serving reads, so do not call this method when applying a command from the log.
     pub fn roles_permit_read(&self, path: &str, identities: &[Identity]) -> bool {
         !self.hides_role(path, identities) && self.roles_permit_path(path, Permissions::READ, identities)
     }

@@ -254,8 +254,9 @@ impl State {
         (node.version, node.aversion, node.creates) = (image.version, image.aversion, image.sequence);
     }
 
-    /// Deletes a node if it exists. Returns false, without changing anything, if the node has children, or if
-    /// it is ephemeral and its subtree is not being imported.
+    /// Deletes a node if it exists. Returns false, without changing anything, if the node has children or is
+    /// ephemeral. As an exception, an ephemeral node may be deleted while a restore or a migration is
+    /// importing its subtree. The parent's `pzxid` advances only if `updates_parent` is set.
     fn bulk_delete(&mut self, transaction: &mut Transaction<'_>, path: &str, updates_parent: bool) -> bool {
         let Some(slot) = self.tree.lookup(path) else { return true };
         let node = self.tree.node(slot);

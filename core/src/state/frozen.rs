@@ -48,9 +48,9 @@ pub(super) struct Frozen {
     /// grown since, but the checkpoint writes only this many bytes.
     tail_length: usize,
     blocks_saved: BTreeMap<u64, Block>,
-    /// The number of the change log's first dirty block, and the range of its blocks in storage, as they were
-    /// when the checkpoint started. If the checkpoint fails, they are restored so that the next one covers
-    /// the same blocks.
+    /// A copy of the change log's dirty tracking from when the checkpoint started: the number of the first
+    /// dirty block, and the numbers of the blocks in storage. If the checkpoint fails, both values are
+    /// restored so that the next checkpoint covers the same blocks.
     blocks_dirty: (u64, Range<u64>),
     /// The key-value writes for the current record that `frozen_chunk` has not returned yet. A large record
     /// is split across several keys, so it needs several writes.
@@ -98,8 +98,8 @@ impl<Id: Ord + Clone, Value> Marked<Id, Value> {
 }
 
 /// The nodes that the current checkpoint has to write, with the old values of those that have changed since
-/// it started. Unlike [`Marked`], it does not count each record's storage keys, because a node's record
-/// always fits under one key.
+/// the checkpoint started. A node's record always fits under one storage key, so this type needs none of the
+/// key counts that [`Marked`] keeps for larger records.
 #[derive(Debug)]
 pub(super) struct Nodes {
     ids: SlotSet,
@@ -113,7 +113,8 @@ impl Nodes {
         self.saved.entry(slot).or_insert_with(value);
     }
 
-    /// Returns the next node to emit and its saved value, if any.
+    /// Returns the next node for the checkpoint to write: its slot, and its old value if the node has changed
+    /// since the checkpoint started.
     fn next(&mut self) -> Option<(Slot, Option<SavedNode>)> {
         let slot = self.ids.next(self.next)?;
         self.next = slot + 1;
@@ -122,8 +123,8 @@ impl Nodes {
 }
 
 /// The ACLs or large node values that the current checkpoint has to write, with the old values of those that
-/// have changed since it started. These records have no dirty flag ([`Mark`]) that shows whether the
-/// checkpoint has yet to read them. They are rare, so they are looked up by id instead.
+/// have changed since the checkpoint started. These records carry no dirty flag ([`Mark`]), because they are
+/// rare. To find out whether the checkpoint still needs a record, this type looks up the record's id.
 #[derive(Debug)]
 pub(super) struct Unmarked<Id, Value> {
     /// The ids of the records to write, each with the number of storage keys that the record may currently
@@ -148,7 +149,9 @@ impl<Id: Ord + Clone, Value> Unmarked<Id, Value> {
         }
     }
 
-    /// Returns the next record to emit, like [`Marked::next`].
+    /// Returns the next record for the checkpoint to write. As in [`Marked::next`], the result holds the
+    /// record's id, the number of storage keys that it may occupy, and its old value if the record has
+    /// changed since the checkpoint started.
     fn next(&mut self) -> Option<(Id, u16, Option<Saved<Value>>)> {
         let (id, parts) = match &self.emitted {
             None => self.ids.first_key_value()?,

@@ -29,9 +29,9 @@ impl State {
         String::from_utf8_lossy(self.tree.data_ref(CONFIG).unwrap_or_default()).into_owned()
     }
 
-    /// Returns whether a TTL or container node is childless and unchanged since the leader found it expired.
-    /// The deadline is not checked again: it uses the leader's monotonic clock, which log entries do not
-    /// carry.
+    /// Returns whether the TTL or container node at `path` may be deleted as expired. The node must be
+    /// childless, and must still have the zxids that the leader saw when it proposed the expiry. Only the
+    /// leader checks the node's age, because the age is measured by its local monotonic clock.
     pub(super) fn is_expired(&self, path: &str, czxid: Zxid, mzxid: Zxid, pzxid: Zxid) -> bool {
         let Some(slot) = self.tree.lookup(path) else { return false };
         let node = self.tree.node(slot);

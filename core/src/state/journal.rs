@@ -31,9 +31,9 @@ use crate::tree::slab::SlotSet;
 #[derive(Debug)]
 pub(super) struct Journal {
     pub digest: u128,
-    /// The value that the dirty flag of a node, session or cached reply is set to when it is modified. It
-    /// alternates between `Even` and `Odd` each time a checkpoint starts. This distinguishes new changes from
-    /// those that the running checkpoint has yet to write.
+    /// The current "dirty" value: modifying a node, session or cached reply sets that record's dirty flag to
+    /// this value. The value alternates between `Even` and `Odd` each time a checkpoint starts. This
+    /// distinguishes new changes from those that the running checkpoint has yet to write.
     pub mark: Mark,
     pub dirty: Dirty,
     pub frozen: Option<Box<Frozen>>,
@@ -98,7 +98,7 @@ impl Mark {
 }
 
 impl Journal {
-    /// Resets the digest to that of a state without records.
+    /// Resets the state's checksum (`digest`), and the cached hashes that are part of it, to zero.
     pub fn start(&mut self) {
         self.settings_hash = 0;
         self.cluster_hash = 0;
@@ -284,9 +284,11 @@ impl State {
         }
     }
 
-    /// Appends a change to the change log, the history from which watches resume. Whenever the log's last
-    /// block is full, old blocks are evicted first, which bounds memory use during a large transaction. The
-    /// outcome is the same as if they were evicted only at the end of the transaction.
+    /// Appends a change to the change log, the history from which watches resume.
+    ///
+    /// Before it starts a new block of the log, this method evicts old blocks if the log exceeds its size
+    /// limit. This bounds memory use during a large transaction. The log ends up the same as if blocks were
+    /// evicted only at the end of the transaction.
     pub(super) fn log_change(&mut self, change: &Change, acls: [AclId; 2]) {
         if self.changes.is_at_block_end() {
             self.trim_change_log();

@@ -98,7 +98,8 @@ pub struct State {
     /// The parsed roles and access policy, which determine who may access which paths. They are rebuilt from
     /// the nodes under [`crate::roles::ROOT`] whenever those change.
     access: std::sync::Arc<Access>,
-    /// The limits and session counts derived from the quota nodes.
+    /// The per-subtree quota limits, parsed from the nodes below `/zookeeper/quota`, and the sessions that
+    /// count towards those limits.
     tenants: TenantTable,
     sessions: Sessions,
     /// The total number of ephemeral nodes.
@@ -261,11 +262,12 @@ impl State {
         Ok(self.changes.since(position, &self.acls))
     }
 
-    /// Reads the log of recent changes backwards, one block of consecutive changes per call.
+    /// Reads the log of recent changes backwards. The log is stored in blocks, and each call reads the newest
+    /// block that ends before `position`.
     ///
-    /// Finds the newest block that ends before `position`, or returns `None` if there is none. Returns the
-    /// position at which that block starts, to pass to the next call, and the block's changes whose paths
-    /// satisfy `matches_path`, oldest first.
+    /// Returns the block's start position, and those of its changes whose paths satisfy `matches_path`,
+    /// oldest first. Pass the start position to the next call to continue. Returns `None` if there is no such
+    /// block.
     pub fn changes_before(
         &self,
         position: Position,
@@ -298,8 +300,9 @@ impl State {
     /// Returns a counter of ACL changes. These changes trigger no watch, so a cache of permissions must check
     /// this counter, along with [`State::access`], to notice that it is stale.
     ///
-    /// The counter also increases when a bulk write creates a node, because the node may have existed before
-    /// with another ACL. The counter is not stored, and restarts at 0 when the state is loaded.
+    /// The counter also increases when a bulk write (as used by restores and migrations) creates a node,
+    /// because the same path may have had another ACL before. The counter is not stored, and restarts at 0
+    /// when the state is loaded.
     pub fn acl_changes(&self) -> u64 {
         self.acl_changes
     }

@@ -32,9 +32,9 @@ pub const EPHEMERALS_MAX: usize = 100_000;
 /// full path of every deleted node.
 const DELETE_PATH_BYTES_MAX: usize = 64 << 20;
 
-/// The name from which to search a lock's children for the first one with a non-negative sequence number.
-/// Clients queue for a lock by creating children named `lock-NUMBER`. This name sorts after those whose
-/// number has overflowed to negative (`lock--…`), and before all others (`lock-0…`).
+/// A search key for finding a lock's first child with a non-negative sequence number. Clients queue for a
+/// lock by creating children named `lock-NUMBER`. This key sorts after the names whose number has overflowed
+/// to negative (`lock--…`), and before all others (`lock-0…`).
 const FIRST_POSITIVE: &str = "lock-/";
 
 /// Limits how many child nodes one transaction may examine to evaluate lock guards (preconditions on who
@@ -45,8 +45,8 @@ const GUARDED_CHILDREN_MAX: u64 = 100_000;
 /// Cached results of ACL checks for one caller, by ACL and requested permissions.
 pub(super) type AclCache = BTreeMap<(AclId, Permissions), bool>;
 
-/// The minimum number of entries for which an ACL's check results are cached. A shorter ACL is faster to
-/// evaluate again.
+/// The results of permission checks are cached only for ACLs with at least this many entries. Evaluating a
+/// shorter ACL is faster than looking it up in the cache.
 const ACL_CACHE_ENTRIES_MIN: usize = 8;
 
 impl State {
@@ -322,8 +322,9 @@ impl State {
             && self.roles_permit(slot, requested, identities)
     }
 
-    /// Like [`State::permits`], but caches the results for long ACLs. ACL ids must not be reassigned while
-    /// the cache is in use.
+    /// Returns whether both the node's ACL and the roles grant these identities one of the `requested`
+    /// permissions. Unlike [`State::permits`], it caches the results for long ACLs in `acl_cache`. The cache
+    /// is keyed by ACL id, so ids must not be reassigned while the cache is in use.
     pub(super) fn permits_cached(
         &self,
         slot: Slot,

@@ -15,8 +15,9 @@ use crate::watches::ancestors;
 impl State {
     /// Checks whether the current ACLs and roles allow a caller with `identities` to perform `operation`.
     ///
-    /// The target node may be missing only because the write that creates it is still in flight. A missing
-    /// node therefore counts as writable if the caller may create nodes below its nearest existing ancestor.
+    /// If the target node does not exist, a write that is still in flight may be about to create it. A
+    /// missing node therefore counts as writable if the caller may create nodes below the nearest existing
+    /// ancestor.
     ///
     /// # Errors
     /// Returns the error that the write would get if it were applied now, which is usually `NoAuth`.

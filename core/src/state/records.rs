@@ -147,9 +147,11 @@ impl State {
         })
     }
 
-    /// Computes the state digest (a checksum of the replicated state), but includes only the given `nodes` of
-    /// the tree. The log of recent changes is stored in numbered blocks, and `block_hash` must return the
-    /// hash of each. These parameters let a caller hash the nodes and blocks incrementally beforehand.
+    /// Computes the state digest (a checksum of the replicated state), with two inputs that let the caller do
+    /// the expensive hashing beforehand, in small steps.
+    ///
+    /// `nodes` lists the tree nodes to hash; the caller adds the hashes of all other nodes to the result.
+    /// `block_hash` must return the hash of a block of the change log, given the block's number.
     pub(super) fn recompute_digest_with(
         &self,
         nodes: impl Iterator<Item = Slot>,

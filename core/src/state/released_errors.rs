@@ -121,9 +121,9 @@ mod tests {
         error_text(&mut state, command)
     }
 
-    /// Checks that errors keep the wording of earlier releases while the cluster version is below 3. The
-    /// three reworded `TooLarge` errors need large trees, so the tests of those size limits check them
-    /// instead.
+    /// Checks that errors keep the wording of earlier releases while the cluster version is below 3.
+    /// `TooLarge` errors are not covered here, because triggering them takes a large tree. The tests of the
+    /// size limits check their wording instead.
     #[test]
     fn errors_keep_their_released_text_until_cluster_version_3() {
         let (session, member) = (SessionId(1), MemberId(1));

@@ -22,19 +22,22 @@ const ZXIDS_PER_MS: u64 = 1 << 10;
 /// The upper bound on the time, in milliseconds, from which a restored cluster's first zxid is computed. It
 /// keeps a clock that is far in the future from exhausting the zxids.
 const TIME_MS_MAX: i64 = 1 << 44;
-/// The amount that a restore adds to the snapshot's zxid if it cannot derive a higher zxid from the clock. It
-/// equals twelve days of writes at one million per second.
+/// The minimum amount that a restore adds to the snapshot's zxid when the clock is unusable. A restored
+/// cluster normally derives its first zxid from the current time, but that zxid must exceed the snapshot's.
+/// The amount equals twelve days of writes at one million per second.
 const ZXID_JUMP: u64 = 1 << 40;
 
-/// The maximum number of ids that a restored cluster keeps of its ancestors: the clusters from which it
-/// descends through restores. Each ancestor has up to two ids. The oldest ids are dropped first.
+/// The maximum number of ancestor cluster ids that a cluster remembers. An ancestor is an earlier cluster
+/// whose snapshot this cluster was restored from, directly or indirectly. Each restore adds one or two ids,
+/// and the oldest ids are dropped first.
 const ANCESTORS_MAX: usize = 32;
 
 impl State {
     /// Converts this state, loaded from a snapshot, into the initial state of the new cluster `id`. Keeps the
     /// tree, ACLs and settings, and drops sessions and other client state. `now` is the time of the restore.
-    /// `old` is the id of the snapshot's cluster, and is used only if the snapshot does not record that id,
-    /// as in cluster version 1.
+    ///
+    /// `old` is the id of the cluster that took the snapshot. It is needed only for snapshots from cluster
+    /// version 1, which do not record that id.
     ///
     /// # Errors
     /// Returns [`LoadError`] only if the state is internally inconsistent.

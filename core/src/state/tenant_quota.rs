@@ -77,8 +77,8 @@ impl State {
         Ok(())
     }
 
-    /// Returns how many quotas apply to a node that is inside several nested subtrees with quotas. Before
-    /// cluster version 3 this is 1, and only the innermost quota applies. Since then all of them apply, and
+    /// Returns the maximum number of nested quotas that apply to one node, counting outwards from the
+    /// innermost. The result is 1 before cluster version 3. Since that version all enclosing quotas apply, so
     /// the result is `usize::MAX`.
     pub fn quota_levels(&self) -> usize {
         if self.cluster_version().nests_quotas() { usize::MAX } else { 1 }

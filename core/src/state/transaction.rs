@@ -268,7 +268,8 @@ impl State {
         }
     }
 
-    /// Adds an ephemeral node to its session. Does nothing for other kinds of nodes.
+    /// Registers the node in `slot` with the session that owns it, if `kind` says that the node is ephemeral.
+    /// Does nothing for other nodes.
     pub(super) fn own(&mut self, kind: Kind, slot: Slot) {
         if let Kind::Ephemeral(owner) = kind {
             self.ephemerals += 1;

@@ -142,9 +142,10 @@ impl Authenticator {
         coordinator.with_state(|state| Token::authenticate(state, credential, now))
     }
 
-    /// Authenticates an HTTP Basic credential as an account, or else as a ZooKeeper `digest` credential. If
-    /// the credential's digest identity has been granted a role, it takes precedence over an account of the
-    /// same name. Creating that account thus cannot lock out an admin who logs in by digest.
+    /// Authenticates an HTTP Basic credential as a user account, or else as a ZooKeeper `digest` credential.
+    ///
+    /// The account is not tried if the credential's `digest` identity is the superuser or holds a role. An
+    /// admin who logs in by digest thus cannot be locked out by a new account of the same name.
     async fn basic(
         &self,
         coordinator: &Coordinator,
@@ -267,7 +268,8 @@ pub fn merge_identities(known: &mut Vec<Identity>, authenticated: &[Identity]) -
     Ok(())
 }
 
-/// Rejects a number of credentials or identities that exceeds the per-caller limit.
+/// Checks that a caller does not have too many credentials or identities. `item_kind` names what `count`
+/// counts, for the error message.
 pub fn check_count(item_kind: &str, count: usize) -> Result<(), Error> {
     if count > IDENTITIES_MAX {
         let detail =

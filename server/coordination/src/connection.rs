@@ -251,9 +251,9 @@ struct SessionLoop {
     submitted: WriteNumber,
 }
 
-/// The error that ends a session's request loop when the session is no longer attached to its connection. It
-/// carries no reason, because the protocol frontend reads that from the connection's response queue
-/// (`Outbox`).
+/// The error that ends a session's request loop when the session is no longer attached to its connection. The
+/// error has no details, because the protocol frontend learns why the connection closed from its response
+/// queue (`Outbox`).
 struct Detached;
 
 impl SessionLoop {

@@ -29,8 +29,8 @@ pub struct Deadlines {
 #[derive(Debug, Default)]
 struct Timers {
     by_session: BTreeMap<SessionId, Timer>,
-    /// The earliest deadline found by the last scan. Heartbeats do not invalidate it, because they only
-    /// postpone deadlines.
+    /// The earliest session deadline that the last scan found. It lets the leader skip scans until then. A
+    /// heartbeat need not update this value, because a heartbeat can only move a deadline later.
     next_due: NextDue,
 }
 
@@ -101,9 +101,9 @@ impl Deadlines {
         expiries
     }
 
-    /// Gives every session its full timeout again, within the same Raft term. The exception is a session
-    /// whose expiry was already proposed: that proposal may still commit, so the session's heartbeats
-    /// continue to get no response.
+    /// Restarts every session's timer with its full timeout. The leader calls this when it regains its quorum
+    /// without a new election. A session whose expiry was already proposed is not renewed, because that
+    /// proposal may still commit.
     pub(super) fn restart(&self) {
         let mut timers = self.lock();
         timers.by_session.retain(|_, timer| timer.ending.is_some());

@@ -29,8 +29,8 @@ const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often TTL nodes are checked.
 const TTL_TICK: Duration = Duration::from_secs(1);
 /// How often a follower scans the TTL and container nodes for changes. A member measures a node's age from
-/// when it saw the change, so a follower that becomes the leader may expire the node up to this much too
-/// late.
+/// the scan that noticed the node's last change. If the follower becomes the leader, a node's expiry can
+/// therefore be late by up to this interval.
 const FOLLOWER_TICK: Duration = Duration::from_secs(10);
 /// How often containers are checked.
 const CONTAINER_TICK: Duration = Duration::from_secs(60);

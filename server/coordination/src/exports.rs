@@ -1,5 +1,5 @@
-//! Permission checks for sharing services and configuration values with linked clusters: who may export data
-//! from this cluster, and what data imported from another cluster may create here.
+//! Permission checks for sharing services and configuration values with linked clusters. They decide who may
+//! export data from this cluster, and which services and values a link may import into it.
 //!
 //! An export is recorded in an ordinary znode, but it exposes a service or configuration values that are
 //! stored elsewhere. Writing that znode therefore also requires permission to change the exported data.

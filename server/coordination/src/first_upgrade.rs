@@ -20,8 +20,8 @@ impl Coordinator {
     /// cluster version 1, the state machine lets every client write those znodes, so the member checks the
     /// caller here.
     ///
-    /// In a newly created cluster, the write first waits until the cluster version has been set, so that a
-    /// role is already enforced when its write returns.
+    /// A newly created cluster does not enforce roles until it has set its cluster version. This method first
+    /// waits for that, so that a new role is in force as soon as it has been written.
     ///
     /// # Errors
     /// Returns `Unavailable` if the cluster version is not set in time, and `NoAuth` if the cluster is still

@@ -1,12 +1,12 @@
 //! Leader-only work, fenced by term.
 //!
-//! The leader makes some decisions from its own observations, such as the results of health checks, the data
-//! to import from linked clusters and the membership to publish. These are valid only in its term, because
-//! the next leader may already have decided otherwise. Such work runs on a *fenced* [`Coordinator`]: every
-//! write through that handle is appended to the log in that term or not at all. It is never forwarded to
-//! another leader and never resent.
+//! The leader bases some writes on its own observations. Examples are health check results, data imported
+//! from linked clusters, and the published member list. Such a write is valid only in that leader's term,
+//! because the next leader may already have written something newer.
 //!
-//! The [`write`](mod@crate::write) module attaches the term to each write, and the proposer in
+//! This work runs on a *fenced* [`Coordinator`]: every write through that handle is appended to the log in
+//! that term or not at all. The write is never forwarded to another leader and never resent. The
+//! [`write`](mod@crate::write) module attaches the term to each write, and the proposer in
 //! [`quorate_consensus`] enforces it.
 
 use std::time::Duration;
@@ -52,8 +52,8 @@ impl Coordinator {
         }
     }
 
-    /// Waits until this member is no longer the leader of `term`. Returns the `OutcomeUnknown` error with
-    /// which its in-flight writes fail.
+    /// Waits until this member is no longer the leader of `term`. Returns an `OutcomeUnknown` error, for
+    /// failing the leader-only writes of that term that are still in flight.
     pub(super) async fn term_ended(&self, term: u64) -> Error {
         let leading = Leadership { leader: Some(self.shared.member), term };
         // The channel closes when the member stops, which also ends the term.

@@ -69,8 +69,9 @@ struct Shared {
     is_ready: watch::Sender<bool>,
     /// Ensures that only one slow read, such as counting all descendants of a znode, runs at a time.
     long_read: Semaphore,
-    /// The last ticket (call id) issued. The counter starts at a random value, so that a restarted member
-    /// does not mistake a call from before the restart for a new one.
+    /// The last ticket issued. A ticket is an id that matches the log entry of a write without a session to
+    /// the caller that waits for the result. The counter starts at a random value, so that entries from
+    /// before a restart do not match new callers.
     ticket: AtomicU64,
 }
 
@@ -123,12 +124,14 @@ impl Coordinator {
         self.shared.local.backlog()
     }
 
-    /// Returns the replica. For discovery and administration; frontends do not use it.
+    /// Returns the handle to this member's Raft node. It is meant for service discovery and cluster
+    /// administration, not for serving ordinary client requests.
     pub fn replica(&self) -> &Replica {
         &self.shared.replica
     }
 
-    /// Returns the local state. For discovery and administration; frontends use [`view`].
+    /// Returns this member's copy of the replicated state. It is meant for service discovery and cluster
+    /// administration. Protocol frontends should use the read-only methods in [`view`] instead.
     pub fn local(&self) -> &Arc<LocalState> {
         &self.shared.local
     }

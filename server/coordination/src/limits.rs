@@ -34,9 +34,9 @@ pub struct Limits {
     pub session_write_bytes: usize,
     /// The addresses that health checks may connect to.
     pub check_targets: CheckTargets,
-    /// Whether administrative operations are limited to clients that have a role. If set, only the `admin`
-    /// role may change roles, quotas and links to other clusters, even at a cluster version whose state
-    /// machine does not enforce this.
+    /// Whether a client needs a role to perform administrative operations. If set, this member lets only the
+    /// `admin` role change roles, quotas and links to other clusters. The member makes this check itself, so
+    /// it also applies at old cluster versions whose state machine does not check roles.
     pub requires_roles: bool,
 }
 

@@ -59,9 +59,9 @@ impl Coordinator {
         self.read(identities, request, Consistency::Session).await?.result
     }
 
-    /// Calls `read`, the closure that executes `request`. An expensive request is run so that it does not
-    /// block other async tasks. A request that scans a whole subtree is also
-    /// [throttled](Self::run_long_read).
+    /// Calls `read`, the closure that executes `request`. If the request is expensive, the call is treated as
+    /// blocking work, so that it does not stall other async tasks. A request that scans a whole subtree is
+    /// also [throttled](Self::run_long_read).
     pub(super) async fn run_read<T>(&self, request: &ReadRequest, read: impl FnOnce() -> T) -> T {
         match request {
             ReadRequest::CountDescendants { .. } => self.run_long_read(read).await,

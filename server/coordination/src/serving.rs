@@ -15,8 +15,8 @@ use quorate_runtime::log_throttle::StateLog;
 /// a request. The wait lets requests succeed at the end of an outage, and slows down clients that retry
 /// without backoff.
 const RECOVERY_GRACE: Duration = Duration::from_millis(300);
-/// How often this member recomputes whether it is ready for clients. While the member is stale (possibly out
-/// of date), it also disconnects the sessions that have watches or writes in flight at this interval.
+/// How often this member recomputes whether it is ready for clients. If the member is stale (possibly out of
+/// date), each recomputation also disconnects the sessions that have a watch or an in-flight write.
 const REFRESH: Duration = Duration::from_secs(1);
 
 impl Coordinator {

@@ -24,20 +24,23 @@ impl Coordinator {
         self.shared.replica.cluster()
     }
 
-    /// Returns the cluster's random id, which exists since cluster version 3.
+    /// Returns a random id that identifies this cluster, or `None` before cluster version 3. It exists
+    /// because `cluster_id` is not always unique: release 0.1.0 derived that id from the cluster's name
+    /// alone.
     pub fn unique_id(&self) -> Option<u128> {
         self.with_state(|state| state.cluster().unique_id)
     }
 
-    /// Returns the id by which linked clusters know this cluster. This is normally the cluster id. If that
-    /// was derived from the cluster's name alone, and so may not be unique, the random `unique_id` is used
-    /// once it exists.
+    /// Returns the id by which linked clusters know this cluster. This is normally `cluster_id`. Release
+    /// 0.1.0 derived `cluster_id` from the cluster's name, so two clusters from that release can share it.
+    /// Such a cluster uses its random `unique_id` instead, once it has one.
     pub fn link_id(&self) -> u128 {
         self.unique_id().filter(|_| !self.shared.replica.has_own_id()).unwrap_or_else(|| self.cluster_id())
     }
 
-    /// Returns the ids that a link may have recorded for this cluster before a restore or an upgrade changed
-    /// its [`link_id`](Self::link_id).
+    /// Returns the earlier values of this cluster's [`link_id`](Self::link_id), the id by which linked
+    /// clusters know it. A restore or an upgrade can change that id, and a linked cluster may still have an
+    /// old value on record.
     pub fn former_link_ids(&self) -> Vec<u128> {
         let mut former = self.with_state(|state| state.cluster().ancestors.clone());
         former.extend(Some(self.cluster_id()).filter(|id| *id != self.link_id()));

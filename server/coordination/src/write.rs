@@ -32,8 +32,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a write without a request id keeps waiting for its result after a leader change. It then fails
 /// with `OutcomeUnknown`.
 const CALL_GRACE: Duration = Duration::from_secs(2);
-/// Pending writes are proposed again when no entry has been applied and no command has been in flight for
-/// this long.
+/// How long the member may be stalled before it proposes its pending writes again. The member counts as
+/// stalled while it applies no log entries and has no command in flight to the leader.
 const RESEND_AFTER: Duration = Duration::from_secs(2);
 /// How often the member checks whether pending writes must be proposed again. It checks less often once
 /// nothing has been applied for [`RESEND_AFTER`].

@@ -7,8 +7,9 @@ use quorate_core::registry::{Entry, Instance, ServiceName, registration};
 use crate::Discovery;
 
 impl Discovery {
-    /// Returns whether the cluster version supports the extended registry: tags, several checks per instance,
-    /// and withholding instances (keeping critical ones out of load balancing even in panic mode).
+    /// Returns whether the cluster version supports the newer features of the service registry. These are
+    /// tags, several health checks per instance, and withholding an instance. A withheld instance gets no
+    /// traffic even in panic mode, when load balancers otherwise use unhealthy instances too.
     pub fn is_extended(&self) -> bool {
         self.coordinator.with_state(|state| state.cluster_version().supports_extended_registry())
     }

@@ -4,8 +4,8 @@
 //! bounded queue. Results are cached, so a client that sends its password with every call pays only once.
 //!
 //! Attempts are rate-limited per client address and account, and each new guess is counted before it is
-//! verified. Over the limit, even a correct password that is in the cache is rejected. If it were accepted, a
-//! throttled client could keep guessing, and would see which guess succeeds.
+//! verified. A client that is over the limit is rejected even if its password is correct and cached.
+//! Otherwise an attacker could ignore the limit and keep guessing until a password is accepted.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -161,7 +161,8 @@ impl Tables {
     }
 }
 
-/// A place in the queue of hashes, released on drop.
+/// A guard that reserves one place in the bounded queue of passwords waiting to be hashed. Dropping the guard
+/// frees the place.
 struct Queued<'a> {
     passwords: &'a Passwords,
     address: Option<IpAddr>,

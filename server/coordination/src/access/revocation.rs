@@ -37,7 +37,8 @@ pub enum Dependency {
     View,
 }
 
-/// The caller and permissions with which a stream was authorized, kept so that they can be rechecked.
+/// Records who opened a stream and which permissions they had, so that the stream can be ended if that access
+/// is later revoked.
 #[derive(Debug)]
 pub struct Grant {
     /// The caller's connection.
@@ -46,8 +47,9 @@ pub struct Grant {
     pub identities: Vec<Identity>,
     /// What the stream depends on.
     pub dependency: Dependency,
-    /// The roles and policy against which later changes are detected. Take them from [`Coordinator::access`]
-    /// before authorizing the stream, so that no change is missed.
+    /// The roles and access policy as they were when the stream was authorized. They are compared with the
+    /// current ones to detect changes. Take them from [`Coordinator::access`] before authorizing the stream,
+    /// so that no change is missed.
     pub access: Arc<Access>,
 }
 
@@ -151,8 +153,9 @@ impl Coordinator {
         }
     }
 
-    /// Records that a caller has authenticated with a password or token. The first call enables the periodic
-    /// check of all sessions for revoked credentials.
+    /// Records that a caller has authenticated with a credential that can be revoked: a password or a token.
+    /// Until this has happened once, the member skips its periodic check of all sessions for revoked
+    /// credentials.
     pub(crate) fn note_revocable_caller(&self) {
         self.shared.access.has_revocable_callers.store(true, Ordering::Relaxed);
     }

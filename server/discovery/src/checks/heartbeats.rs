@@ -36,13 +36,16 @@ pub(super) struct Heartbeat {
 }
 
 impl Discovery {
-    /// Records a heartbeat of a TTL check, with the health and output that the instance reports. Returns the zxid
-    /// of the change of health, or 0 if nothing was written. `check` ignores case, and may be empty if the
-    /// instance has only one TTL check. Long output is truncated.
+    /// Records a heartbeat of a TTL check, with the health and output that the instance reports. Long output
+    /// is truncated. Returns the zxid of the change of health, or 0 if nothing was written.
+    ///
+    /// `id` is the instance's id, and `check` is the check's case-insensitive id. `check` may be empty if the
+    /// instance has only one TTL check.
     ///
     /// # Errors
-    /// `NoNode` if the instance or check does not exist; `BadArguments` if it is not a TTL check; `NoAuth` without
-    /// READ and WRITE on the instance; `Unavailable` without a leader.
+    /// Returns `NoNode` if the instance or check does not exist, and `BadArguments` if the check is not a TTL
+    /// check. Returns `NoAuth` if the caller lacks READ or WRITE on the instance, and `Unavailable` if there
+    /// is no leader.
     pub async fn report_check(
         &self,
         service: &ServiceName,

@@ -14,7 +14,8 @@
 //! - `peers` defines the requests between members, and `mailbox` batches them.
 //!
 //! Time comes from the async runtime and network access from a [`Prober`], so that tests and the simulator
-//! can control both. Jitter is not random, but a hash of the instance and the check's number.
+//! can control both. The jitter in probe intervals is deterministic too: it comes from a hash of the
+//! instance's id and the number of probes so far.
 
 mod heartbeats;
 mod mailbox;
@@ -67,9 +68,9 @@ type InstanceKey = (ServiceName, String);
 /// This member's state for health checks.
 #[derive(Debug)]
 pub(crate) struct Checks {
-    /// The health check scheduler, or `None` unless this member runs the checks as the leader. Services are
-    /// read from the registry while this lock is held, so that the scheduler sees each service's versions in
-    /// order.
+    /// The health check scheduler. It is `Some` only while this member is the leader and runs the checks.
+    /// Hold this lock while reading a service from the registry for the scheduler. Otherwise two tasks could
+    /// race, and give the scheduler an older version of the service after a newer one.
     scheduler: Mutex<Option<Scheduler>>,
     /// Heartbeats on their way to the leader. The response is whether the leader has recorded the heartbeat.
     heartbeats: Mailbox<Heartbeat, bool>,
@@ -203,9 +204,9 @@ impl Discovery {
         key
     }
 
-    /// Writes new health check states to an instance's record. If the instance has never passed its checks,
-    /// also sets the flag that keeps it out of load balancing even in panic mode (when too few instances are
-    /// healthy, and unhealthy ones get traffic too).
+    /// Writes new health check states to an instance's record. An instance that has never passed its checks
+    /// is also marked as withheld. A withheld instance gets no traffic even in panic mode, when load
+    /// balancers otherwise use unhealthy instances too.
     async fn write_states(
         &self,
         (service, id): &InstanceKey,

@@ -68,10 +68,10 @@ impl Discovery {
         .await
     }
 
-    /// Removes a check from an instance. `check` ignores case.
+    /// Removes a health check from the instance `id`. `check` is the check's id, which is case-insensitive.
     ///
     /// # Errors
-    /// `NoNode` if the instance or the check does not exist.
+    /// Returns `NoNode` if the instance or the check does not exist.
     pub async fn remove_check(
         &self,
         service: &ServiceName,

@@ -1,9 +1,9 @@
-//! Shares the leader's concurrent probes between namespaces and services.
+//! Shares the leader's limit on concurrent health probes fairly between namespaces and services.
 //!
 //! A probe of a hung instance keeps its concurrency slot until it times out, so round-robin scheduling alone
-//! would let one service fill all slots. A service may therefore start a probe only while the free slots
-//! outnumber its own running probes plus its namespace's. So one service takes at most a third of the slots,
-//! and one namespace at most half.
+//! would let one service fill all slots. The queue therefore limits one service to about a third of the
+//! slots, and one namespace to about half. These shares shrink when others use slots too. The exact rule is
+//! that a probe may start only if `running in its service + running in its namespace < free slots`.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;

@@ -19,8 +19,8 @@ use crate::Discovery;
 /// The maximum timeout of a probe that another member repeats to confirm a failure. It is capped because such
 /// probes are batched, and a batch takes as long as its slowest probe.
 const CONFIRMATION_TIMEOUT_MS: u32 = 5_000;
-/// Maximum number of batches in flight that ask other members to repeat failed probes. Further probes join
-/// the next batch.
+/// When probes fail, the leader sends them in batches to other members, which repeat them. This is the
+/// maximum number of such batches in flight. Further probes wait for the next batch.
 const BATCHES_MAX: usize = 16;
 /// How many other members repeat a probe that failed on the leader, to confirm the failure. Two are asked
 /// because one of them may be down, or may have the same network problem as the leader.
@@ -42,9 +42,11 @@ pub enum ProbeResult {
     Skipped,
 }
 
-/// Probes the health of an instance. An implementation opens a new connection for each probe and needs no
-/// timeout of its own: the caller cancels the probe after the check's timeout. Any wait for a local resource must
-/// end before that, with [`ProbeResult::Skipped`].
+/// Probes the health of a service instance.
+///
+/// An implementation opens a new connection for each probe. It needs no timeout of its own, because the
+/// caller cancels the probe when the check's timeout expires. If the implementation has to wait for a local
+/// resource, it must give up before that timeout and return [`ProbeResult::Skipped`].
 pub trait Prober: Send + Sync + Debug + 'static {
     /// Probes `address` (host:port) as `check` describes.
     fn probe<'a>(&'a self, address: &'a str, check: &'a HealthCheck) -> BoxFuture<'a, ProbeResult>;
@@ -125,9 +127,9 @@ impl Discovery {
         (probe, overruling.unwrap_or(result))
     }
 
-    /// Takes the probes that failed on the leader from their queue, and asks other members to repeat them.
-    /// The caller that queued a probe receives `None` if the leader's failed result stands, or else the
-    /// result to use instead.
+    /// Runs the background task that asks other members to repeat the probes that failed on the leader. The
+    /// task takes the probes from the `confirmations` queue. It responds to each with `None` if the failure
+    /// stands, or else with the result to use instead.
     pub(super) async fn request_confirmations(&self, probes_max: usize) {
         // Each batch occupies one of the calls to a peer. Their limit also follows from the limit on open files,
         // and this leaves half of them to others.
@@ -165,9 +167,11 @@ impl Discovery {
     }
 }
 
-/// Returns the result that replaces the leader's failed probe, or `None` if the failure counts. A healthy or
-/// degraded result from any other member replaces it. If `is_required` is set and no member confirms the
-/// failure, the result is `Skipped`.
+/// Decides the outcome of a probe that failed on the leader, given the `results` of the members that repeated
+/// it. Returns `None` if the failure stands, or else the result to use instead.
+///
+/// A healthy or degraded result from any member overrules the failure. `is_required` says whether another
+/// member must confirm the failure. If so, and none does, the result is `Skipped`.
 fn overrule<'a>(
     results: impl Iterator<Item = (MemberId, &'a ProbeResult)>,
     is_required: bool,

@@ -79,9 +79,9 @@ pub(super) struct RemovalGuard {
     /// The extra delay before a failing instance is removed. It is set only during a mass failure, when most
     /// instances fail at once.
     delay: Option<Duration>,
-    /// When `delay` last changed. The timers for removing failing instances restart at this time. Otherwise
-    /// the first instances to recover would shorten `delay`, and those about to recover would be removed
-    /// immediately.
+    /// When `delay` last changed. The timers for removing failing instances restart at this time. Without the
+    /// restart, the end of a mass failure would make all instances that still fail overdue at once, even
+    /// those about to recover.
     changed_at: Option<Instant>,
     last_removal: Option<Instant>,
 }

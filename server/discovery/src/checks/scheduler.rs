@@ -31,8 +31,9 @@ const OVERLOAD_BACKOFF: Duration = Duration::from_secs(1);
 pub(super) struct Scheduler {
     services: BTreeMap<ServiceName, TrackedService>,
     due: DueChecks,
-    /// The instances whose record must be updated or removed. A removal carries the zxid of the record's last
-    /// change, so that it can be skipped if the record changes again.
+    /// The instances whose record must be written: `None` requests an update, and `Some(zxid)` a removal. The
+    /// zxid is that of the record's last change. The removal is skipped if the record has changed again
+    /// since.
     updates: VecDeque<(InstanceKey, Option<Zxid>)>,
     /// After a write was rejected as `Overloaded`, updates are paused until the first scan after this time.
     backoff_until: Option<Instant>,
@@ -46,7 +47,8 @@ struct TrackedService {
     /// The version of the service that `instances` reflects.
     synced: Arc<Service>,
     instances: BTreeMap<String, TrackedInstance>,
-    /// The ids of the instances that each periodic scan [must examine](TrackedInstance::needs_attention).
+    /// The ids of the instances that each periodic scan [must examine](TrackedInstance::needs_attention), for
+    /// example because they are failing and may become due for removal.
     watched: BTreeSet<String>,
     /// The counts of this service's failing instances, which are used to detect that most of them fail at
     /// once.
@@ -213,9 +215,11 @@ impl Scheduler {
         }
     }
 
-    /// Queues the removal of instances that have been draining or critical for too long. If `may_withhold` is
-    /// set, also queues updates that mark instances which have never passed their checks as withheld
-    /// (excluded from load balancing even in panic mode).
+    /// Queues the removal of instances that have been draining or critical for too long.
+    ///
+    /// If `may_withhold` is set, also queues an update for each instance that has never passed its checks.
+    /// The update marks the instance as withheld, so that it gets no traffic even when load balancers are in
+    /// panic mode.
     pub(super) fn queue_overdue(&mut self, may_withhold: bool, now: Instant) {
         self.backoff_until.take_if(|until| *until <= now);
         let mut total = Failures::default();
@@ -271,7 +275,8 @@ impl Scheduler {
         self.queue_unwritten(key);
     }
 
-    /// Returns a service's tracked instances, and whether their removal is suspended.
+    /// Returns the leader's health check state for each instance of a service, by instance id. Also returns
+    /// whether the removal of failing instances is suspended, which happens when most instances fail at once.
     pub(super) fn instances(&self, name: &ServiceName) -> Option<(&BTreeMap<String, TrackedInstance>, bool)> {
         self.services.get(name).map(|service| (&service.instances, service.guard.is_suspended()))
     }
@@ -292,7 +297,9 @@ impl Scheduler {
 }
 
 impl TrackedService {
-    /// Updates `failures` and `watched` after an instance has been added or changed.
+    /// Updates the service's summaries after the instance `id` has been added or changed. These are the
+    /// counts of failing instances (`failures`), and the set of instances that periodic scans examine
+    /// (`watched`).
     fn recount(&mut self, id: &str) {
         let Some(instance) = self.instances.get_mut(id) else { return };
         self.failures.subtract(instance.counted);
@@ -338,7 +345,8 @@ pub(super) fn milliseconds(milliseconds: u32) -> Duration {
     Duration::from_millis(milliseconds.into())
 }
 
-/// Returns a deterministic pseudo-random number in [0, 1) for an instance's `number`th check.
+/// Returns a deterministic pseudo-random number in [0, 1), which varies the timing of health probes so that
+/// they do not synchronize. `number` is how many probes the check has started so far.
 pub(super) fn jitter((service, id): &InstanceKey, number: u64) -> f64 {
     (hash_key(format!("{service}/{id}/{number}")) >> 11) as f64 / (1u64 << 53) as f64
 }

@@ -1,4 +1,5 @@
-//! Tests of the scheduler, which run its decisions against a catalog in simulated time.
+//! Tests the health check scheduler in simulated time. The scheduler's updates are applied to an in-memory
+//! service registry.
 
 use std::collections::BTreeMap;
 

@@ -17,8 +17,9 @@ pub(super) struct TrackedInstance {
     pub(super) checks: Vec<TrackedCheck>,
     /// Whether an update for this instance is queued or being written.
     pub(super) has_pending_update: bool,
-    /// If the instance is draining (shutting down): its `Mode::Draining` value, which says how long it may
-    /// drain, and when the leader first saw that mode. Changes of health or load do not reset this time.
+    /// Set while the instance is draining (shutting down). Holds the `Mode::Draining` value with the allowed
+    /// draining time, and the time at which the leader first saw that mode. Changes of the instance's health
+    /// or load do not reset this time.
     pub(super) draining_since: Option<(Mode, Instant)>,
     /// This instance's current share of its service's failure counts. It is subtracted from them when the
     /// instance changes or is removed.
@@ -98,9 +99,9 @@ impl TrackedInstance {
         !self.checks.is_empty() && !self.entry.instance.has_never_passed()
     }
 
-    /// Returns whether the leader's periodic scans must examine the instance. That is the case if it may
-    /// become due for removal, or if it has never passed its checks and must still be flagged as excluded
-    /// from load balancing.
+    /// Returns whether the leader's periodic scans must examine the instance. They must if the instance may
+    /// become due for removal. They also must if it has never passed its checks, and the leader has yet to
+    /// mark it as excluded from load balancing.
     pub(super) fn needs_attention(&self) -> bool {
         self.draining_since.is_some()
             || self.entry.instance.awaits_withholding()
@@ -149,8 +150,10 @@ impl ConsecutiveResults {
     }
 }
 
-/// Returns whether a check result for `one` is also valid for `other`. Comparing registration zxids is not
-/// enough: an instance that re-registers in place keeps its zxid, but may change its address.
+/// Returns whether two versions of an instance's record describe the same probe target, so that a check
+/// result for `one` is also valid for `other`. Both must come from the same registration and generation, and
+/// have the same address and ports. An instance can change its address without getting a new registration
+/// zxid.
 pub(super) fn is_same_target(one: &Entry, other: &Entry) -> bool {
     let (here, there) = (&one.instance, &other.instance);
     one.registered == other.registered

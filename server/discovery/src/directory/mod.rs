@@ -85,7 +85,8 @@ struct Inner {
     subscriptions: HashMap<ServiceName, Subscription>,
     /// A change counter, for tasks that poll the whole catalog.
     changes: u64,
-    /// The size of `subscriptions` at which its entries without subscribers are next removed.
+    /// The threshold for cleaning up `subscriptions`. When the map reaches this many entries, the services
+    /// that no longer have subscribers are removed from it.
     sweep_at: usize,
 }
 

@@ -1,4 +1,5 @@
-//! Tests of the directory against a member's local state.
+//! Tests that the directory, a member's in-memory copy of the service registry, follows the writes that the
+//! member applies.
 
 use quorate_core::acl::AclEntry;
 use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
@@ -9,7 +10,8 @@ use quorate_core::znode::CreateMode;
 
 use super::*;
 
-/// A member's state with a directory that is refreshed only on request.
+/// A test fixture that holds a member's replicated state, and the in-memory copy of the service registry
+/// (`directory`) that is derived from it. The copy is updated only when a test calls `refresh`.
 struct Fixture {
     local: LocalState,
     applied: u64,
@@ -54,7 +56,8 @@ impl Fixture {
         self.apply(Operation::Delete { path: self.orders.instance_path(id), version: -1 })
     }
 
-    /// Refreshes the directory and returns the service's version.
+    /// Updates the in-memory copy of the service registry, and returns the version of the test service
+    /// `orders`.
     fn refresh(&mut self) -> Zxid {
         self.directory.refresh(&self.local);
         self.directory.service(&self.orders).version()

@@ -6,7 +6,8 @@
 //! - A service or value is *restricted* if some clients of the exporting cluster may not read it. In the
 //!   importing cluster, only clients with a role that grants access can then read it.
 //! - A link that was created before cluster version 3 has no `accept` list. It imports everything and
-//!   restricts nothing, and its status shows a warning where that differs from the rules above.
+//!   restricts nothing. Its status shows a warning if it imports something that the rules above would reject
+//!   or restrict.
 //!
 //! Roles and ACLs can change, so the imported data is rechecked periodically, whether or not the link is
 //! connected.
@@ -159,9 +160,12 @@ impl Acceptance {
         links.protect(link, &item, is_restricted).await.map(|()| true)
     }
 
-    /// Periodically rechecks the stored imports: removes those that are no longer accepted, and updates the
-    /// ACLs of the others. Does nothing until the next review is due. Returns whether a previously rejected
-    /// item is now accepted, in which case the stream must be reopened to receive it.
+    /// Rechecks the services and values that were imported through `link`: removes those that the link no
+    /// longer accepts, and updates the ACLs of the others. Does nothing if the last recheck was less than
+    /// `REVIEW_INTERVAL` ago.
+    ///
+    /// Returns whether the link now accepts an item that it rejected earlier. The caller must then reconnect
+    /// to the linked cluster, so that the item is sent again.
     pub async fn review(&mut self, links: &Links, link: &Link) -> Result<bool, Error> {
         if self.reviewed.is_some_and(|reviewed| reviewed.elapsed() < REVIEW_INTERVAL) {
             return Ok(false);
@@ -261,8 +265,9 @@ impl Links {
     }
 
     /// Updates the znodes of an imported service or configuration value to the ACL from
-    /// [`Links::import_acl`]. Leaves them unchanged if neither the old nor the new ACL restricts access on
-    /// behalf of the exporting cluster.
+    /// [`Links::import_acl`]. `is_restricted` says whether some clients of the exporting cluster may not read
+    /// the item. If neither the stored nor the new ACL marks the item as restricted, the stored ACL is kept,
+    /// because an admin may have narrowed it.
     async fn protect(&self, link: &Link, item: &Item, is_restricted: bool) -> Result<(), Error> {
         let (path, acl) = (item.path(link), self.import_acl(link, item, is_restricted));
         // Leave the ACL of an unrestricted item alone, because an admin may have narrowed it.

@@ -78,8 +78,9 @@ impl Links {
     }
 }
 
-/// Returns the error for a request to stop an export to the cluster `to`, when nothing is exported to it. The
-/// name is probably misspelt, and reporting success would hide that the real export continues.
+/// Returns the error for a request to stop exporting the service or configuration prefix `exported` to the
+/// cluster `to`, which has no exports at all. The operator has probably misspelt the cluster's name.
+/// Reporting success would hide that the data is still exported to the intended cluster.
 pub(super) fn unknown_importer(exported: &str, to: &str) -> Error {
     let detail = format!(
         "no export to {to} exists, so nothing was stopped; {exported} is still exported to another \

@@ -37,7 +37,8 @@ pub struct ImportTask {
     link: Link,
     status: StoredStatus,
     acceptance: Acceptance,
-    /// When the last message from the linked cluster arrived. It does not advance while `is_behind` is set.
+    /// When the last message from the linked cluster arrived. After a message could not be stored, this time
+    /// stops advancing until the imported data has been fully resynchronized.
     last_contact: watch::Sender<Instant>,
     /// Whether a message from the linked cluster could not be stored, and the imports have not been fully
     /// resynchronized since.
@@ -109,9 +110,10 @@ impl ImportTask {
         }
     }
 
-    /// Streams changes from the remote member at `endpoint` until the stream fails. Returns `Ok` to restart
-    /// the stream when a previously skipped item can now be imported, because only a new stream sends that
-    /// item again.
+    /// Streams changes from the remote member at `endpoint` until the stream fails.
+    ///
+    /// Returns `Ok` if a service or value that was skipped earlier can now be imported. The caller must then
+    /// open a new stream, because the current stream will not send the skipped data again.
     async fn follow(&mut self, endpoint: &str) -> Result<(), StreamError> {
         let known = self.links.imports_of(&self.link.name);
         let mirrored = self.links.mirrored(&self.link);
@@ -191,8 +193,9 @@ impl ImportTask {
         }
     }
 
-    /// Rejects a response from the wrong cluster: this cluster itself, an unexpected one, or one that another
-    /// link already imports from.
+    /// Checks that a response comes from the cluster that this link should import from. Fails if the sender
+    /// is this cluster itself, differs from the cluster that the link connected to before, or is already
+    /// imported by another link.
     fn verify_cluster(&self, message: &v1::FollowResponse) -> Result<(), StreamError> {
         let name = &self.link.name;
         let remote_id = &message.cluster_id;
