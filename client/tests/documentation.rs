@@ -3,7 +3,8 @@
 use std::fs;
 use std::path::Path;
 
-/// Returns the path and text, without indentation, of each file in `directory` that has this extension.
+/// Returns the path and text of each file in `directory` that has the given `extension`. Every line of the
+/// text is trimmed of leading and trailing whitespace.
 fn texts(directory: &str, extension: &str) -> Vec<(String, String)> {
     let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join(directory);
     let entries = fs::read_dir(&directory).expect("the directory is in the repository");

@@ -1,10 +1,11 @@
 //! A backward compatibility test: a program written for the SDK of release b77a135. It is not run: it only
 //! has to compile.
 //!
-//! - every public item is used, with its types written out;
-//! - structs that callers construct are built with all their fields, so adding a required field breaks this
-//!   test. Structs that callers only read may gain fields;
-//! - enums that callers must handle exhaustively are matched without a wildcard arm. Error kinds may gain
+//! The program follows these rules:
+//! - It uses every public item, with the types written out.
+//! - It sets all fields of the structs that callers construct, so adding a required field breaks this test.
+//!   Structs that callers only read may gain fields.
+//! - It has no wildcard arm for the enums that callers must handle exhaustively. Error kinds may gain
 //!   variants.
 
 #![allow(deprecated)]

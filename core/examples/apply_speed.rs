@@ -1,5 +1,5 @@
-//! Measures the cost of applying a command to the state machine. This includes updating the state's hash, the
-//! change log that watches read, and the replies that are stored to deduplicate retried writes.
+//! Measures the cost of applying a command to the state machine. The cost includes updating the state's hash,
+//! logging the change for watches, and caching the reply in case the write is retried.
 //!
 //! Run `cargo run --release -p quorate-core --example apply_speed [nodes]`. The program first grows the tree
 //! to that many nodes and reports the rate of creates, which must not drop as the tree grows. It then

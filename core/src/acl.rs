@@ -130,8 +130,8 @@ impl Identity {
         Identity { scheme: Identity::SUPER.into(), id: String::new() }
     }
 
-    /// Returns the identity `link:NAME`, which represents another cluster in ACLs and roles. `name` is the
-    /// name of the link (the connection for sharing services and configuration) to that cluster.
+    /// Returns the identity `link:NAME`, which represents another cluster in ACLs and roles. A link is a
+    /// connection that shares services and configuration between two clusters, and `name` is the link's name.
     pub fn of_link(name: &str) -> Identity {
         Identity { scheme: "link".into(), id: name.into() }
     }
@@ -161,7 +161,7 @@ impl Identity {
 pub const ACL_ENTRIES_MAX: usize = 256;
 
 /// The maximum length in bytes of the id in an ACL entry or an authenticated identity. The limit bounds the
-/// memory that ACLs use. An ACL can outlive its nodes, because the log of recent changes still refers to it.
+/// memory that ACLs use.
 pub const ID_BYTES_MAX: usize = 1024;
 
 /// Returns whether the ACL `list` grants `identities` at least one of the `requested` permissions. The
@@ -188,12 +188,12 @@ pub fn permits(list: &[AclEntry], requested: Permissions, identities: &[Identity
     list.iter().any(granted) || identities.iter().any(|caller| caller.scheme == Identity::SUPER)
 }
 
-/// Returns the ACL to store: validates the entries, replaces "auth" with the caller's identities, and removes
-/// duplicates.
+/// Validates an ACL that a client sent, and returns the ACL to store. Each entry with the scheme `auth` is
+/// replaced with entries for the caller's authenticated identities. Duplicate entries are removed.
 ///
 /// # Errors
-/// [`ErrorKind::InvalidAcl`] for an empty list, an unknown scheme, a malformed id, or "auth" from an
-/// unauthenticated caller.
+/// Returns [`ErrorKind::InvalidAcl`] if the list is empty or too long, or has an unknown scheme or a
+/// malformed id. Also fails if an unauthenticated caller uses `auth`.
 pub fn resolve<'a>(
     list: &'a [AclEntry],
     identities: &[Identity],
@@ -269,8 +269,10 @@ pub fn is_digest_hash(text: &str) -> bool {
     BASE64_STANDARD.decode(text).is_ok_and(|hash| hash.len() == Sha1::output_size())
 }
 
-/// Returns the user name in the id of a `digest` identity, or `None` if the credential had no colon. Such an
-/// id contains the whole credential, which is probably a password, so it must not be shown to others.
+/// Returns the user name in `id`, a `digest` id of the form `user:hash`.
+///
+/// Returns `None` if the client's credential had no colon. The `user` part is then the whole credential,
+/// which is probably a password and must not be shown to others.
 pub fn digest_user(id: &str) -> Option<&str> {
     let (user, _) = id.split_once(':')?;
     (digest_id(user.as_bytes())? != id).then_some(user)

@@ -32,8 +32,8 @@ pub(crate) const TTL_END_MS: i64 = 1 << 40;
 /// skipped and [reported](skipped), and the others still take effect.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BulkWrite {
-    /// A lower bound for the zxid that this transaction is assigned. The assigned zxid is higher than this
-    /// value and than every zxid in the operations.
+    /// A lower bound for this transaction's zxid. The transaction gets a zxid that exceeds both this value
+    /// and every zxid in its operations.
     pub zxid_floor: Zxid,
     /// The operations.
     pub operations: Vec<BulkOperation>,
@@ -45,17 +45,17 @@ pub enum BulkOperation {
     // The order of the variants is part of the stored format. Add new variants only at the end.
     /// Create a node exactly as given, or [merge](NodeImage::merged_into) it into the existing node.
     ///
-    /// The operation is skipped if the parent is missing or ephemeral, or if the node is ephemeral and its
-    /// session does not exist.
+    /// The operation is skipped if the parent is missing or ephemeral. It is also skipped for an ephemeral
+    /// node whose session does not exist.
     ///
-    /// Within a subtree that is being imported (see `BeginImport`), an existing node with a different czxid
-    /// is replaced rather than merged. Outside such a subtree, the operation is also skipped if the given or
-    /// the existing node is ephemeral.
+    /// The other rules depend on whether the node is in a subtree that is being imported (see `BeginImport`):
+    /// - If it is, an existing node with a different czxid is replaced rather than merged.
+    /// - If it is not, the operation is skipped when the given node or the existing node is ephemeral.
     Put {
         /// The node.
         node: NodeImage,
-        /// Whether creating the node advances the parent's pzxid and its counter for sequential children.
-        /// Pass `false` if the parent is also being copied, and its copied metadata already counts this
+        /// Whether creating the node advances the parent's pzxid and the parent's counter for sequential
+        /// children. Pass `false` if the parent is also being copied with metadata that already counts this
         /// child.
         updates_parent: bool,
     },
@@ -67,13 +67,15 @@ pub enum BulkOperation {
         /// Whether the deletion advances the parent's pzxid.
         updates_parent: bool,
     },
-    /// Mark a subtree as being imported. Clients cannot read or write it, and its nodes do not expire. While
-    /// `/` is marked, sessions cannot be opened or resumed, and do not expire.
+    /// Start importing a subtree, that is, copying its nodes into this cluster. Until `EndImport`, clients
+    /// cannot read or write the subtree, and its nodes do not expire. During an import of `/`, sessions
+    /// cannot be opened or resumed, and do not expire.
     BeginImport {
         /// The root of the subtree. The node need not exist.
         path: String,
     },
-    /// Remove the mark that [`BulkOperation::BeginImport`] set on the same path, if there is one.
+    /// End the import that [`BulkOperation::BeginImport`] started on the same path, so that clients can
+    /// access the subtree again. Does nothing if there is no such import.
     EndImport {
         /// The root of the subtree.
         path: String,
@@ -198,7 +200,8 @@ impl NodeImage {
     /// Checks that a cluster at `cluster_version` can store this node.
     ///
     /// # Errors
-    /// `BadArguments` or `InvalidAcl`, naming the path and the field.
+    /// Returns `InvalidAcl` if the ACL is invalid, and `BadArguments` if another field is. The message
+    /// includes the node's path.
     pub fn validate(&self, cluster_version: ClusterVersion) -> Result<(), Error> {
         path::validate(&self.path)?;
         let invalid =
@@ -225,14 +228,14 @@ impl NodeImage {
         }
     }
 
-    /// Merges this image into the existing node `live`, and returns the resulting node. `zxid` and `time` are
+    /// Returns the node that results from writing `self` over the existing node `live`. `zxid` and `time` are
     /// those of the transaction that performs the write.
     ///
-    /// The data, ACL and kind come from the image. Each counter, version and zxid is the higher of the
-    /// image's and the existing node's. In addition, a change to the data or the ACL always raises the
-    /// corresponding version, so that a compare-and-set based on the old value fails.
+    /// The data, ACL and kind come from `self`. No counter, version or zxid goes backwards: the higher of the
+    /// two values is kept. A change to the data or the ACL always raises the corresponding version, so that a
+    /// compare-and-set based on the old value fails.
     ///
-    /// If the image is a later state of the same node, the result equals the image.
+    /// If `self` is a later state of the same node, the result equals `self`.
     pub fn merged_into(&self, live: &NodeImage, zxid: Zxid, time: Timestamp) -> NodeImage {
         let version = merged_version(self.version, live.version, self.data != live.data);
         let (mzxid, mtime) = if self.mzxid > live.mzxid {
@@ -257,9 +260,11 @@ impl NodeImage {
     }
 }
 
-/// Returns the number of children ever created under the node with this Stat, which is its next sequence
-/// number. Each create and each delete of a child increments `cversion`, so the number is
-/// `(cversion + num_children) / 2`. The result is exact below 2³¹.
+/// Returns the number of children ever created under the node that `stat` describes. This is the number that
+/// the node's next sequential child gets.
+///
+/// Each create and each delete of a child increments `cversion`, so the number is `(cversion + num_children)
+/// / 2`. The result is exact if fewer than 2³¹ children were created.
 pub fn sequence_of(stat: &Stat) -> i32 {
     (stat.cversion.wrapping_add(stat.num_children).cast_unsigned() / 2).cast_signed()
 }

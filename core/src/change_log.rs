@@ -23,9 +23,9 @@ use crate::znode::Stat;
 
 /// The size in bytes at which a block is full.
 const BLOCK_BYTES: usize = 16 * 1024;
-/// The maximum size in bytes of the node data that one change in the change log may include. No setting can
-/// raise this limit. It keeps every block of changes within [`PART_BYTES`], the largest value that is stored
-/// under a single key.
+/// The maximum size in bytes of the node data that the change log keeps with one change. No setting can raise
+/// this limit. Changes are stored in blocks, and the limit ensures that a block fits in one storage record of
+/// [`PART_BYTES`].
 pub(crate) const VALUE_BYTES_MAX: usize = 7 * 1024;
 /// An upper bound in bytes on the encoded size of a change, excluding its path and node data.
 const HEAD_BYTES_MAX: usize = 512;
@@ -160,8 +160,8 @@ impl ChangeLog {
         self.count += 1;
     }
 
-    /// Removes and returns the oldest block if the log exceeds `bytes_max`. With `with_acls`, the ACLs that
-    /// the log refers to count towards its size.
+    /// Removes the oldest block if the log is larger than `bytes_max`, and returns the block with its number.
+    /// If `with_acls` is true, the log's size includes the ACLs that its changes refer to.
     pub fn evict(&mut self, bytes_max: u64, with_acls: bool) -> Option<(u64, Block)> {
         if self.bytes + if with_acls { self.acl_weight } else { 0 } <= bytes_max {
             return None;
@@ -193,8 +193,9 @@ impl ChangeLog {
             .map(|encoded| encoded.open(acls))
     }
 
-    /// Finds the newest block that ends before `position`. Returns the position of the block's first change,
-    /// and the block's changes whose paths satisfy `matches_path`, oldest first.
+    /// Reads the newest block that ends before `position`. Returns the position at which the block starts,
+    /// and a list of its changes, oldest first. The list has only the changes whose paths satisfy
+    /// `matches_path`.
     pub fn block_before(
         &self,
         position: Position,
@@ -257,7 +258,8 @@ impl ChangeLog {
     }
 }
 
-/// Appends a change's encoding (docs/formats.md).
+/// Appends the encoding of `change` to `out` (docs/formats.md). `acls` holds the ACL ids of the changed node
+/// and of its parent.
 pub(crate) fn encode(change: &Change, acls: [AclId; 2], out: &mut Vec<u8>) {
     out.push(match change.kind {
         ChangeKind::Created => 0,
@@ -305,7 +307,8 @@ struct Encoded<'a> {
     position: Position,
     path: &'a str,
     stat: Stat,
-    /// `None` if the value was not retained; `Some(None)` if the data is null.
+    /// The node's data after the change. `None` if the log did not keep the data, and `Some(None)` if the
+    /// data is null.
     value: Option<Option<&'a [u8]>>,
     acl: AclId,
     parent_acl: AclId,

@@ -1,4 +1,4 @@
-//! Replicated cluster metadata: the cluster version, the cluster's ids, and how often each member has
+//! Replicated cluster metadata, such as the cluster version, the cluster id, and how often each member has
 //! started.
 //!
 //! The metadata is stored as a list of [`ClusterField`]s. A later [cluster version](crate::cluster_version)
@@ -30,14 +30,18 @@ pub struct ClusterRecord {
     pub cluster_version: ClusterVersion,
     /// The cluster id. It is 0 while the cluster version is 1, because that version does not store the id.
     pub id: u128,
-    /// A random cluster id, stored since cluster version 3. It is needed because [`id`](Self::id) is not
-    /// always unique: clusters that release 0.1.0 bootstrapped with the same name have the same `id`.
+    /// A random number that distinguishes this cluster from all others. Stored since cluster version 3.
+    ///
+    /// The ordinary cluster id, [`id`](Self::id), is not always unique, because release 0.1.0 derived it from
+    /// the cluster name alone.
     pub unique_id: Option<u128>,
-    /// The ids and unique ids of the clusters whose snapshots this cluster was restored from, oldest first.
+    /// The ids of the clusters from which this cluster descends through snapshot restores, oldest first. The
+    /// list includes both the `id` and the `unique_id` of each cluster.
     pub ancestors: Vec<u128>,
     /// The latest known boot of each member, by member id.
     pub boots: BTreeMap<u64, Boot>,
-    /// The subtrees that a [bulk write](crate::bulk) has marked as being imported. Since cluster version 3.
+    /// The root paths of the subtrees that a [bulk write](crate::bulk) has started to copy into this cluster.
+    /// Clients cannot access these subtrees until the copy is complete. Since cluster version 3.
     pub imports: BTreeSet<String>,
 }
 
@@ -108,8 +112,8 @@ impl ClusterRecord {
     }
 }
 
-/// Derives the cluster's unique id from the random bytes in a log entry's header. The bytes are hashed
-/// because the id is public and must not reveal them: session passwords are derived from the same bytes.
+/// Derives the cluster's unique id by hashing `entropy`, the random bytes in a log entry's header. The id is
+/// public, but `entropy` must stay secret because session passwords are also derived from it.
 pub(crate) fn unique_id_from(entropy: &[u8; 16]) -> u128 {
     let hash = Sha256::new().chain_update(entropy).chain_update(b"unique cluster id").finalize();
     let mut id = [0; 16];

@@ -50,9 +50,9 @@ impl ClusterVersion {
         self.0 >= 2
     }
 
-    /// Returns whether a lock guard (a transaction's precondition that a lock is still held) handles sequence
-    /// numbers that have wrapped around to negative values. This happens after 2³¹ contenders have queued for
-    /// one lock. Since version 2.
+    /// Returns whether lock guards handle sequence numbers that have wrapped around to negative values. A
+    /// lock guard is a transaction's precondition that a lock is still held. The numbers wrap after 2³¹
+    /// attempts to acquire one lock. Since version 2.
     pub fn handles_wrapped_lock_numbers(self) -> bool {
         self.0 >= 2
     }
@@ -86,14 +86,14 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
-    /// Returns whether a lock guard (a transaction's precondition that a lock is still held) recognizes the
-    /// lock nodes that other client libraries create, such as kazoo and Curator. Since version 3.
+    /// Returns whether lock guards recognize the lock nodes of other client libraries, such as kazoo and
+    /// Curator. A lock guard is a transaction's precondition that a lock is still held. Since version 3.
     pub fn guards_all_lock_recipes(self) -> bool {
         self.0 >= 3
     }
 
-    /// Returns whether each caller is limited to a fair share of the table that deduplicates retried writes
-    /// by request id. Since version 3.
+    /// Returns whether each caller may fill only its fair share of the request table. That table caches the
+    /// replies to recent writes, so that a retried write is not applied twice. Since version 3.
     pub fn shares_request_table(self) -> bool {
         self.0 >= 3
     }
@@ -115,9 +115,9 @@ impl ClusterVersion {
         self.0 >= 3
     }
 
-    /// Returns whether identities with this authentication scheme can hold a role. This is false only for
-    /// `sasl` before version 3: release 0.2.0 ignores `sasl` identities in roles, and all members must make
-    /// the same authorization decisions.
+    /// Returns whether identities with the authentication scheme `scheme` can hold a role. This is false only
+    /// for `sasl` before version 3. Until then, the cluster may include members on release 0.2.0, which
+    /// ignore `sasl` identities in roles, and all members must authorize requests alike.
     pub fn counts_holder(self, scheme: &str) -> bool {
         scheme != "sasl" || self.supports_sasl()
     }
@@ -171,9 +171,11 @@ pub struct UnsupportedClusterVersion {
     pub release: String,
 }
 
-/// Appends the header that records which cluster version a stored state was written at. For cluster version
-/// 1, the header is just the format number 1. For later versions, it also holds the cluster version and the
-/// release that introduced it, so that an older build can report which release is needed to read the state.
+/// Appends the header of a stored state, which records the cluster version at which the state was written.
+///
+/// At cluster version 1, the header holds only a format number. At later versions, it also holds the cluster
+/// version and the name of the release that introduced that version. An older build can then tell the
+/// operator which release is needed to read the state.
 pub fn encode_version_prefix(cluster_version: ClusterVersion, out: &mut Vec<u8>) {
     if cluster_version == ClusterVersion::FIRST {
         out.extend(1_u32.to_le_bytes());

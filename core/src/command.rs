@@ -56,7 +56,8 @@ pub enum Origin {
         /// drop those replies from its cache.
         acknowledged: WriteNumber,
     },
-    /// A write without a session. `member` matches the result to the waiting caller by `ticket`.
+    /// A write without a session. The member that received the write uses `ticket` to deliver the result to
+    /// the waiting caller.
     Call {
         /// The member that waits for the result.
         member: MemberId,
@@ -66,8 +67,8 @@ pub enum Origin {
         /// arrive within the deduplication window.
         request: Option<RequestId>,
     },
-    /// A command that the cluster issues itself, such as a session expiry. Its operation records the state
-    /// that it expects to find, so that applying a duplicate has no effect.
+    /// A command that the cluster issues itself, such as a session expiry. These operations are idempotent,
+    /// so applying a duplicate has no effect.
     Internal,
 }
 
@@ -150,8 +151,8 @@ pub enum Operation {
     CloseSession {
         /// The session id.
         session: SessionId,
-        /// Why the session ends. If the reason is expiry, the command is ignored if the client has
-        /// reconnected since the leader decided to expire the session.
+        /// Why the session ends. An expiry is ignored if the client has reconnected since the leader decided
+        /// to expire the session.
         reason: CloseReason,
     },
     /// Delete a TTL or container node, unless it has changed since the leader found it expired.
@@ -197,15 +198,14 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// Returns the path that the operation modifies, or the first such path of a multi. Returns `None` unless
-    /// the operation is an ordinary write to nodes, such as a create or a delete.
+    /// Returns the path that a create, delete, `SetData` or `SetAcl` modifies. For a multi, returns the first
+    /// path that it modifies. Returns `None` for all other operations.
     pub fn path(&self) -> Option<&str> {
         self.paths().next()
     }
 
-    /// Returns the paths that an ordinary write to nodes modifies, such as a create, a delete or a multi.
-    /// Paths that a multi only checks are omitted. A bulk write yields no paths, because it is exempt from
-    /// quotas and from the path permissions of roles.
+    /// Returns the paths that a create, delete, `SetData`, `SetAcl` or multi modifies. Paths that a multi
+    /// only checks are omitted. All other operations, including bulk writes, yield no paths.
     pub fn paths(&self) -> impl Iterator<Item = &str> {
         let (own, parts): (_, &[MultiOperation]) = match self {
             Operation::Create(Create { path, .. })
@@ -296,8 +296,8 @@ impl MultiOperation {
 }
 
 /// The name prefix of a lock's contenders, which are the child nodes that clients create to queue for the
-/// lock. A sequence number follows the prefix, so sorting by name gives the queue order. Children that are
-/// not contenders are ignored when the lock's holder is determined, unless there is no contender.
+/// lock. A sequence number follows the prefix, so sorting by name gives the queue order. A child that is not
+/// a contender can hold the lock only if the lock has no contenders.
 pub const CONTENDER: &str = "lock-";
 
 /// Returns whether a child of a lock node is a contender, based on its name.
@@ -329,12 +329,13 @@ pub fn queue_number(name: &str) -> Option<u32> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Guard {
     // The order of the variants is part of the stored format. Add new variants only at the end.
-    /// The lock at `path` is currently held with the fencing token `token`, that is, the holder's node was
-    /// created by the transaction `token`.
+    /// The lock at `path` is currently held with the given fencing token. That is, `token` is the zxid that
+    /// created the holder's node.
     ///
-    /// The holder is the first [contender](queue_number) in the lock's queue. If no child of `path` is named
-    /// like a contender, the holder is the first child in name order. Before cluster version 3, only names
-    /// that start with [`CONTENDER`] count as contenders.
+    /// A client queues for the lock by creating a sequential child of `path`, called a
+    /// [contender](queue_number). The first contender holds the lock. If there is no contender, the holder is
+    /// the first child in name order. Before cluster version 3, only names that start with [`CONTENDER`]
+    /// count as contenders.
     Lock {
         /// The path of the lock node, which is the parent of the contenders.
         path: String,

@@ -46,8 +46,8 @@ injected_bugs! {
     /// A leader confirms its leadership with openraft's read index check, which is not sufficient for
     /// linearizable reads, instead of with Quorate's own quorum check.
     TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
-    /// A leader cannot confirm its leadership if its quorum depends on members that run Quorate 0.1.0. They
-    /// do not support the confirmation request, and the leader skips the fallback for them.
+    /// A leader cannot confirm its leadership if its quorum depends on members that run Quorate 0.1.0. Those
+    /// members do not support the confirmation request, so the leader should commit an empty entry instead.
     OldMembersIgnored = "old_members_ignored",
     /// A write that is conditional on holding a lock succeeds with any fencing token.
     GuardsIgnoreToken = "guards_ignore_token",
@@ -57,14 +57,15 @@ injected_bugs! {
     EphemeralsNotDeleted = "ephemerals_not_deleted",
     /// A linearizable read is served without waiting until all previously committed entries are applied.
     ReadsDoNotWait = "reads_do_not_wait",
-    /// A re-elected leader reuses the expiry deadlines from its earlier term.
+    /// A re-elected leader expires sessions by the deadlines from its earlier term, instead of restarting
+    /// their timeouts.
     OldDeadlines = "old_deadlines",
     /// A create does not increment the parent's counter of created children.
     CountersNotIncremented = "counters_not_incremented",
     /// A rejected write does not consume a zxid.
     RejectionsConsumeNoZxid = "rejections_consume_no_zxid",
-    /// When a client resumes its session, the server reports the sequence number of the session's last
-    /// applied write as one less than it is.
+    /// When a client resumes its session, the server reports a wrong sequence number for the session's last
+    /// applied write. The number is too low by one.
     LastWriteForgotten = "last_write_forgotten",
     /// A write is applied even though the write before it in the same session was not.
     WriteGapsAccepted = "write_gaps_accepted",
@@ -82,7 +83,7 @@ injected_bugs! {
     ReplaySkips = "replay_skips",
     /// When a multi-operation transaction fails, its earlier operations are not rolled back.
     MultiNotRolledBack = "multi_not_rolled_back",
-    /// A checkpoint keeps the records of deleted nodes.
+    /// A checkpoint does not remove deleted nodes from the state that is stored on disk.
     DeletedRecordsKept = "deleted_records_kept",
     /// A checkpoint reads the current value of a node instead of its value when the checkpoint started.
     FrozenViewMoves = "frozen_view_moves",
@@ -104,8 +105,8 @@ injected_bugs! {
     OneVoterConfirms = "one_voter_confirms",
     /// Each member applies entries with its own clock instead of the time in the entry header.
     TimeByMember = "time_by_member",
-    /// Commands that a leader issued itself, and that are valid only in its term, are forwarded to the new
-    /// leader after a leader change. They should be dropped.
+    /// After a leader change, the old leader forwards its own internal commands to the new leader. It should
+    /// drop them, because they are valid only in its own term.
     UnfencedLeaderWrites = "unfenced_leader_writes",
     /// A peer connection that receives nothing stays open forever.
     NoPeerIdleTimeout = "no_peer_idle_timeout",

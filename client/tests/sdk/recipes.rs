@@ -140,7 +140,8 @@ async fn a_dropped_guard_releases_even_if_the_request_queue_is_full() {
     drop(with_timeout(Lock::new(&other, "/l").acquire()).await.expect("acquire should succeed"));
 }
 
-/// Drops all connections and truncates the change log, so that resumed watches hit a gap.
+/// Drops all connections and discards the server's log of recent changes. A watch that resumes afterwards
+/// cannot receive the events that it missed.
 async fn truncate_change_log(fake: &Fake) {
     fake.member.cut();
     fake.member.write(Operation::Set(Setting::ChangeLogBytes(0)));
@@ -188,8 +189,9 @@ async fn waiters_read_again_after_a_watch_gap() {
     with_timeout(passed).await.expect("the task should not panic").expect("wait should succeed");
 }
 
-/// Starts `count` contenders in order, each in its own session. When its acquire completes, a contender
-/// reports its index and result, then holds the lock until its task is aborted.
+/// Starts `count` tasks that queue for the lock `/l` in order, each in its own session. When a task's
+/// `acquire` call completes, the task reports its index and the result. It then keeps the lock until it is
+/// aborted.
 async fn contenders(fake: &Fake, count: usize) -> (Vec<(Client, JoinHandle<()>)>, Acquired) {
     let (sender, acquired) = tokio::sync::mpsc::unbounded_channel();
     let observer = fake.client().await;

@@ -52,8 +52,8 @@ pub struct Faults {
     pub ignore_heartbeats: AtomicBool,
     /// Stops reading frames.
     pub stop_reading: AtomicBool,
-    /// How many more writes the member applies without responding. On the write after those, it drops all
-    /// connections. `u64::MAX` disables this fault.
+    /// Counts down the writes that the member applies without responding. A write that arrives when the count
+    /// is 0 makes the member drop all connections. `u64::MAX` disables this fault.
     pub writes_until_cut: AtomicU64,
     /// Drops responses. Events are still sent.
     pub drop_responses: AtomicBool,

@@ -1,14 +1,15 @@
-//! User accounts and bearer tokens: their nodes, and the identities that they authenticate.
+//! User accounts and bearer tokens, each of which is stored in a znode:
 //!
 //! ```text
 //!   /quorate/roles/.access/users/NAME    the password's Argon2id hash, as a PHC string
 //!   /quorate/roles/.access/tokens/ID     NAME EXPIRY_MS SHA256_OF_THE_TOKEN
 //! ```
 //!
-//! A caller that presents a password or token gets two identities. The first, `user:NAME` or `token:NAME`, is
-//! the one that ACLs and roles refer to. The second has the scheme [`CREDENTIAL`], and holds the credential's
-//! node and the zxid of that node's last change. It is used to check later that the credential is
-//! [still valid](check_current).
+//! A caller that presents a password or token gets two identities:
+//! - `user:NAME` or `token:NAME` is the identity that ACLs and roles refer to.
+//! - An identity with the scheme [`CREDENTIAL`] records the znode of the password or token, and the zxid of
+//!   that znode's last change. The server uses it to check that the password or token is [still
+//!   valid](check_current).
 
 use std::fmt;
 
@@ -25,9 +26,9 @@ use crate::state::State;
 pub const USER: &str = "user";
 /// The scheme of bearer tokens.
 pub const TOKEN: &str = "token";
-/// The scheme of an internal identity that records which stored password or token a caller authenticated
-/// with. The server uses this identity to detect that the password or token was later changed or revoked. The
-/// scheme cannot be used in an ACL.
+/// The authentication scheme of an internal identity, which records the stored password or token that a
+/// caller presented. The server uses this identity to detect a later password change or token revocation.
+/// ACLs cannot use this scheme.
 pub const CREDENTIAL: &str = "credential";
 /// The path of the znode that has one child per user account.
 pub const USERS: &str = "/quorate/roles/.access/users";
@@ -103,8 +104,8 @@ pub struct Token {
 }
 
 impl Token {
-    /// Creates a bearer token from the random values `id` and `secret`. Returns the token's id, the token
-    /// string to give to the client, and the record to store.
+    /// Creates a bearer token from the random values `id` and `secret`. Returns `id` in hexadecimal, the
+    /// token string to give to the client, and the record to store.
     pub fn issue(name: &str, expiry: Timestamp, id: u64, secret: [u8; 16]) -> (String, String, Token) {
         let id = format!("{id:016x}");
         let text = format!("{TOKEN_PREFIX}{id}_{:032x}", u128::from_be_bytes(secret));

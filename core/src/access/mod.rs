@@ -13,8 +13,9 @@
 //! - [`accounts`] defines users and tokens.
 //! - [`validation`] rejects rules that can match no node, and identities that can match no client.
 //!
-//! The policy, users and tokens are stored as znodes below [`ROOT`], inside the subtree that holds the roles.
-//! Since cluster version 2, only admins may write that subtree, and reading it requires the operator role.
+//! The roles are stored as znodes below `/quorate/roles`. The policy, users and tokens are in the same
+//! subtree, below [`ROOT`]. Since cluster version 2, writing to `/quorate/roles` requires the admin role, and
+//! reading it requires the operator role.
 
 pub mod accounts;
 pub mod policy;
@@ -47,7 +48,7 @@ pub struct Access {
 #[derive(Debug, Default, PartialEq, Eq)]
 struct IndexedRole {
     lines: Vec<Line>,
-    /// The identities that hold this role and are compared by equality.
+    /// The identities that are granted this role. A caller's identity must match one of them exactly.
     exact: BTreeSet<Identity>,
     /// The patterns, such as IP networks, that grant this role to every identity that matches them.
     patterns: Vec<AclEntry>,
@@ -83,7 +84,7 @@ pub enum Decision<'a> {
 struct TrieNode {
     /// The rules (by index) for this path and its subtree.
     rules: Vec<usize>,
-    /// The roles (by index) that have a rule for a descendant.
+    /// The indexes of the roles that grant permissions on some path below this trie node.
     roles_below: BTreeSet<usize>,
     named: BTreeMap<String, TrieNode>,
     /// The child nodes for wildcard path segments of the form `PREFIX*`, keyed by prefix. The segment `*` has
@@ -161,8 +162,8 @@ impl Access {
         self.rules.is_empty() && !self.policy.denies_by_default
     }
 
-    /// Returns the parsed lines of a role's definition, each of which names a holder or grants permissions on
-    /// a path. Returns an empty slice for an unknown role.
+    /// Returns the parsed lines of a role's definition. Each line either assigns the role to an identity or
+    /// grants permissions on a path. Returns an empty slice for an unknown role.
     pub fn lines_of(&self, role: &str) -> &[Line] {
         self.by_name.get(role).map_or(&[], |index| &self.roles[*index].lines)
     }
@@ -221,12 +222,11 @@ impl Access {
         levels.flatten().flat_map(|node| node.rules.iter().copied())
     }
 
-    /// Returns whether the caller may traverse `path`, that is, see the node on the way to a subtree that the
-    /// caller has access to. Clients need this to find or create their own nodes when the policy denies
-    /// access by default.
+    /// Returns whether the caller may traverse `path`, that is, see that the node exists. A caller may
+    /// traverse `/` and the ancestors of any subtree that its roles grant access to.
     ///
-    /// A caller may traverse `/` and the ancestors of any subtree that its roles grant access to. The result
-    /// is always `false` if the policy allows access by default.
+    /// When the policy denies access by default, clients need traversal to find or create their own nodes.
+    /// When the policy allows access by default, the result is always `false`.
     pub fn is_traversable(&self, path: &str, identities: &[Identity]) -> bool {
         if !self.policy.denies_by_default {
             return false;
@@ -241,7 +241,7 @@ impl Access {
 }
 
 impl Rule {
-    /// Returns whether a segment of the path has the form `PREFIX*`.
+    /// Returns whether this rule's path has a wildcard segment with a non-empty prefix, such as `web-*`.
     pub fn has_prefix(&self) -> bool {
         names(&self.path).any(|name| name.len() > 1 && name.ends_with('*'))
     }

@@ -15,8 +15,8 @@ pub const PATH: &str = "/quorate/roles/.access/policy";
 /// The access policy of a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Policy {
-    /// Whether a client needs a role to perform administrative operations. Denying access by default has the
-    /// same effect, so call [`Policy::requires_roles`] to get the effective value.
+    /// Whether a client needs a role to perform administrative operations. A policy that denies access by
+    /// default requires a role even if this field is false. [`Policy::requires_roles`] checks both settings.
     pub has_admin_roles: bool,
     /// Whether only admins may access a path that no rule covers.
     pub denies_by_default: bool,

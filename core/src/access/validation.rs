@@ -55,11 +55,12 @@ pub fn require_support(cluster_version: ClusterVersion, feature: &str) -> Result
     }
 }
 
-/// Validates an identity that is to be granted a role. A client must be able to authenticate as `holder`, and
-/// the identity must fit on one line of the role's definition.
+/// Validates `holder`, an identity that is to be granted a role. A client must be able to authenticate as
+/// `holder`, and the identity must fit on one line of the role's definition.
 ///
 /// # Errors
-/// [`ErrorKind::BadArguments`]. The message omits the identity, which may contain a password.
+/// Returns [`ErrorKind::BadArguments`] if the identity is invalid. The message omits the identity, which may
+/// contain a password.
 pub fn check_holder(holder: &Identity) -> Result<(), Error> {
     if holder.id.contains(text::is_control) || holder.id.trim() != holder.id {
         return Err(bad(

@@ -22,7 +22,8 @@ const LAG_MS_MAX: u64 = 5_000;
 /// does not report the lag in milliseconds.
 const LAG_ENTRIES_MAX: u64 = 10_000;
 
-/// Returns the fault of each faulty member, by member id. `leader` is `None` unless a leader has a quorum.
+/// Diagnoses each member in `view`, and returns one fault for each faulty member, by member id. `leader` is
+/// the id of the current leader, or `None` if no leader has a quorum.
 pub(super) fn of_members(view: &ClusterView, leader: Option<u64>) -> BTreeMap<u64, Finding> {
     let mut of_paths = paths::faults(view, leader);
     let leading = leader.and_then(|leader| view.member(leader));

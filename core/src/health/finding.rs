@@ -13,7 +13,7 @@ pub enum Severity {
     Note,
 }
 
-/// The kind of a finding. docs/monitoring.md describes each.
+/// The kind of problem that a health check found. docs/monitoring.md describes each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
     /// No leader has a quorum.

@@ -18,8 +18,8 @@ const BACKUP_MS: i64 = 3_600_000;
 const FILES_PERCENT: u64 = 85;
 
 /// Checks one member for problems that do not affect the quorum, such as low disk space or clock skew, and
-/// appends them to `findings`. `fault` is the problem already diagnosed for the member, if any, and is used
-/// only to avoid reporting it twice.
+/// appends them to `findings`. `fault` is the problem already diagnosed for the member, if any. This function
+/// does not report that problem again.
 pub(super) fn of_member(
     view: &ClusterView,
     member: &MemberView,

@@ -132,8 +132,8 @@ fn state(member: &MemberView, fault: Option<&Finding>) -> Option<MemberState> {
     })
 }
 
-/// Returns the health evaluation for the case that the member that collected `view` has been removed from the
-/// cluster. That member's list of members is outdated, so the evaluation reports only the removal.
+/// Evaluates a `view` that was collected by a member that is no longer in the cluster. A removed member's
+/// list of members is outdated, so the evaluation reports only the removal.
 fn at_removed_member(view: &ClusterView) -> Evaluation {
     let id = view.reporter;
     let what = format!(

@@ -1,7 +1,8 @@
 //! Decides which member to blame when the network path between two members is faulty.
 //!
 //! A network fault on one machine affects all paths to and from that machine, and both ends of each path
-//! report it. Each faulty path is therefore attributed to the end that has faulty paths to more members.
+//! report the fault. Of a path's two ends, this module therefore blames the one that is involved in more
+//! faulty paths.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,14 +11,15 @@ pub struct ClusterView {
     pub now: Timestamp,
     /// The member that collected the view.
     pub reporter: u64,
-    /// Whether the member that collected this view has been removed from the cluster, according to its own
-    /// status or to the newest membership that any member reported.
+    /// Whether the member that collected this view has been removed from the cluster. The removal may be
+    /// known from that member's own status, or from the newest membership that any member reported.
     pub reporter_is_removed: bool,
     /// The members of the cluster, as known to the member that collected the view, in id order.
     pub members: Vec<MemberView>,
     /// The cluster version in force.
     pub cluster_version: u32,
-    /// The backups that have reported their progress to the cluster, and that it therefore monitors.
+    /// The backups that the cluster monitors. A backup is monitored once it has reported its progress to the
+    /// cluster.
     pub backups: Vec<Backup>,
     /// The status of each link, which is a connection that imports services and configuration from another
     /// cluster.

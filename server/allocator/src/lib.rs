@@ -18,12 +18,13 @@ pub use zeros::Allocator;
 const ABANDONED_PAGE_PURGE: libmimalloc_sys::mi_option_t = 12;
 /// `mi_option_purge_delay` of mimalloc 2.
 const PURGE_DELAY: libmimalloc_sys::mi_option_t = 15;
-/// Milliseconds for which freed memory is kept for reuse before it is returned to the OS. With mimalloc's
-/// default of 10 ms, most buffers for large values get fresh pages, whose page faults cost more than the
-/// copying.
+/// How long freed memory is kept for reuse before it is returned to the OS, in milliseconds. mimalloc's
+/// default of 10 ms is too short: most large buffers would get fresh pages, and page faults would dominate
+/// the cost of filling them.
 const PURGE_DELAY_MS: std::ffi::c_long = 500;
 
-/// Configures mimalloc to return freed memory to the OS after 500 ms, or when its thread exits.
+/// Configures mimalloc to return freed memory to the OS after 500 ms, or when the thread that owns the memory
+/// exits.
 ///
 /// Call this first in `main`, before any other thread is started.
 pub fn configure() {

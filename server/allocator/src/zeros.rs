@@ -8,8 +8,8 @@ use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
-/// Zeroed allocations of at least this many bytes are zeroed lazily by the kernel. Smaller ones gain nothing
-/// from that, because they are buffers that will soon be filled.
+/// The size in bytes from which a zeroed allocation is left to the kernel to zero lazily. Smaller allocations
+/// would not benefit, because they are buffers that will soon be filled.
 const LARGE: usize = 2 << 20;
 /// Alignment in bytes for `madvise`: a multiple of all common page sizes.
 const PAGE_ALIGNMENT: usize = 64 << 10;

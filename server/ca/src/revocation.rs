@@ -9,12 +9,12 @@ use x509_parser::pem::{Pem, parse_x509_pem};
 use crate::{BACKDATE, CaError, CertificateAuthority, parameters};
 
 impl CertificateAuthority {
-    /// Returns a revocation list that contains `certificates` and all entries of the `previous` list, with
-    /// its next update due in `days` days. The inputs and the result are PEM. If an input holds several
-    /// certificates, all are revoked except for CA certificates.
+    /// Returns a revocation list that contains `certificates` and all entries of the `previous` list. The new
+    /// list's next update is due in `days` days. The inputs and the result are PEM. An element of
+    /// `certificates` may be a chain, in which case every certificate except those of CAs is revoked.
     ///
     /// # Errors
-    /// [`CaError::Foreign`] if this CA has not issued `previous` or one of the certificates.
+    /// Returns [`CaError::Foreign`] if this CA has not issued `previous` or one of the certificates.
     pub fn revoke(
         &self,
         previous: Option<&str>,

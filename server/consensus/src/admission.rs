@@ -1,4 +1,5 @@
-//! Admission control: replaces the commands that the leader must not propose with rejections.
+//! Admission control: the leader checks each command before proposing it. If a command fails a check, the
+//! leader proposes a placeholder instead, which returns the error to the client.
 //!
 //! The leader checks each command against the [write rate quotas](crate::throttle). If free disk space or
 //! memory is below its [reserve], the leader also rejects most commands that would grow the tree.
@@ -12,9 +13,11 @@ use quorate_core::reserve::{self, Shortage, Source};
 use crate::proposer::{Capacity, Group};
 use crate::throttle::Throttle;
 
-/// Replaces each command in `groups` with a rejection if it exceeds a rate quota or needs disk space or
-/// memory that is running low. `first` says whether the leader itself or a client issued the commands of the
-/// first group. All other groups come from clients.
+/// Checks the commands in `groups` before the leader proposes them. A command that exceeds a rate quota, or
+/// needs scarce disk space or memory, is replaced with `Operation::Rejected`.
+///
+/// `first` says who issued the commands in `groups[0]`: the leader itself or a client. All other commands
+/// come from clients.
 pub(super) async fn admit(
     throttle: &mut Throttle,
     groups: &mut Vec<Group>,

@@ -1,15 +1,17 @@
-//! Cluster time, which the leader writes into the header of each log entry.
+//! Cluster time: the timestamp that the leader writes into the header of each log entry.
 //!
 //! Cluster time continues from the previous leader's value and advances with the leader's monotonic clock. It
 //! is corrected towards the median of the voters' wall clocks, so a single wrong clock has no effect. If some
-//! clocks are unknown, the leader can only compute a range that contains the median:
+//! clocks are unknown, the leader can only compute a range that contains the median. For example, with three
+//! voters of which one is a day ahead:
 //!
 //! ```text
-//!   clocks of the voters, in order     10:00   10:01        next day        the median is a correct clock
-//!   one voter is unreachable           10:00        …       next day        the median is within this range
+//!   all clocks are known       10:00   10:01   next day     the median is 10:01
+//!   one voter is unreachable   10:00   ?       next day     the median is between the two known clocks
 //! ```
-//! If cluster time is behind the median or its range, it jumps forward. If it is ahead, it runs at half speed
-//! until the clocks catch up. It never stops, because data with a time limit must still expire.
+//! If cluster time is behind the median or the range, it jumps forward. If cluster time is ahead, it runs at
+//! half speed until the wall clocks catch up. It never stops, because data with a time limit must still
+//! expire.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -93,9 +95,11 @@ impl Bounds {
         Bounds { low: clocks[(voters - majority).saturating_sub(unknown)], high: clocks[majority - 1] }
     }
 
-    /// Moves `offset`, the lead of cluster time over the monotonic clock, towards this range. An offset below
-    /// the range jumps to its lower end. An offset above it shrinks by half of the `elapsed` microseconds, so
-    /// that cluster time runs at half speed and never goes backwards.
+    /// Moves `offset` towards this range, and returns the result. `offset` is how far cluster time is ahead
+    /// of the monotonic clock.
+    ///
+    /// An offset below the range jumps to the range's lower end. An offset above the range shrinks by half of
+    /// the `elapsed` microseconds, so that cluster time runs at half speed and never goes backwards.
     fn correct(self, offset: i64, elapsed: i64) -> i64 {
         if offset > self.high { (offset - elapsed / 2).max(self.high) } else { offset.max(self.low) }
     }
@@ -127,8 +131,8 @@ impl ClusterClock {
         self.sample_added.notify_waiters();
     }
 
-    /// If no log entry has set the cluster time yet, waits briefly for clock samples from a majority of
-    /// `voters`, so that a new cluster starts with the correct time.
+    /// Waits briefly until the wall clocks of a majority of `voters` are known, so that a new cluster starts
+    /// with the correct time. Returns at once if a log entry has already set the cluster time.
     pub async fn settle(&self, voters: &[u64]) {
         if self.local.time().0 != Timestamp(0) {
             return;
@@ -183,14 +187,17 @@ impl ClusterClock {
         Timestamp((self.monotonic(now) + self.offset(voters, now)) / 1000)
     }
 
-    /// Returns how far cluster time is ahead of the monotonic clock, in microseconds. The estimate is based
-    /// on the last applied entry's timestamp. That timestamp is outdated after the cluster was paused or shut
-    /// down, so the estimate is moved forward if it is behind the voters' wall clocks.
+    /// Estimates how far cluster time is ahead of the monotonic clock, in microseconds.
+    ///
+    /// The estimate starts from the timestamp of the last applied entry. That timestamp is outdated after the
+    /// cluster was paused or shut down. If the estimated time is behind the voters' wall clocks, it is
+    /// therefore moved forward.
     fn offset(&self, voters: &[u64], now: Instant) -> i64 {
         self.bounds(&self.lock(), voters, now).correct(self.applied_offset().0, 0)
     }
 
-    /// Returns how far each known member's wall clock is ahead of cluster time, in milliseconds.
+    /// Returns how far each member's wall clock is ahead of cluster time, in milliseconds. Members whose
+    /// clocks are unknown are omitted. `member` is this member's own id.
     pub fn ahead(&self, member: u64, voters: &[u64]) -> BTreeMap<u64, i64> {
         let now = Instant::now();
         let offset = self.offset(voters, now);
@@ -201,9 +208,9 @@ impl ClusterClock {
         clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
     }
 
-    /// Returns `(offset, timestamp)`. `timestamp` is the cluster time of the last applied entry, and `offset`
-    /// is how many microseconds it was ahead of the monotonic clock when the entry was applied. If no entry
-    /// has been applied, `offset` is computed from this member's wall clock instead.
+    /// Returns how far cluster time was ahead of the monotonic clock when the last entry was applied, in
+    /// microseconds. The second value is that entry's timestamp. If no entry has been applied, this member's
+    /// wall clock stands in for cluster time in the first value.
     fn applied_offset(&self) -> (i64, Timestamp) {
         let (time, applied) = self.local.time();
         match time {

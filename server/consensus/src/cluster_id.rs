@@ -1,7 +1,8 @@
 //! Cluster ids, which let members reject messages from other clusters.
 //!
-//! The id is a hash of the cluster name and the initial members' incarnation ids, so it is unique. If an
-//! initial member ran release 0.1.0, the id is permanently a hash of the name alone.
+//! A cluster id is a hash of the cluster name and the random ids of the initial members' data directories, so
+//! it is unique. If an initial member ran release 0.1.0, the cluster id is permanently a hash of the name
+//! alone.
 
 use std::collections::BTreeMap;
 

@@ -24,8 +24,9 @@ pub struct ReplicaConfig {
     pub cluster_name: String,
     /// The addresses at which peers and clients reach this member.
     pub advertise: MemberAddress,
-    /// The addresses that this member announces to its peers in handshakes. Unlike `advertise`, they include
-    /// the address for ZooKeeper clients, and may be taken from this member's entry in `initial_cluster`.
+    /// The peer, client and ZooKeeper addresses that this member sends to its peers in handshakes. A peer or
+    /// client address that is not configured defaults to this member's entry in `initial_cluster`, and then
+    /// to the listen address.
     pub announced: AdvertisedAddress,
     /// Raft's heartbeat interval and election timeouts.
     pub timing: Timing,

@@ -1,8 +1,8 @@
-//! Compares `initial_cluster` with the stored membership.
+//! Detects members that were configured as one cluster, but accidentally run as several.
 //!
-//! A member reads `initial_cluster` to bootstrap or join; afterwards the stored membership decides. The two may
-//! differ for good reasons: the list may name members that were removed, or that are about to be added. This
-//! module finds the differences that mean that the operator has several clusters instead of one.
+//! This module compares the setting `initial_cluster` with the stored membership. A member uses the setting
+//! to bootstrap or join; afterwards the stored membership decides. Some differences are harmless and are
+//! ignored: the setting may name members that were removed, or that are about to be added.
 
 use futures_util::future::join_all;
 

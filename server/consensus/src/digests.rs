@@ -9,8 +9,8 @@ use quorate_core::id::MemberId;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::{Inner, Replica, STATUS_TIMEOUT};
 
-/// How long a member that is asked for its state digest waits until it has applied the `DigestMark` command,
-/// at which the digest is recorded.
+/// How long a request for this member's state digest waits for the member to apply the `DigestMark` command.
+/// That command is a no-op in the log, at which every member records its digest.
 const DIGEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// One member's digests.
@@ -23,8 +23,9 @@ pub struct MemberDigest {
 }
 
 impl Replica {
-    /// Returns, in member id order, each member's digest at the `DigestMark` command `mark`, or the error
-    /// from that member.
+    /// Collects the state digest that each member recorded when it applied the `DigestMark` command with id
+    /// `mark`. Returns a digest or an error for each member, in id order. With `recompute`, each member also
+    /// hashes its whole state again.
     pub async fn digests_at(
         &self,
         mark: u64,
@@ -47,8 +48,8 @@ impl Replica {
         futures_util::future::join_all(pending).await
     }
 
-    /// Tells each of `members` to stop if the state digest that it recorded at the `DigestMark` command with
-    /// id `mark` differs from `majority`, the digest of the majority.
+    /// Tells each of `members` to stop if its state digest differs from `majority`, the digest that most
+    /// members reported. `mark` is the id of the `DigestMark` log command at which the digests were recorded.
     pub async fn stop_diverged(&self, mark: u64, majority: u128, members: &[MemberId]) {
         for member in members {
             if *member == self.inner.member {

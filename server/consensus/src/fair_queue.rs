@@ -1,8 +1,11 @@
 //! Fair queuing of proposals by deficit round robin. The commands of one session stay in order.
 //!
-//! A tenant is a path with a quota; commands outside all quotas belong to the tenant "". Each tenant has one
-//! queue for small commands and one for large ones, so a small command waits for at most one large one. A
-//! queue that has exceeded its quantum is skipped until the others have sent as many bytes.
+//! Commands are queued by tenant, which is a subtree that has a quota. Commands outside all such subtrees
+//! share one default tenant. Each tenant has one queue for small commands and one for large ones, so a small
+//! command waits for at most one large one.
+//!
+//! Each queue may send a fixed number of bytes per round. A queue that has sent more is skipped until the
+//! other queues have caught up.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::ops::Bound;
@@ -103,7 +106,8 @@ impl FairQueue {
     }
 }
 
-/// Returns a command's tenant: the deepest ancestor of the written path that has a quota.
+/// Returns the root of the deepest subtree that has a quota and contains the path that `command` writes. That
+/// subtree is the command's tenant.
 fn tenant_of<'a>(tenants: &'a Tenants, command: &[u8]) -> Option<&'a str> {
     // Without quotas, skip decoding, which would copy the command's values.
     if tenants.is_empty() {

@@ -20,15 +20,16 @@ use crate::lease::Lease;
 /// The margin added to the leader's lease, because Raft processes a heartbeat slightly after this member
 /// receives it.
 const SLACK: Duration = Duration::from_millis(5);
-/// The delay that staggers the followers' elections to avoid a split vote. The n-th follower in id order
-/// starts this long after the previous one, and waits n times this long between its own attempts.
+/// The delay that staggers the followers' elections to avoid a split vote. Followers campaign in id order,
+/// each this long after the previous one. The n-th follower also pauses for n times this delay before it
+/// tries again.
 const CAMPAIGN_DELAY: Duration = Duration::from_millis(30);
 /// The maximum number of early election attempts per follower. After these, Raft's own election timer is due
 /// anyway.
 const ATTEMPTS: u32 = 4;
 
-/// Tracks the two signs that the leader has crashed: its lease expires, and the stream on which it sends
-/// `AppendEntries` requests closes.
+/// Tracks the two signs that the leader has crashed: the leader's lease expires, and the leader's
+/// `AppendEntries` stream closes.
 #[derive(Debug)]
 pub struct FastFailover {
     lease: Lease,

@@ -1,6 +1,8 @@
-//! Exchanges health reports and test messages with other members, and exposes the leader's replication progress.
+//! Exchanges health reports and test messages with other members, and exposes the leader's replication
+//! progress.
 //!
-//! A report is protobuf, so that later releases can extend it. The cluster monitor fills and evaluates reports.
+//! A report is protobuf, so that later releases can extend it. This module only carries the reports: a higher
+//! layer produces and evaluates them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -59,8 +61,8 @@ pub struct MemberProgress {
 }
 
 impl Replica {
-    /// Registers `reporter` to respond to other members' requests for this member's health report, until it
-    /// is dropped. Later calls to this method are ignored.
+    /// Registers `reporter`, which produces this member's health report when another member requests it. The
+    /// registration lasts as long as the reporter lives. Only the first call has an effect.
     pub fn set_health_reporter(&self, reporter: Weak<dyn HealthReporter>) {
         self.inner.health_reporter.get_or_init(|| reporter);
     }

@@ -38,7 +38,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 const MIXED_RELEASE_TIMEOUT: Duration = Duration::from_millis(100);
 /// The pause before retrying an unreachable voter.
 const RETRY: Duration = Duration::from_millis(50);
-/// The capacity of the response channel. It holds at most one response per voter.
+/// The capacity of the channel that carries the voters' responses to the leadership check.
 const RESPONSES_MAX: usize = 64;
 
 /// Runs rounds of leadership checks against the voters.
@@ -128,9 +128,9 @@ impl LeadershipCheck {
         Some(committed.log_id().index())
     }
 
-    /// Asks the voters in `supporting`, whose releases understand the request, to confirm this member's
-    /// leadership. Returns `true` once a majority has agreed, and `false` once a majority is no longer
-    /// possible.
+    /// Asks the voters in `supporting` to confirm that this member is still the leader. These are the voters
+    /// whose release supports such a request. Returns `true` once a majority has agreed, and `false` once a
+    /// majority is no longer possible.
     async fn majority_agrees(&mut self, claim: &Claim, supporting: BTreeSet<u64>) -> bool {
         self.start_round(&supporting, claim.vote);
         let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), supporting);

@@ -1,4 +1,5 @@
-//! The leader's lease, as measured by a follower. It runs from the last message that renewed it.
+//! The leader's lease, as measured by a follower. The lease expires a fixed time after the last message that
+//! renewed it.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;

@@ -33,7 +33,8 @@ struct Holds {
 
 #[derive(Debug)]
 struct Hold {
-    /// The sequence number of the snapshot transfer for which the log entries are retained.
+    /// The number of the snapshot transfer for which this `Hold` retains log entries. Transfers are numbered
+    /// in the order in which they begin.
     transfer: u64,
     index: u64,
     /// The total number of bytes that had been appended to the log when the snapshot transfer began.
@@ -53,8 +54,9 @@ pub struct Log<'a> {
     pub matched: &'a BTreeMap<u64, Option<u64>>,
 }
 
-/// A guard that retains the log for a snapshot transfer in progress. Dropping it before the snapshot has
-/// arrived releases the retained entries. A newer transfer to the same peer takes them over.
+/// A guard that prevents log entries from being purged while a snapshot is sent to a peer. Dropping the guard
+/// before the snapshot has arrived allows the purge again. The guard has no effect once a newer transfer to
+/// the same peer has begun.
 #[derive(Debug)]
 #[must_use = "dropping the guard allows the retained log entries to be purged"]
 pub struct Transfer {
@@ -82,8 +84,8 @@ impl LogHolds {
     }
 
     /// Returns the index up to which the log may be purged without losing entries that a snapshot's receiver
-    /// still needs. First stops retaining entries for peers that have caught up, were removed, or have
-    /// exceeded the time or size limit.
+    /// still needs. This call also stops retaining entries for peers that have caught up, were removed, or
+    /// have exceeded the time or size limit.
     pub fn limit(&self, log: Log<'_>) -> u64 {
         let now = Instant::now();
         let mut holds = self.lock();
@@ -145,8 +147,8 @@ mod tests {
 
     use super::*;
 
-    /// Returns the purge limit for a log with one byte per entry. `matched` holds the indexes of members 2
-    /// and 3.
+    /// Returns the index up to which `holds` allows the log to be purged, assuming one byte per log entry.
+    /// `matched` holds the matched indexes of members 2 and 3.
     fn limit(holds: &LogHolds, purgeable: u64, matched: [u64; 2]) -> u64 {
         limit_among(holds, purgeable, [(2, Some(matched[0])), (3, Some(matched[1]))])
     }

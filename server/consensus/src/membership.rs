@@ -36,10 +36,10 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the leader may take to reset a learner's replication progress.
 const RESET_LEARNER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long the removal of a member waits for the leader to list the member's id as used in the znode
-/// [`PUBLISHED`], which prevents reuse of the id. The leader updates that znode twice per second.
+/// How long to wait, before removing a member, for its id to appear in the znode [`PUBLISHED`]. That znode
+/// lists all ids ever used, which prevents their reuse. The leader updates it twice per second.
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the removal of a member checks whether its id has appeared in [`PUBLISHED`].
+/// How often the znode [`PUBLISHED`] is polled for the id of a member that is about to be removed.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The path of the znode in which the leader publishes the membership.
@@ -137,10 +137,10 @@ impl Replica {
         self.change(change, IfHealthy::Reject).await
     }
 
-    /// Replaces a member that may still be healthy.
+    /// Replaces the member `lost` with the new member `member`, even if `lost` is still running and healthy.
     ///
     /// # Errors
-    /// As [`Replica::change_membership`].
+    /// Fails for the same reasons as [`Replica::change_membership`].
     pub async fn replace_healthy(&self, lost: u64, member: u64, address: MemberAddress) -> Result<(), Error> {
         self.change(MembershipChange::Replace { lost, member, address }, IfHealthy::MayGo).await
     }

@@ -54,8 +54,7 @@ pub enum PeerRequest {
     /// Requests the digest (hash) of the recipient's state at a `DigestMark` command, a no-op in the log at
     /// which every member records its digest for comparison.
     Digest {
-        /// Identifies the `DigestMark` log command at which the digest was recorded, by the id of the call
-        /// that proposed it.
+        /// The id of the `DigestMark` log command at which the digest was recorded.
         mark: u64,
         /// Whether the recipient should also recompute its state digest from scratch, by hashing its whole
         /// state.
@@ -66,8 +65,7 @@ pub enum PeerRequest {
     /// Orders the recipient to stop if its state has diverged from the majority's. The states are compared by
     /// the digests (hashes) that the members recorded when they applied the same `DigestMark` command.
     StopIfDiverged {
-        /// Identifies the `DigestMark` log command at which the digests were recorded, by the id of the call
-        /// that proposed it.
+        /// The id of the `DigestMark` log command at which the digests were recorded.
         mark: u64,
         /// The digest (hash) of the state that a majority of the members agree on.
         majority: u128,
@@ -94,7 +92,7 @@ pub enum PeerRequest {
     },
     /// Asks a voter to confirm the sender's leadership: the voter must not have stored a higher Raft vote.
     Confirm(Vote),
-    /// Asks the leader how far it lags behind each remote cluster from which this cluster imports services.
+    /// Asks the leader for the lag of each import of services from a remote cluster.
     LinkLags,
     /// Requests what only the recipient knows about the listed sessions, such as the client's identities or
     /// the time since its last heartbeat.
@@ -123,8 +121,8 @@ pub enum PeerResponse {
     Done,
     /// The responder's status.
     Status(Box<MemberStatus>),
-    /// The digest (hash) of its state that the responder recorded at the requested point in the log. The
-    /// second value is a digest recomputed from scratch, if the request asked for one.
+    /// The digest (hash) of the responder's state, as recorded at the requested point in the log. The second
+    /// value is a digest recomputed from scratch, if the request asked for one.
     Digest(u128, Option<u128>),
     /// Tells a member with an empty disk whether the responder is still bootstrapping the cluster or already
     /// belongs to a running one.
@@ -135,7 +133,8 @@ pub enum PeerResponse {
     Touch(TouchResponse),
     /// The responder's handshake message.
     Handshake(Bytes),
-    /// Whether the responder confirms the sender's leadership, because it has stored no higher Raft vote.
+    /// Whether the responder still accepts the requester as the leader. True unless the responder has stored
+    /// a higher Raft vote.
     Confirmed(bool),
     /// How far the leader lags behind each remote cluster from which it imports services, in milliseconds.
     LinkLags(BTreeMap<String, u64>),

@@ -57,7 +57,8 @@ pub struct PeerNetworkFactory {
     pub member: u64,
     /// Provides each peer's handshake state and current address.
     pub peer_table: Arc<PeerTable>,
-    /// Blocks outgoing messages while this member is suspended.
+    /// Blocks outgoing Raft messages while this member has a fault that would stall writes, so that the other
+    /// members elect a new leader.
     pub suspension: Arc<Suspension>,
 }
 
@@ -102,7 +103,8 @@ impl PeerNetworkFactory {
 }
 
 impl PeerNetwork {
-    /// Returns the peer's current address. Fails if this member is suspended or the handshake is incomplete.
+    /// Returns the peer's current address. Fails if the handshake with the peer is incomplete, or if this
+    /// member has suspended its outgoing Raft messages because of a fault.
     async fn address(&self) -> Result<String, PeerError> {
         if let Some(reason) = self.suspension.reason() {
             return Err(PeerError::Unreachable(format!("this member is suspended: {reason}")));
@@ -342,8 +344,9 @@ impl Drop for Heartbeat<'_> {
     }
 }
 
-/// Returns the next response, or a timeout error if the peer makes no progress for a whole `stall` period.
-/// `position` returns a progress counter, or `None` while no response is expected.
+/// Returns the next response from `inbound`, or a timeout error if the peer has stalled. The peer has stalled
+/// if the counter that `position` returns does not change for a whole `stall` period. `position` returns
+/// `None` while no response is expected, which disables the timeout.
 async fn next_response(
     inbound: &mut Inbound,
     stall: Duration,

@@ -52,8 +52,8 @@ pub struct ProposalReceiver {
     /// Per-tenant queues that keep one tenant's commands, or large commands, from delaying all others. They
     /// are bypassed when no quotas exist and no large command is waiting.
     queues: FairQueue,
-    /// The bytes of the proposal queue's capacity that are taken up by commands waiting in the per-tenant
-    /// queues.
+    /// The size in bytes of the commands that wait in the per-tenant queues. These bytes still count towards
+    /// the proposal queue's capacity.
     held: usize,
     tenants: watch::Receiver<Arc<Tenants>>,
     /// The free capacity of the proposal queue, as one permit per byte. Dequeuing commands releases their
@@ -145,8 +145,8 @@ impl ProposalQueue {
 }
 
 impl ProposalReceiver {
-    /// Dequeues more command groups into `taken`, up to the batch limits. Releases the queue capacity of
-    /// every group in `taken`.
+    /// Dequeues waiting groups of commands and appends them to `taken`, up to a limit on their number and
+    /// total size. The groups in `taken` then no longer count towards the queue's capacity.
     pub(super) fn take_more(&mut self, taken: &mut Vec<Group>) {
         let tenants = self.tenants.borrow_and_update().clone();
         if !tenants.is_empty() || self.queues.count() > 0 {

@@ -51,9 +51,9 @@ pub(super) const ENTRY_BYTES: usize = 512 << 10;
 const FORWARD_DEPTH: usize = 16;
 /// The pause before retrying after the leader rejected proposals or was unreachable.
 const RETRY: Duration = Duration::from_millis(10);
-/// How long a follower waits before it reopens its proposal stream to a leader that has reported a full disk.
-/// If the leader does not reject the reopened stream within the same duration, the follower assumes that the
-/// disk has space again.
+/// How long a follower pauses before it forwards proposals again to a leader that has reported a full disk.
+/// If the leader then reports no error for the same length of time, the follower assumes that the disk has
+/// space again.
 const DISK_FULL_RETRY: Duration = Duration::from_millis(200);
 
 /// Commands that are proposed together, in order.
@@ -390,7 +390,7 @@ impl Proposer {
     }
 }
 
-/// Returns the rejection for a leader whose disk is almost full.
+/// Returns the error with which `leader` rejects proposals when its disk is almost full.
 pub(super) fn disk_full_rejection(leader: MemberId) -> Rejection {
     Rejection::DiskFull(format!(
         "free space on the leader, {leader}, is below a quarter of its reserve (disk_reserve_mb), so nothing \

@@ -50,7 +50,8 @@ impl Inner {
     /// voter, must be replicating the log.
     ///
     /// # Errors
-    /// `NewConfigNoQuorum`; `Unavailable` if the current voters cannot commit an entry.
+    /// Returns `Unavailable` if the current voters cannot commit an entry. Returns `NewConfigNoQuorum` if an
+    /// added voter is not replicating, or if the new voters lack a quorum.
     pub(super) async fn check_new_voters(
         &self,
         old: &BTreeSet<u64>,
@@ -98,9 +99,9 @@ impl Inner {
         self.wait_replicated(last, &BTreeSet::from([target]), check).await
     }
 
-    /// Waits until enough of `members` have acknowledged log index `index`. `check` receives the members that
-    /// have done so, and decides whether they suffice. Returns its error once the remaining members stop
-    /// making progress.
+    /// Waits until enough of `members` have acknowledged the log entry at `index`. `check` receives the
+    /// members that have done so, and returns `Ok` if they suffice. If the remaining members stop making
+    /// progress, this method returns the last error from `check`.
     async fn wait_replicated(
         &self,
         index: u64,

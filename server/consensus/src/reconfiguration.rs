@@ -38,8 +38,8 @@ pub(super) enum Change {
     AddLearner { member: u64, address: MemberAddress },
     /// Promotes a learner, removes a voter or learner, or both at once.
     Members { promote: Option<u64>, remove: Option<u64> },
-    /// Stores the new addresses of the members in `moved`. The change is skipped if the Raft term is no
-    /// longer `term`, in which the leader verified those addresses.
+    /// Stores the new addresses of the members in `moved`. `term` is the Raft term in which the leader
+    /// verified those addresses. The change is skipped if the term has changed since.
     Addresses { term: u64, moved: BTreeMap<u64, MemberAddress> },
 }
 

@@ -75,7 +75,8 @@ pub fn survivor(config: &ReplicaConfig, scratch: &Path) -> Result<Survivor, Stor
     read(&ReplicaConfig { data_dir: copy.path().into(), ..config.clone() }, directory).map_err(in_original)
 }
 
-/// Recovers the state from `config.data_dir`, which is a temporary copy of the data directory `directory`.
+/// Recovers the state from `config.data_dir`, a temporary copy of the member's data directory. `directory` is
+/// the path of the original, and is used only in error messages.
 fn read(config: &ReplicaConfig, directory: &Path) -> Result<Survivor, StorageError> {
     let record = bootstrap_file::read(&DiskFiles, &config.data_dir).map_err(BootstrapError::from)?;
     let record = record.filter(|record| record.is_member);

@@ -57,7 +57,8 @@ pub enum BootstrapError {
         /// Either "this cluster" or "another cluster".
         cluster: &'static str,
     },
-    /// The bootstrap file cannot be read or written.
+    /// The file that records which member and cluster the data directory belongs to cannot be read or
+    /// written.
     #[error(transparent)]
     File(#[from] BootstrapFileError),
     /// The file that counts how often this member has started cannot be read or written.

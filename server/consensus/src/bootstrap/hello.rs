@@ -74,7 +74,7 @@ pub(super) struct Bootstrap {
     /// The latest handshake response of each peer.
     handshakes: Mutex<BTreeMap<u64, HandshakeResponse>>,
     name: String,
-    /// The latest process start that the cluster has recorded for this member's id. Set when this member is
+    /// The cluster's record of the last time that a member with this id started. Set when this member is
     /// admitted as a learner; see [`super::Bootstrapped::earlier_boot`].
     pub earlier_boot: OnceLock<Boot>,
 }
@@ -150,8 +150,8 @@ impl Bootstrap {
         }
     }
 
-    /// Builds the `DiskLost` error again for a member that an earlier start already found to have lost its
-    /// data. Queries the peers once, only so that the error can suggest an unused member id.
+    /// Returns the `DiskLost` error for a member whose data loss was already detected during an earlier
+    /// start. This method queries the peers once, only so that the error can suggest an unused member id.
     pub async fn repeat_rejection(&self, incarnation_ids: &BTreeMap<u64, IncarnationId>) -> BootstrapError {
         let result = match self.joins() {
             true => self.join_round().await,
@@ -301,9 +301,8 @@ impl Bootstrap {
         })
     }
 
-    /// Returns whether the handshake with peer `member` has revealed that peer's cluster id. A peer on
-    /// release 0.1.0 reports no id but counts as having done so, because its cluster id is a hash of the
-    /// cluster name.
+    /// Returns whether the peer `member` has reported its cluster id in a handshake. Also returns true for a
+    /// peer on release 0.1.0, whose cluster id can be computed from the cluster name.
     fn has_reported_id(&self, member: u64) -> bool {
         match self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).get(&member) {
             Some(HandshakeResponse::Greeting(theirs)) => !theirs.cluster.is_empty(),

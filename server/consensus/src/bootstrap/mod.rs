@@ -1,7 +1,8 @@
 //! Bootstrap and join: decides whether a member with an empty data directory may take part in the cluster.
 //!
 //! A member that lost its disk must never vote again under its old id, because it has forgotten its earlier
-//! votes. So a member with an empty directory queries its peers before it starts Raft:
+//! votes. To detect such a loss, a member generates a random *incarnation id* when it first uses an empty
+//! directory. It sends this id to its peers before it starts Raft:
 //!
 //! ```text
 //!   initial member, empty disk ── Hello{incarnation id} ──▶ every other initial member
@@ -16,11 +17,12 @@
 //!        not listed          → wait until the operator adds this member
 //! ```
 //!
-//! An *incarnation id* is a random number generated when an empty directory is first used. Bootstrap needs
-//! all initial members running at once; afterwards a majority is enough. The cluster id is derived from the
-//! initial members' incarnation ids. Until a member knows the cluster id, it uses one derived from the
-//! cluster name ([`cluster_id`]). A rejection is persisted in the directory, so that several members that
-//! lost their disks cannot bootstrap a new cluster together.
+//! Bootstrap needs all initial members running at once; afterwards a majority is enough. The cluster id is
+//! derived from the initial members' incarnation ids. Until a member knows the cluster id, it uses one
+//! derived from the cluster name ([`cluster_id`]).
+//!
+//! A member that learns that its disk was lost records this in its directory. Otherwise, several such members
+//! could later bootstrap a new cluster together.
 //!
 //! A copy of a directory has the same incarnation id as the original, so bootstrap cannot distinguish them.
 //! [`crate::peer_table`] detects and rejects an outdated copy.
@@ -56,12 +58,12 @@ pub struct Bootstrapped {
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// Whether the disk has no Raft state yet.
     pub is_new: bool,
-    /// Whether it is certain that this member is not a voter running on an outdated copy of its data
-    /// directory. True if this process initialized the directory, or if a quorum has just confirmed that the
-    /// member is a learner.
+    /// Whether a rollback of the data directory to an older copy has been ruled out. True if this process
+    /// initialized the directory. Also true if a quorum has just confirmed that the member is a learner,
+    /// because a learner has no votes to forget.
     pub is_verified: bool,
-    /// The last process start that the cluster recorded for this member id while the member was still using a
-    /// previous disk. Set only for a member that has just joined.
+    /// The cluster's record of the last time that a member with this id started, on a previous disk. Set only
+    /// for a member that has just joined.
     pub earlier_boot: Option<Boot>,
     /// The versions that peers reported during the bootstrap or join. Empty after a restart.
     pub peer_versions: Vec<MemberVersion>,
@@ -158,8 +160,9 @@ pub fn read_boot_counter(
     }
 }
 
-/// Generates a new incarnation id (the random id of a data directory) and writes it to the bootstrap file.
-/// The directory must be empty, or left over from a member that never took part in the cluster.
+/// Writes a new bootstrap record to the data directory, and returns the record. The record gives the
+/// directory a new random id, its incarnation id. The directory must be empty, or left over from a member
+/// that never took part in the cluster.
 fn create_record(
     config: &ReplicaConfig,
     cluster: u128,
@@ -193,8 +196,8 @@ fn was_rejected(record: &BootstrapRecord) -> bool {
         .is_some_and(|incarnation_id| *incarnation_id != record.incarnation_id)
 }
 
-/// Records that this member takes part in the cluster. From then on, an empty Raft log is treated as data
-/// loss.
+/// Records in the data directory that this member takes part in the cluster. If a later start finds this
+/// record but no Raft log, the member knows that it has lost data.
 pub fn mark_as_member(
     files: &dyn Files,
     directory: &Path,

@@ -1,4 +1,5 @@
-//! Chooses the addresses at which members are contacted, and keeps those in the membership up to date.
+//! Chooses the address at which each member is contacted, and keeps the addresses in the Raft membership up
+//! to date.
 //!
 //! An address that a member announces is used only after a peer has reached the member at that address. The
 //! leader then writes the address into the membership.

@@ -1,15 +1,15 @@
 //! Counts this member's boots (process starts), to detect a data directory that was rolled back to an older
 //! copy.
 //!
-//! After each start, once a majority of the voters has accepted its handshake, the member increments its boot
-//! counter: first on disk, then through the Raft log. If a peer knows of a later boot than the disk does, the
-//! disk was rolled back. A rollback goes undetected if the copy was made since the latest boot, or if the
-//! peers have not learned of that boot; see docs/operations.md.
+//! After each start, the member waits until a majority of the voters has accepted its handshake. It then
+//! increments its boot counter: first on disk, then through the Raft log. If a peer knows of a later boot
+//! than the disk does, the disk was rolled back. A rollback goes undetected if the copy was made since the
+//! latest boot, or if the peers have not learned of that boot; see docs/operations.md.
 //!
 //! A directory with no recorded boot is ambiguous: the bootstrap may have been interrupted, or the directory
-//! may be an old copy made during bootstrap. Unless this process created the directory, the member therefore
-//! exchanges no Raft messages until so many peers have responded that one of them would know of any committed
-//! boot.
+//! may be an old copy made during bootstrap. A member that starts from such a directory asks its peers before
+//! it exchanges any Raft messages. It waits for enough responses to be sure of learning about any committed
+//! boot. A directory that this process has just created needs no such check.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,8 @@ use crate::bootstrap::BootstrapError;
 /// The interval between attempts to commit the record of this member's boot. They continue until the record
 /// has been applied locally.
 const BOOT_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// The minimum pause before checking again whether the cluster version is new enough for this member to
-/// record its restart in the Raft log.
+/// The minimum pause between checks of the cluster version. A member that has started must wait for cluster
+/// version 2 before it can record its boot in the Raft log.
 const VERSION_POLL_DELAY: Duration = Duration::from_millis(20);
 
 impl LocalMember {
@@ -47,9 +47,9 @@ impl LocalMember {
         }
     }
 
-    /// Returns how many peers must accept this member's handshake before it exchanges Raft messages with any
-    /// peer. This is zero unless the data directory may be an old copy made during bootstrap, which only the
-    /// peers can detect.
+    /// Returns how many peers must accept this member's handshake before the member may exchange any Raft
+    /// messages. The number is usually zero. It is higher if the data directory might be an old copy made
+    /// during bootstrap, because only the peers can detect such a copy.
     pub(super) fn peers_required(&self) -> usize {
         if self.is_verified || self.boot_counter != BootCounter::Bootstrapped {
             return 0;
@@ -62,8 +62,8 @@ impl LocalMember {
 }
 
 impl Inner {
-    /// Returns the most recent process start of `member` that is recorded in the applied state, or that was
-    /// found in the log when this member started.
+    /// Returns the latest known boot (process start) of `member`. The boot comes from the applied state, or
+    /// from the entries that were in this member's log at startup, whichever is later.
     pub(super) fn latest_boot(&self, member: u64) -> Boot {
         let applied = self.local.cluster().boots.get(&member).copied();
         applied.max(self.boots_in_log.get(&member).copied()).unwrap_or_default()

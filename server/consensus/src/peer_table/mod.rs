@@ -1,9 +1,9 @@
-//! The peer table. After each boot, a member completes a handshake with a peer before they exchange Raft
-//! messages.
+//! The peer table, which holds the handshake state and addresses of each peer. After each start, a member
+//! must complete a handshake with a peer before the two exchange Raft messages.
 //!
-//! - `handshakes`: sends and handles handshakes, and fills the table;
-//! - `boots`: counts this member's boots, and detects a disk that was rolled back;
-//! - `addresses`: the addresses at which members are tried, and their updates in the membership.
+//! - `handshakes` sends and handles handshakes, and fills the table.
+//! - `boots` counts this member's starts, and detects a disk that was rolled back to an older copy.
+//! - `addresses` chooses where to contact each member, and updates the addresses in the Raft membership.
 
 mod addresses;
 mod boots;
