@@ -168,6 +168,26 @@ fn only_the_faulty_member_is_unready_and_it_does_not_claim_to_lead() {
 }
 
 #[test]
+fn a_poll_that_the_fault_interrupts_shows_that_the_member_is_unready() {
+    let polls = |is_ready| {
+        let poll = |began: u64, is_ready| {
+            let (from_us, leads_in_metrics, leads_in_srvr) = (began * SECOND, false, false);
+            observe(
+                began + 4,
+                Observation::Member { member: 1, from_us, is_ready, leads_in_metrics, leads_in_srvr },
+            )
+        };
+        let mut entries = reports(|_, _| {});
+        entries.retain(|entry| {
+            !matches!(entry.operation, Operation::Probe(Observation::Member { member: 1, .. }))
+        });
+        during(DISABLED, entries.into_iter().chain([poll(9, is_ready), poll(13, false)]))
+    };
+    polls(false).is_valid(HEALTH);
+    polls(true).is_rejected(HEALTH, "member is unready");
+}
+
+#[test]
 fn observations_are_read_back_from_json() {
     for entry in during(DISABLED, [reports(|_, _| {}), writes(1, true, [1])].concat()).0.entries {
         let line = serde_json::to_string(&entry).expect("serialize the entry");

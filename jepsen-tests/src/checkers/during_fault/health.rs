@@ -115,7 +115,9 @@ impl Expectation {
         let mut met = held_before.then_some(0);
         for (_, entry, observation) in observations(history) {
             let Some((from_us, is_met)) = self.test(window, observation) else { continue };
-            if window.contains(from_us) && window.contains(entry.time_us) {
+            // A poll that began before the fault cannot violate the expectation. But it can meet it, and the
+            // next poll of a dead member may end only after a second timeout.
+            if window.contains(entry.time_us) && (is_met || window.contains(from_us)) {
                 met = is_met.then(|| met.unwrap_or(entry.time_us - window.begin_us));
             }
         }
