@@ -1,8 +1,8 @@
-//! History entries that describe a fault while it lasts: what the monitoring clients (probes) observe, and
-//! which effect the harness expects the fault to have on a member.
+//! Entries of a test's history that describe the cluster during a fault. Some record what monitoring clients
+//! (probes) observe. Others record how the test expects the fault to affect a member.
 //!
-//! [`crate::workloads::probes`] records these in the history, and [`crate::checkers::during_fault`] checks them.
-//! All times are microseconds on the history's monotonic clock.
+//! [`crate::workloads::probes`] records these in the history, and [`crate::checkers::during_fault`] checks
+//! them. All times are microseconds on the history's monotonic clock.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "probe", rename_all = "kebab-case")]
 pub enum Observation {
-    /// The process considered itself the holder of a lock during this interval.
+    /// A probe (a monitoring client) considered itself the holder of a lock from `from_us` to `until_us`.
     Held {
         /// The lock's path.
         lock: String,
@@ -40,7 +40,7 @@ pub enum Observation {
         /// The sequence number of the delivered write.
         number: u64,
     },
-    /// The process's stream ended.
+    /// The stream of changes that a probe (a monitoring client) had opened has ended.
     Closed {
         /// The error that ended the stream, or `None` if the probe closed the stream itself.
         reason: Option<String>,
@@ -87,9 +87,9 @@ pub struct Impairment {
     pub was_leader: bool,
     /// Whether the member can still serve.
     pub impact: Impact,
-    /// Extra time that the checkers add to their time limits for this fault, in milliseconds. The
-    /// low-bandwidth fault sends a large write, and this is how long its transfer takes. It is 0 for other
-    /// faults.
+    /// Extra time that the checkers add to their time limits for this fault, in milliseconds. For the
+    /// low-bandwidth fault, it is the time needed to transfer the large write that the fault sends. For other
+    /// faults, it is 0.
     pub in_flight_ms: u64,
 }
 

@@ -58,8 +58,8 @@ pub struct LongFaults {
     /// The minimum duration of a long fault, in milliseconds. A fault is extended until the cluster has
     /// reacted or all time limits have passed.
     pub fault_ms: u64,
-    /// The time within which the cluster must react to a fault, in milliseconds. It replaces all the separate
-    /// default limits in [`Bounds::TARGETS`], which apply if this is `None`.
+    /// A single time limit for every reaction of the cluster to a fault, such as a failover, in milliseconds.
+    /// If it is `None`, each kind of reaction has its own default limit from [`Bounds::TARGETS`].
     pub bound_ms: Option<u64>,
 }
 
@@ -355,11 +355,11 @@ async fn inject_faults(
 }
 
 /// Waits until the cluster has reacted to the active fault, for example by failing over. Healing the fault
-/// earlier could hide that the cluster never reacts. Gives up once the fault has lasted twice the longest
-/// time limit in `bounds`.
+/// earlier could hide that the cluster never reacts. `lasted` is the fault's duration so far.
 ///
-/// `lasted` is the fault's duration so far. Once per second, this runs the `during_fault` checkers on the
-/// history, with half of the fault's duration as their time limit. The cluster has reacted when they pass.
+/// Runs the `during_fault` checkers once per second. The wait ends when they confirm that the cluster reacted
+/// within the first half of the fault. It also ends once the fault has lasted twice the longest time limit in
+/// `bounds`.
 async fn wait_for_reaction(
     recorder: &Recorder,
     mut lasted: Duration,

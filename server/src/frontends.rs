@@ -1,9 +1,11 @@
-//! Starts a member's frontends, in two phases.
+//! Starts a member's frontends (its network services), in two phases.
 //!
-//! The ports open before bootstrap, which can last until the other members have started. In this first phase,
-//! peers and health probes are served, and clients get an error that says what the member is waiting for.
-//! [`Frontends::serve_clients`] starts the second phase. Both phases must be started from within the workers'
-//! runtime, so that their tasks run there.
+//! The first phase opens the ports before bootstrap, which can last until the other members have started.
+//! Peers and health probes are served, and clients get an error that says what the member is waiting for.
+//! [`Frontends::serve_clients`] starts the second phase.
+//!
+//! Start both phases on the tokio runtime of the worker threads, because they spawn their tasks on the
+//! current runtime.
 
 use std::os::fd::AsFd;
 use std::sync::{Arc, OnceLock};

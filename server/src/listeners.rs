@@ -32,8 +32,8 @@ pub struct Listeners {
 }
 
 impl Listeners {
-    /// Binds every configured port. The listener for peers is registered with the `consensus` runtime, and
-    /// all others with the caller's runtime.
+    /// Binds every configured port. The peer port is bound on `consensus`, the executor of the Raft thread,
+    /// so that this thread handles its I/O. All other ports are bound on the caller's runtime.
     pub async fn bind(
         config: Config,
         acceptors: Acceptors,

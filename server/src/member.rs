@@ -133,9 +133,11 @@ impl Member {
     }
 }
 
-/// Spawns the background tasks that do I/O only through the [`Platform`], and so can also run in the
-/// simulator. The tasks that keep sessions alive run on the thread that applies log entries, where busy
-/// clients cannot delay them.
+/// Spawns the background tasks that run both in a real server and in the simulator. They do I/O only through
+/// the [`Platform`].
+///
+/// The tasks that keep sessions alive are spawned on the thread that applies log entries, where busy clients
+/// cannot delay them.
 fn spawn_tasks(
     backend: &Backend,
     local: &Arc<LocalState>,

@@ -19,8 +19,8 @@ use crate::zoo_cfg;
 /// DNS lookup could otherwise delay the exit indefinitely.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The number of entries to which the kernel's file descriptor table for this process is grown at startup,
-/// because growing it later would stall `accept`. A table of this size takes 512 KiB.
+/// The number of entries to preallocate in the process's file descriptor table at startup. If the kernel had
+/// to grow the table later, `accept` would stall. A table of this size takes 512 KiB.
 const DESCRIPTOR_TABLE_SIZE: u64 = 1 << 16;
 
 /// Runs one member until SIGTERM or SIGINT.

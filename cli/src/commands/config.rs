@@ -72,7 +72,7 @@ enum ConfigCommand {
     Export {
         /// Name of the configuration value.
         name: String,
-        /// Name of the importing cluster: the value that it passed to `link create --as`.
+        /// Name of the importing cluster, which its operator chose with `link create --as`.
         #[arg(long, value_name = "NAME")]
         to: String,
         /// Stop exporting the value.

@@ -33,8 +33,9 @@ pub struct DeleteArguments {
     /// Also delete all descendants: atomically for up to 100,000 nodes, otherwise in batches.
     #[arg(short, long)]
     recursive: bool,
-    /// Delete atomically, and fail if the subtree has more nodes than this (at most 100000). With 0, a
-    /// subtree of more than 100000 nodes is deleted in batches, unless --version requires a specific version.
+    /// Fail if the subtree has more than this many nodes (at most 100000), and otherwise delete it
+    /// atomically. 0 means no limit: a subtree of more than 100000 nodes is then deleted in batches, unless
+    /// --version requires a specific version.
     #[arg(long, requires = "recursive", default_value_t = 0)]
     limit: u32,
 }

@@ -67,9 +67,9 @@ struct CreateArguments {
     /// as --tls-server-name.
     #[arg(long, alias = "their-tls-server-name", value_name = "NAME", default_value = "")]
     remote_tls_server_name: String,
-    /// Import only these: service:NAME, service:NAMESPACE/*, config:PREFIX, service:* or config:*. By
-    /// default, the link imports everything that the remote cluster exports, except services and values that
-    /// a role or ACL protects in the local cluster.
+    /// Import only the listed services and configuration values: service:NAME, service:NAMESPACE/*,
+    /// config:PREFIX, service:* or config:*. By default, the link imports everything that the remote cluster
+    /// exports, except services and values that a role or ACL protects in the local cluster.
     #[arg(long, value_delimiter = ',', value_name = "KIND:NAME,…")]
     accept: Vec<String>,
     /// Replace an existing link with the same name.

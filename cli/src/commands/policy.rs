@@ -86,8 +86,8 @@ pub(super) async fn denies_by_default(context: &mut Context) -> bool {
         .is_ok_and(|known| known.policy.get("default_access").is_some_and(|value| value == "deny"))
 }
 
-/// Fetches a member's security settings, formatted for a new member's quorate.toml. Each setting is preceded
-/// by a newline.
+/// Fetches the security settings of the member that the CLI is connected to, and formats them for a new
+/// member's quorate.toml. Each setting is preceded by a newline.
 pub(super) async fn security_settings(context: &mut Context) -> Outcome<String> {
     match fetch(context).await {
         Ok(known) => Ok(known.member_settings.iter().map(|setting| format!("\n{}", line(setting))).collect()),

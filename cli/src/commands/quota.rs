@@ -58,7 +58,7 @@ pub(super) struct SetArguments {
     /// Maximum number of sessions with ephemeral nodes in the subtree.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
     pub sessions: Option<Amount>,
-    /// Maximum number of watches per member.
+    /// Maximum number of watches in the subtree, counted separately on each member.
     #[arg(long, value_name = "NUMBER", value_parser = amount)]
     pub watches: Option<Amount>,
     /// Maximum number of writes per second.

@@ -31,7 +31,8 @@ enum RingCommand {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
-        /// Show the ring as it was at this service version (the zxid of a change to the service).
+        /// Show the ring as it was at this version of the service. A version is the zxid of a change to the
+        /// service.
         #[arg(long, default_value = "0", hide_default_value = true)]
         version: u64,
         /// Write an SVG diagram of the ring to this file.
@@ -49,7 +50,8 @@ enum RingCommand {
         /// Show this many instances for each key, the owner first.
         #[arg(long, default_value = "1")]
         replicas: u32,
-        /// Use the ring as it was at this service version (the zxid of a change to the service).
+        /// Use the ring as it was at this version of the service. A version is the zxid of a change to the
+        /// service.
         #[arg(long, default_value = "0", hide_default_value = true)]
         version: u64,
     },

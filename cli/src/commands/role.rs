@@ -142,8 +142,8 @@ fn role_name(text: &str) -> Result<String, String> {
     }
 }
 
-/// Returns whether `name` is `.access`, which no role may be called. Each role is stored in a node named
-/// after it, and their sibling `.access` holds the access policy and the accounts.
+/// Returns whether `name` is `.access`, which cannot be used as a role name. Each role is stored in a node
+/// with the role's name, and the node `.access` already holds the access policy and the accounts.
 fn is_reserved(name: &str) -> bool {
     roles::name_of(quorate_core::access::ROOT) == Some(name)
 }

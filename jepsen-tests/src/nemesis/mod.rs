@@ -88,7 +88,8 @@ pub trait Nemesis {
     fn is_long(&self) -> bool {
         false
     }
-    /// Returns how this nemesis's latest fault affects a member, if that is known.
+    /// Returns the member that this nemesis's latest fault affects, and whether that member is expected to
+    /// keep serving. Returns `None` if the nemesis has no such expectation.
     fn impairment(&self) -> Option<Impairment> {
         None
     }
@@ -156,12 +157,12 @@ pub fn all() -> Vec<Box<dyn Nemesis>> {
     all
 }
 
-/// Returns the nemeses that can run on this machine. If the binaries of the past release are missing, prints
-/// a message and omits the `versions` nemesis, which needs them for upgrades and rollbacks.
+/// Returns the nemeses that can run on this machine. The `versions` nemesis needs the binaries of an earlier
+/// release. If those are missing, prints a message and omits that nemesis.
 ///
 /// # Errors
-/// [`ClusterError::NoReleased`] if the user specified a directory for those binaries and it does not contain
-/// them.
+/// Returns [`ClusterError::NoReleased`] if the user specified a directory for those binaries, but they are
+/// not there.
 pub fn available() -> Result<Vec<Box<dyn Nemesis>>, ClusterError> {
     let mut nemeses = all();
     if Released::find_or_skip(Release::selected(), "nemesis versions")?.is_none() {
@@ -220,8 +221,8 @@ async fn launch(cluster: &mut Cluster, members: &[u64]) -> Result<(), ClusterErr
     members.iter().try_for_each(|id| cluster.launch(*id))
 }
 
-/// Restarts a member that a nemesis killed in preparation for a fault that it then could not inject. Waits
-/// until the member is ready, and returns an empty list to indicate that no member was affected.
+/// Cancels a fault that could not be injected after `member` had already been killed for it. Restarts the
+/// member and waits until it is ready. Returns an empty list, which means that no member was affected.
 async fn abandon_fault(cluster: &mut Cluster, member: u64) -> Result<Vec<u64>, ClusterError> {
     cluster.restart(member).await?;
     Ok(Vec::new())

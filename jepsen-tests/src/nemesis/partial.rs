@@ -36,8 +36,8 @@ struct Partial {
     /// How many faults this nemesis has injected.
     count: Cell<usize>,
     last: Cell<Option<Impairment>>,
-    /// The large transaction that the latest low-bandwidth fault sent, and the client that sent it. Storing
-    /// them keeps the client alive while the transaction is in flight. The next such fault replaces them.
+    /// The client and the pending result of the large transaction that the latest low-bandwidth fault sent.
+    /// They are stored so that the client is not dropped while the transaction is in flight.
     large_write: RefCell<Option<(Client, Pending<Committed>)>>,
 }
 

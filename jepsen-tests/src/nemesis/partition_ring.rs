@@ -44,7 +44,8 @@ impl Nemesis for PartitionRing {
     }
 }
 
-/// Returns the routes to cut in a ring of `count` members, as pairs of ring positions in both directions.
+/// Returns the network routes to cut in a ring of `count` members. Each route is a (from, to) pair of
+/// positions in the ring, and both directions are listed.
 fn cuts(count: usize) -> Vec<(usize, usize)> {
     // The number of neighbours on each side that a member needs to form a majority.
     let neighbours = (count / 2).div_ceil(2);

@@ -75,9 +75,9 @@ pub(crate) async fn kill_and_purge_log(cluster: &mut Cluster, victim: u64) -> Re
     })
 }
 
-/// Writes filler data until every member in `endpoints` has purged its log beyond index `had`, and returns
-/// whether that happened in time. A timeout is not an error, because a leader may legitimately retain the
-/// entries.
+/// Writes filler data until every member in `endpoints` has purged its log beyond the log index `had`.
+/// Returns `false` if that does not happen in time. This is not an error, because a leader is allowed to
+/// retain the entries.
 async fn write_until_purged(endpoints: Vec<String>, had: u64) -> Result<bool, String> {
     let builder = Client::builder().endpoints(endpoints.clone()).connect_timeout(WRITE_TIMEOUT);
     let client = builder.connect().await.map_err(|error| error.to_string())?;

@@ -1,9 +1,9 @@
-//! Switches members between a released version of the server and the current build, one at a time, as in a
+//! Switches members between an earlier release of the server and the current build, one at a time, as in a
 //! rolling upgrade or rollback. Between faults the cluster often runs a mix of both.
 //!
-//! All members start on the release, so the cluster version (the feature level that all members agree on) is
-//! one that both builds support. This nemesis never raises it; [`crate::scenarios::rolling_upgrade`] tests
-//! that.
+//! All members start with the earlier release. Both builds therefore support the cluster version, which is
+//! the feature level that the members have agreed on. This nemesis never raises the cluster version;
+//! [`crate::scenarios::rolling_upgrade`] tests that.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

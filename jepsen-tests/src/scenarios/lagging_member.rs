@@ -16,9 +16,9 @@ const LAGGING_MEMBER: u64 = 3;
 const VALUE: usize = 20_000;
 /// The number of values written during the pause. Their total size far exceeds the retained log.
 const VALUES: usize = 600;
-/// Filler writes made while a member is paused, as (bytes per write, number of writes). They overflow the
-/// HTTP/2 windows and kernel buffers between the leader and that member, which therefore cannot catch up from
-/// buffered log entries when it resumes.
+/// Filler writes made while a member is paused, as (bytes per write, number of writes). They exceed the
+/// HTTP/2 windows and kernel buffers between the leader and that member. Otherwise the member could catch up
+/// from those buffers when it resumes, and would need no snapshot.
 const BULK: (usize, usize) = (500_000, 80);
 /// The number of writes that a client of the paused member has in flight during the pause.
 const PENDING: u64 = 50;

@@ -1,9 +1,9 @@
-//! Runs three linked clusters of three members each, with a round-trip time of 80 ms between them. A caller
-//! in the first cluster sends requests continuously: while the link to the second cluster is repeatedly cut
-//! and healed, after the local instances are deregistered, and while leaders are killed.
+//! Tests service failover across three linked clusters, which import each other's service instances. Each
+//! cluster has three members, and the round-trip time between clusters is 80 ms.
 //!
-//! The service instances are the members themselves, so each status response identifies the instance that
-//! served it.
+//! A client in the first cluster calls a service continuously. Meanwhile, the scenario repeatedly cuts and
+//! heals the link to the second cluster, deregisters the local instances, and kills leaders. The members
+//! themselves act as the service's instances, so each response identifies the instance that served it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -31,11 +31,11 @@ const ONE_WAY_DELAY_MS: u64 = 40;
 const SERVICE: &str = "status";
 /// The interval between calls.
 const CALL_INTERVAL: Duration = Duration::from_millis(20);
-/// The earliest and the latest time, after two clusters are partitioned, at which one may mark its copies of
-/// the other's service instances as stale.
+/// The minimum and maximum time from a partition between two clusters until the service instances imported
+/// from the unreachable cluster are marked as stale.
 ///
-/// The nominal timeout is 10 s. It can fire earlier because it counts from the last message before the
-/// partition, and take effect later because it needs a replicated write.
+/// The nominal timeout is 10 s. The measured time can be shorter, because the timeout starts at the last
+/// message before the partition. It can be longer, because the marking needs a replicated write.
 const STALE: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(13));
 
 /// Runs the scenario with `cuts` partitions. Every tenth partition lasts until the imported instances are

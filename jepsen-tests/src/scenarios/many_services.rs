@@ -43,8 +43,9 @@ pub struct Size {
     pub followers: usize,
     /// The number of subscribers to a single service in the fan-out measurements.
     pub subscribers: usize,
-    /// The number of instance weight changes used to measure how fast subscribers see an update. A second
-    /// measurement, in which many subscribers watch one service, makes a fifth as many changes.
+    /// How many times the scenario changes an instance's weight to measure how fast subscribers see the
+    /// update. The fan-out measurement, in which many subscribers watch one service, makes a fifth as many
+    /// changes.
     pub changes: usize,
 }
 

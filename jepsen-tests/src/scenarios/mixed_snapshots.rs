@@ -1,5 +1,6 @@
-//! Tests snapshot transfer between a released version of the server and the current build. First a lagging
-//! member on the current build installs a snapshot from a leader on the release, then the reverse.
+//! Tests snapshot transfer between an earlier release of the server and the current build. First, a leader
+//! that runs the earlier release sends a snapshot to a lagging member that runs the current build. Then the
+//! builds swap roles.
 
 use super::{Failure, Measured, STEP_TIMEOUT, ensure};
 use crate::cluster::{Build, Cluster, Options, Release};

@@ -17,8 +17,8 @@ use crate::workloads::{Protocol, Workload};
 use crate::{nemesis, workloads};
 
 const RESULTS_FILE: &str = "results.jsonl";
-/// The name of the workload that the matrix runs under long faults (those that outlast a session timeout) to
-/// check that no write is lost or duplicated.
+/// The name of the workload that checks for lost or duplicated writes during long faults. A fault is long if
+/// it outlasts a session timeout.
 const SAFETY_WORKLOAD: &str = "exactly-once";
 
 /// The command-line arguments of `matrix`.

@@ -29,10 +29,12 @@ pub struct Arguments {
     dir: Option<PathBuf>,
 }
 
-/// Executes random runs until the time is up. Returns whether all of them were valid.
+/// Runs random combinations of workloads and faults for the requested number of hours. Returns whether all
+/// runs passed their checks.
 ///
 /// # Errors
-/// [`ClusterError::NoReleased`] if a directory was specified and does not contain the released binaries.
+/// Returns [`ClusterError::NoReleased`] if the directory given by `--released` or `QUORATE_RELEASED` does not
+/// contain the binaries of the earlier release.
 pub fn run(arguments: &Arguments) -> Result<bool, ClusterError> {
     let nemeses = nemesis::available()?;
     let nemeses: Vec<&'static str> = nemeses.iter().map(|nemesis| nemesis.name()).collect();

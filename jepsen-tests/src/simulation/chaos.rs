@@ -44,11 +44,11 @@ enum Action {
     HealInbound(Node, Node),
 }
 
-/// The number of writes that `delay_responses` starts on the leader. That fault holds back all messages from
-/// the followers to the leader, including their acknowledgements of these writes.
+/// The number of writes that are started on the leader during the `delay_responses` fault. The fault holds
+/// back all messages from the followers to the leader, so these writes stay unacknowledged for a while.
 const DELAYED_WRITES: u32 = 8;
-/// The base of the Jepsen process ids (logical client ids) for the reads that the fault injector itself
-/// issues in [`Chaos::read_registers`] and records in the history.
+/// The lowest client id that [`Chaos::read_registers`] uses when it records its reads in the history. As in
+/// Jepsen, a logical client is called a process.
 const FIRST_READER: Process = 10_000;
 /// The interval between attempts to replace a member that lost its disk.
 const REPLACE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -288,11 +288,13 @@ impl Chaos {
         }
     }
 
-    /// Wipes the disk of a random member, and schedules the member's replacement.
+    /// Wipes the disk of a random member, and schedules the member's replacement. Does nothing in these
+    /// cases:
     ///
-    /// Does nothing while an earlier replacement is pending, because some committed entries may then have
-    /// only one copy. Also spares the last initial member that still has its disk: only initial members can
-    /// tell whether a peer with an empty disk has lost its data or has never started.
+    /// - An earlier replacement is pending, so some committed entries may have only one copy.
+    /// - A member is down or still starting, or the chosen member has already lost its disk.
+    /// - The chosen member is the last initial member with an intact disk. Only initial members can tell
+    ///   whether a peer with an empty disk has lost its data or has never started.
     fn lose_disk(&mut self) {
         let lost = self.random_host();
         let all_started = self.hosts.iter().all(|host| host.is_open() || host.is_lost());
@@ -377,8 +379,8 @@ impl Chaos {
         by
     }
 
-    /// Returns true if no disk was lost, or if the replacement has reported success. Until then, both the old
-    /// and the new member may be voters.
+    /// Returns true unless a member that lost its disk is still being replaced. During a replacement, both
+    /// the old and the new member may be voters.
     pub fn is_replaced(&self) -> bool {
         let done = self.replacement.as_ref().map(|replacement| replacement.is_done.load(Ordering::Relaxed));
         done.unwrap_or(true)
@@ -476,11 +478,12 @@ impl Chaos {
         host.with_components(|components| components.backend.coordinator.clone())
     }
 
-    /// Continues the fault that `delay_responses` began. Cuts the outbound links of the leader `one`, whose
-    /// inbound links are already cut, and schedules the inbound links to heal one by one.
+    /// Performs the second step of the `delay_responses` fault, which has already cut the inbound links of
+    /// the leader `one`. Cuts the leader's outbound links too, and schedules its inbound links to heal one by
+    /// one.
     ///
-    /// The held-back acknowledgements then reach the old leader after the other members have committed
-    /// entries without it, and while it is handling linearizable reads.
+    /// Meanwhile, the other members can commit entries without the old leader. The old leader then receives
+    /// the outdated acknowledgements while it is handling linearizable reads.
     fn cut_outbound(&mut self, one: Node) {
         self.record_fault("delayed responses");
         for other in self.others(one) {

@@ -105,8 +105,8 @@ pub struct Client {
     writes: VecDeque<PendingWrite>,
     reads: BTreeMap<u64, PendingRead>,
     xid: u64,
-    /// The sequence number of the last write that the server had applied when this connection was opened.
-    /// Replies to writes up to this number are replays of stored replies, so they may carry an old zxid.
+    /// The sequence number of the last write that the server had applied when this connection was opened. If
+    /// the client resends such a write, the server returns the original reply, which may carry an old zxid.
     repeats_up_to: WriteNumber,
     heartbeats: BTreeMap<u64, Instant>,
     sequence: u64,

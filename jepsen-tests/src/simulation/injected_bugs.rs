@@ -25,8 +25,8 @@ pub fn all() -> Vec<&'static str> {
     INJECTED_BUGS.iter().map(|(_, name)| *name).collect()
 }
 
-/// Searches `seeds` for one that detects each of `bugs`, and prints a table of the seeds and violations
-/// found.
+/// For each of the deliberately injected `bugs`, simulates `seeds` until a simulation detects the bug. Prints
+/// a table with the seed and the reported violation for each bug.
 pub fn show(bugs: &[&'static str], seeds: &[u64], jobs: usize, time: Duration) -> ExitCode {
     let Some(program) = runner::own_program() else { return ExitCode::from(2) };
     println!("| injected bug | caught by | seed | seeds tried | time to catch |");

@@ -43,9 +43,8 @@ pub fn current_version(network: &Network) -> u64 {
     1 + network.trace.now_us() / PERIOD.as_micros() as u64
 }
 
-/// Links the cluster under test to the simulated remote cluster, so that it starts to import that cluster's
-/// data. Submits the request through `coordinator`, one member's request handler, and retries until it
-/// succeeds.
+/// Links the cluster under test to the simulated remote cluster, so that importing from the remote cluster
+/// begins. The request is sent through one member's `coordinator`, and is retried until it succeeds.
 pub async fn create_link(coordinator: Coordinator) {
     let endpoints = vec![format!("{NODE}:7400")];
     let link = Link { name: LINK.into(), own_name: "east".into(), endpoints, ..Link::default() };

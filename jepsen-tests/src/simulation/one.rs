@@ -66,8 +66,8 @@ pub struct Outcome {
     pub last: Vec<String>,
 }
 
-/// Simulates one seed in this process. Call it only once per process, because libraries keep state between
-/// runs. [`simulated_entropy`] supplies all randomness.
+/// Simulates one seed in this process. [`simulated_entropy`] supplies all randomness. Call this only once per
+/// process: libraries keep global state, so a second run would not be reproducible.
 ///
 /// # Panics
 /// Panics if the process's random source cannot be seeded, because the run would not be reproducible.

@@ -1,4 +1,5 @@
-//! Runs many seeds, each in a process of its own, because libraries keep state between runs.
+//! Simulates many seeds, each in its own child process. Runs that shared a process would not be reproducible,
+//! because libraries keep global state.
 //!
 //! A child prints its outcome as one line of JSON. If it prints nothing, after a panic or a hang, the seed
 //! has failed.

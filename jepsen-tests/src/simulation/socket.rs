@@ -1,4 +1,4 @@
-//! TCP connections between members over the simulated network. The server's own frame transport runs on them.
+//! Simulated TCP connections between members. The server's real peer transport runs on top of them.
 //!
 //! Each direction delivers its bytes in order, in segments with individual delays. A connection ends when
 //! either side closes it or crashes, or when the network resets it. A *dropped* connection delivers nothing
@@ -28,8 +28,8 @@ const SEGMENT_BYTES: usize = 8 << 10;
 const WINDOW_SEGMENTS: usize = 64;
 /// An empty SETTINGS frame, which an HTTP/2 server sends first.
 const HTTP2_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
-/// The first bytes that a member sends on a peer connection that carries request-response calls rather than a
-/// stream (see docs/formats.md).
+/// The preamble of a peer connection that carries request-response calls. Peer connections that carry a
+/// stream start with other bytes (see docs/formats.md).
 const CALLS: &[u8] = b"quoratec";
 
 /// All open connections. Cheap to clone.
@@ -49,8 +49,8 @@ impl Connections {
     /// Picks a random connection and makes it deliver nothing from now on, without notifying either side.
     /// Returns a description of that connection, or `None` if there is no candidate.
     ///
-    /// Connections that carry streams are few and long-lived, so they are usually preferred over those that
-    /// carry request-response calls.
+    /// Three times in four, the choice is limited to connections that carry streams. They are fewer than
+    /// those that carry request-response calls, and would otherwise rarely be picked.
     pub fn drop_one(&self, random: &mut fastrand::Rng) -> Option<String> {
         let streams_only = random.u32(..4) > 0;
         let is_candidate = |connection: &Arc<Connection>| {

@@ -37,8 +37,9 @@ pub struct Transport {
 /// Returns the error with which a member of release 0.1.0 rejects `request`, or `None` if that release knows
 /// the request type.
 ///
-/// A simulated 0.1.0 member really runs the current code, so it also sends newer request types. Those are
-/// rejected too, which makes the member treat every peer as a 0.1.0 member and use the old protocol.
+/// The simulation also applies this check to the requests that a 0.1.0 member sends, because that member
+/// actually runs the current code. When its newer requests are rejected, the member falls back to the old
+/// protocol.
 fn unsupported_in_release(request: &[u8]) -> Option<PeerError> {
     use PeerRequest::{Confirm, Handshake, LinkLags, ReplaceHealthy, Sessions};
     match decode::<PeerRequest>(request) {
@@ -223,8 +224,9 @@ async fn send(
     }
 }
 
-/// Receives the messages of one direction in order, each at its arrival time. Dropping the returned stream
-/// drops `guard`, which ends the opposite direction.
+/// Returns the receiving end of one direction of a simulated stream, which yields each message at its arrival
+/// time. `guard`, if given, owns the task that sends in the opposite direction. Dropping the receiving end
+/// stops that task.
 fn receive(
     network: Network,
     from: Node,

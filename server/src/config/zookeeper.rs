@@ -9,7 +9,7 @@ use quorate_frontends::zookeeper::settings::{FRAME_BYTES_DEFAULT, ZooKeeperSetti
 use super::error::invalid;
 use super::{ConfigError, Settings};
 
-/// The valid range of `zookeeper_frame_bytes`. The upper end is that of `request_bytes`.
+/// The valid range of the `zookeeper_frame_bytes` setting. The `request_bytes` setting has the same maximum.
 const FRAME_BYTES: std::ops::RangeInclusive<usize> = 1 << 10..=64 << 20;
 /// The bytes added to `znode_bytes` to derive the default size limit of a ZooKeeper request. They leave space
 /// for the node's path and ACL.

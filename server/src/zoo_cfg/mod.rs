@@ -71,8 +71,8 @@ pub fn parse(
     parse_with(text, "", &Settings::default(), open)
 }
 
-/// Like [`parse`], but also reads the Java system properties in `jvm_flags`. The `given` argument holds the
-/// settings from flags and environment variables, which take precedence over the returned settings.
+/// Like [`parse`], but also reads the Java system properties in `jvm_flags`. `given` holds the settings from
+/// flags and environment variables. The caller later lets those override the returned settings.
 fn parse_with(
     text: &str,
     jvm_flags: &str,

@@ -1,8 +1,8 @@
 //! Converts the security keys of a `zoo.cfg` to Quorate's settings. If a key cannot be enforced, the member
 //! does not start.
 //!
-//! Quorate has a gRPC port and administrative commands that ZooKeeper lacks. Clients could use them to bypass
-//! the restrictions in the file, so those restrictions are applied to the gRPC port and the commands too.
+//! The file's restrictions are also applied to Quorate's gRPC port and administrative commands, which
+//! ZooKeeper does not have. Otherwise clients could bypass the restrictions through them.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -78,7 +78,7 @@ const PROVIDERS: [&str; 4] = ["SASL", "X509", "Digest", "IP"];
 /// The Java system property that names the JAAS file.
 pub(super) const JAAS_FILE: &str = "java.security.auth.login.config";
 
-/// What the conversion needs to know about the rest of the configuration.
+/// The additional inputs that are needed to convert the security keys of a `zoo.cfg` to Quorate's settings.
 pub(super) struct Context<'a> {
     /// The settings from flags and environment variables, which override the file.
     pub given: &'a Settings,

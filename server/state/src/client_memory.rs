@@ -28,15 +28,17 @@ use quorate_runtime::weak_table::WeakTable;
 /// The size limit in bytes of each session's queue while the [`Backlog`], which counts the queued bytes of
 /// all connections, is full.
 ///
-/// A queue's size is also rounded down to a multiple of this before it is counted, so that shorter queues
-/// never update the shared counter. The value must stay small, because one client may have 10,000 connections
-/// with several queues each.
+/// The backlog also counts each queue in whole multiples of this size, rounding down. A shorter queue thus
+/// counts as empty, and never has to update the shared counter. Keep the value small, because one client may
+/// have 10,000 connections with several uncounted queues each.
 pub const SHORT_QUEUE_BYTES: usize = 8 << 10;
-/// The capacity, in elements, to which a connection's queue is shrunk when it becomes empty. The memory that
-/// it keeps does not count towards the client's memory limit.
+/// The capacity, in elements, to which a connection's queue is shrunk when it becomes empty. This remaining
+/// capacity does not count towards the client's memory limit.
 pub const IDLE_QUEUE_CAPACITY: usize = 32;
-/// The size in bytes from which a message counts as large. Large responses are rejected while the queued
-/// bytes in the [`Backlog`] are well over their limit. Large gRPC messages also bypass tonic's codec.
+/// The minimum size in bytes of a large message. Large messages are treated differently in two ways:
+///
+/// - A large response is rejected while the [`Backlog`], the total of queued bytes, is well over its limit.
+/// - A large gRPC message bypasses tonic's codec.
 pub const LARGE_MESSAGE_BYTES: usize = 16 << 10;
 /// The longest that [`Backlog::wait_for_capacity`] waits.
 const PAUSE_MAX: Duration = Duration::from_secs(10);
@@ -145,12 +147,11 @@ impl Drop for Charge {
     }
 }
 
-/// Counts the bytes that are queued on all client connections, and compares them with a limit. A handle from
-/// `for_client` also counts and limits the bytes of that one client. The default has no limit. Cheap to
-/// clone.
+/// A shared counter of the bytes that are queued on all client connections, with a limit.
+/// `Backlog::default()` has no limit. Cheap to clone.
 ///
-/// A client's bytes count towards the total only up to the per-client limit. So a single slow client cannot
-/// make the backlog full for the other clients.
+/// `for_client` returns a handle that also tracks one client's bytes against a per-client limit. Bytes beyond
+/// that limit are not added to the total, so one slow client cannot fill the backlog for the others.
 #[derive(Clone, Debug, Default)]
 pub struct Backlog {
     total: Arc<Total>,
@@ -179,8 +180,8 @@ pub struct BacklogShare {
     bytes: usize,
 }
 
-/// Lets several connections that send the same data count its memory only once in the `Backlog` of queued
-/// bytes. The data stays counted until the last connection has sent it. Cheap to clone.
+/// A memory charge for a buffer that several connections send. The buffer is added only once to the `Backlog`
+/// of queued bytes, and stays counted until the last connection has sent it. Cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct SharedCharge(Arc<Mutex<Weak<BacklogShare>>>);
 
@@ -278,11 +279,11 @@ impl Backlog {
         }
     }
 
-    /// Like [`Backlog::hold`], but counts `data` once for all callers that pass the same `charge`. The
-    /// first caller's client is charged.
+    /// Like [`Backlog::hold`], but for a buffer that several connections send. All callers that pass the same
+    /// `charge` share one count of `data`, which is charged to the client of the first caller.
     ///
     /// # Errors
-    /// Those of [`Backlog::admit`], unless the data is counted already.
+    /// Fails if `data` is not counted yet and [`Backlog::admit`] rejects a response of its size.
     pub fn hold_shared(&self, data: Bytes, charge: &SharedCharge) -> Result<Bytes, Error> {
         if data.len() < SHORT_QUEUE_BYTES {
             return Ok(data);

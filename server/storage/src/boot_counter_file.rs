@@ -20,8 +20,8 @@ const FORMAT: &str = "quorate starts 1";
 pub enum BootCounter {
     /// The most recent boot. Its number is 0 before the first boot.
     Latest(Boot),
-    /// The data directory has just been initialised for one of the cluster's initial members, and no boot
-    /// (start of the member) has been recorded in it yet.
+    /// The data directory was just created while the cluster was being bootstrapped, and no boot has been
+    /// recorded in it yet.
     Bootstrapped,
     /// The data directory was restored from an older copy: the other members remember a higher boot number.
     RolledBack {

@@ -23,9 +23,10 @@ pub enum RestorePoint {
 }
 
 impl RestorePoint {
-    /// Rounds a time given in whole seconds up to the start of a restorable range, if the time lies outside
-    /// all `ranges` and one of them starts within that second. Any other restore point is returned unchanged.
-    /// This lets users omit the milliseconds from a start time that `backup list` has printed.
+    /// Moves a restore time that falls just before one of the restorable `ranges` to the start of that range.
+    /// This applies only to a time that equals the range's start with the milliseconds removed. Users can
+    /// therefore omit the milliseconds from a start time that `backup list` has printed. Any other restore
+    /// point is returned unchanged.
     pub fn within(self, ranges: &[Range]) -> RestorePoint {
         let RestorePoint::Time(time) = self else { return self };
         match ranges.iter().find(|range| time <= range.to_ms) {
@@ -41,8 +42,8 @@ impl RestorePoint {
         matches!(self, RestorePoint::Time(until) if time.0 > until)
     }
 
-    /// Returns whether the restore point is a zxid and `state` has reached it. For a time, this is always
-    /// false: the replay stops when [`Self::is_before`] finds a later entry.
+    /// Returns whether the restore point is a zxid and `state` has reached it. Always returns false if the
+    /// restore point is a time; use [`Self::is_before`] on the next log entry in that case.
     pub fn is_reached(self, state: &State) -> bool {
         self == RestorePoint::Zxid(state.zxid().0)
     }

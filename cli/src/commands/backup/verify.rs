@@ -1,8 +1,8 @@
 //! `quorate backup verify`: reads every file of a backup, and replays each restorable time range.
 //!
-//! A backup is valid if no file is damaged and the state in its newest file can be restored. A gap between
-//! two ranges causes only a warning, because an interruption of the backup can leave a gap that can never be
-//! filled.
+//! A backup is valid if no file is damaged and its most recent point in time can be restored. A gap between
+//! two ranges causes only a warning, because an interrupted backup may have missed changes that it can no
+//! longer fetch.
 
 use std::collections::BTreeSet;
 
@@ -31,9 +31,9 @@ pub struct VerifyArguments {
     /// Backup location.
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     from: String,
-    /// Name of the backup, as `cluster status` shows it. Also checks that the files reach the latest point
-    /// that the running cluster has recorded for this backup. Without this option, the loss of the newest
-    /// files cannot be detected.
+    /// Also check that the backup with this name, as `cluster status` shows it, has not lost its newest
+    /// files. The files must reach the latest point that the running cluster has recorded for the backup.
+    /// Without this option, such a loss cannot be detected.
     #[arg(long)]
     name: Option<String>,
 }
@@ -180,9 +180,9 @@ struct Verifier<'a> {
 }
 
 impl Verifier<'_> {
-    /// Loads the snapshot `first`, and replays the log segments in `later` until they end or have a gap.
-    /// Returns the last applied log index, or `None` if a damaged file ended the replay. The caller must then
-    /// try again without that file.
+    /// Loads the snapshot `first`, and replays the log segments in `later` up to the last segment or the
+    /// first gap. Returns the last applied log index. Returns `None` if a damaged file stopped the replay, in
+    /// which case the caller must repeat the call without that file.
     async fn replay_range(&mut self, first: &StoredObject, later: &[StoredObject]) -> Outcome<Option<u64>> {
         self.bar.set_message("reading a snapshot");
         let loaded = load_snapshot(self.store, &first.object).await?;

@@ -44,8 +44,8 @@ pub async fn run(_arguments: CheckArguments, context: &mut Context) -> Outcome {
     if health.is_healthy { Ok(()) } else { Err(Failure::Silent(1)) }
 }
 
-/// Returns the text that describes one result of the health check. If the result concerns a member that the
-/// text does not mention, the text is prefixed with that member's id.
+/// Formats one result of the cluster health check for display. A result that concerns one member gets the
+/// prefix `member ID:`, unless its message already names that member.
 pub(super) fn describe(finding: &v1::Finding) -> String {
     match finding.member_id {
         Some(id) if !finding.what.contains(&format!("member {id}")) => {

@@ -224,9 +224,12 @@ async fn links(context: &mut Context) -> Vec<v1::LinkHealth> {
     links.into_iter().map(link).collect()
 }
 
-/// Checks one of the CLI's configured endpoints. Returns a problem to report if `endpoint` belongs to another
-/// cluster or a removed member, or is unreachable although its member is up. The members cannot detect these
-/// problems, because they do not know the client's endpoints.
+/// Checks one of the endpoints that the CLI is configured with. The members cannot check these endpoints,
+/// because only the client knows them. Returns a problem to report in three cases:
+///
+/// - the endpoint belongs to another cluster;
+/// - the endpoint belongs to a removed member;
+/// - the endpoint is unreachable, although its member is up.
 fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &StatusResult) -> Option<Finding> {
     let reporter = health.status.as_ref()?;
     match status {
@@ -266,7 +269,8 @@ fn endpoint_finding(health: &v1::HealthResponse, endpoint: &str, status: &Status
     }
 }
 
-/// Returns the ids that distinguish two members' clusters, or `None` if both members are in the same cluster.
+/// Checks whether two members belong to different clusters. If so, returns the two `cluster_id` values, or
+/// the two random `unique_id` values if only those differ. Returns `None` if the clusters are the same.
 fn differing_ids<'a>(
     one: &'a v1::StatusResponse,
     other: &'a v1::StatusResponse,

@@ -16,9 +16,9 @@ use crate::values::parse_member_id;
 
 /// How often the membership is fetched until it lists the new member.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a resumed `cluster replace` waits before it prints how to start the new member. That member is
-/// already in the membership, so without the delay the instructions would appear even if the leader rejects
-/// the request.
+/// How long `cluster replace` waits before it prints how to start the new member, when it resumes an
+/// interrupted replacement. The delay gives the leader time to reject the request first, so that no
+/// misleading instructions are printed.
 const RESUME_DELAY: Duration = Duration::from_secs(2);
 
 /// Replace a member that has lost its disk. The replacement needs a new id: the old member's record of its
@@ -106,7 +106,8 @@ async fn members(context: &mut Context) -> Outcome<Vec<MemberJson>> {
     Ok(status.members.iter().map(Into::into).collect())
 }
 
-/// Adds instructions for resuming if the replacement stopped halfway, with the new member still a learner.
+/// Returns `failure` with a hint on how to resume, if the replacement was interrupted after the member `new`
+/// had been added. Any other failure is returned unchanged.
 async fn with_resume_hint(context: &mut Context, failure: Failure, new: u64) -> Failure {
     let is_added = members(context).await.is_ok_and(|members| members.iter().any(|member| member.id == new));
     if failure.exit_code() != UNAVAILABLE || !is_added {

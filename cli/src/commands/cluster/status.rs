@@ -36,7 +36,8 @@ struct StatusJson {
     term: u64,
     zxid: u64,
     rules_version: u32,
-    /// The highest cluster version that all responding members support.
+    /// The highest cluster version that all responding members support. The JSON output calls the cluster
+    /// version `rules_version`.
     rules_version_known: u32,
     has_quorum: bool,
     members: Vec<MemberStatusJson>,
@@ -104,8 +105,8 @@ struct BackupJson {
     time_ms: i64,
     zxid: u64,
     place: String,
-    /// Whether this is a backup of another cluster, from which this cluster was restored. A restore carries
-    /// over the original cluster's list of backups.
+    /// Whether the backup was taken before this cluster was created by a restore. Such a backup belongs to
+    /// the original cluster, and is listed only because the restore also copied the list of backups.
     is_inherited: bool,
 }
 

@@ -34,8 +34,7 @@ pub struct MigrateArguments {
 enum MigrateCommand {
     /// Import the snapshots and transaction logs of a stopped server: the last leader, if it had followers.
     Files {
-        /// Import the snapshots and transaction logs of a stopped server. For an ensemble, use its last
-        /// leader.
+        /// The dataDir of the stopped ZooKeeper server. For an ensemble, use the dataDir of the last leader.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
         /// The server's dataLogDir, if it has one.
@@ -59,7 +58,8 @@ enum MigrateCommand {
     },
     /// Show the state and the lag of the migration.
     Status,
-    /// Complete the copy of a stopped ensemble from its files, and start serving its clients.
+    /// Finish the migration: import the last changes from the stopped ensemble's files, and start serving
+    /// clients.
     ///
     /// Before you run this, rename the file myid to myid.retired on every ZooKeeper server, so that none can
     /// restart. Then stop the followers, and finally the leader.

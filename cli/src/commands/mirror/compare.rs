@@ -38,8 +38,8 @@ impl Comparison {
         digest(self.source.iter())
     }
 
-    /// Returns the digest of the target tree. Unless `whole` is set, it covers only paths that exist in the
-    /// source.
+    /// Returns the digest of the target tree. Nodes that exist only in the target are included only if
+    /// `whole` is true.
     pub fn digest_target(&self, whole: bool) -> String {
         digest(self.target.iter().filter(|(path, _)| whole || self.source.contains_key(*path)))
     }
@@ -49,7 +49,8 @@ impl Comparison {
         self.differing(whole).is_empty()
     }
 
-    /// Returns the paths that differ, parents first.
+    /// Returns the paths at which the source and the target differ, parents first. Nodes that exist only in
+    /// the target are included only if `whole` is true.
     pub fn differing(&self, whole: bool) -> Vec<String> {
         let wrong = self.source.iter().filter(|(path, digest)| self.target.get(*path) != Some(digest));
         let more = self.target.iter().filter(|(path, _)| whole && !self.source.contains_key(*path));
@@ -83,9 +84,10 @@ async fn digests(side: &TreeHandle, top: &str) -> Outcome<BTreeMap<String, u128>
     Ok(seen)
 }
 
-/// Passes each persistent node in the subtree at `top` to `visit`. A server masks the password hashes in
-/// `digest` ACL entries for callers that lack permission to see them. If `needs_digests` is set, a masked ACL
-/// is an error, because it cannot be copied.
+/// Calls `visit` for each persistent node in the subtree at `top`.
+///
+/// If `needs_digests` is true, fails when the server hides the password hashes in a node's ACL, because such
+/// an ACL cannot be copied. Servers hide these hashes from callers without the ADMIN permission.
 pub(super) async fn read_tree(
     side: &TreeHandle,
     top: &str,

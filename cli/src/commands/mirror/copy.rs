@@ -89,9 +89,9 @@ pub(super) async fn tree(
     }
 }
 
-/// Concurrently copies the changed nodes to the target. `paths` maps each node to its latest watch event, and
-/// all the paths must have the same depth. If the event is a deletion and the source has not recreated the
-/// node, the node and its descendants are removed from the target.
+/// Copies a set of changed nodes to the target concurrently. `paths` maps the path of each node to its latest
+/// watch event. All paths must have the same depth. A node that was deleted and has not been recreated in the
+/// source is removed from the target, together with its descendants.
 pub(super) async fn changed(
     source: &TreeHandle,
     target: &TreeHandle,

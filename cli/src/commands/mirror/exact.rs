@@ -1,5 +1,5 @@
-//! The steps shared by all exact copies, which preserve node metadata as well as data and ACLs: reading the
-//! target, applying a [`Plan`] with bulk writes, and reporting the final comparison.
+//! The shared steps of an exact copy, which preserves node metadata as well as data and ACLs. The steps are
+//! to read the target, apply a [`Plan`] with bulk writes, and report any remaining differences.
 
 use quorate_core::bulk::BulkOperation;
 use quorate_core::error::{Error, ErrorKind};
@@ -41,8 +41,8 @@ pub(super) enum Unsupported {
 pub(super) struct Target {
     /// The cluster's existing nodes at the paths that the copy covers.
     pub nodes: Nodes,
-    /// The ancestors of the copied subtrees that do not exist in the target, as pairs of the ancestor's path
-    /// and the path of the subtree's root.
+    /// The ancestors of the copied subtrees that the target lacks. Each pair is (path of the missing
+    /// ancestor, path of the copied subtree below it).
     pub missing: Vec<(String, String)>,
 }
 

@@ -42,8 +42,8 @@ pub(super) struct PendingChanges {
     pub needs_rescan: bool,
 }
 
-/// Copies the source's changes to the target until `stop` resolves, using ordinary client requests instead of
-/// bulk writes. [`drive`] implements the loop.
+/// Keeps copying the source's changes to the target until `stop` resolves. The changes are written with
+/// ordinary client requests, and [`drive`] groups them into batches.
 pub(super) async fn run(
     source: &TreeHandle,
     target: &TreeHandle,
@@ -140,8 +140,9 @@ pub(super) async fn drive(
     pass(&due).await.map(drop)
 }
 
-/// Collects a batch of watch events into `events`. If earlier changes still have to be copied (`is_due`),
-/// waits at most `RETRY_DELAY` for the first event instead of indefinitely.
+/// Collects one batch of watch events from `changed` into `events`. Normally waits indefinitely for the first
+/// event. If `is_due` is true, earlier changes still have to be copied, so that wait is limited to
+/// `RETRY_DELAY`.
 async fn gather(changed: &mut impl AsyncFnMut() -> Event, is_due: bool, events: &mut Vec<Event>) {
     let first = if is_due { timeout(RETRY_DELAY, changed()).await.ok() } else { Some(changed().await) };
     events.extend(first);

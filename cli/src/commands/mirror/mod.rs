@@ -102,7 +102,7 @@ enum ExportCommand {
         /// ZooKeeper servers, as comma-separated HOST:PORT.
         #[arg(long, alias = "from", value_name = "HOST:PORT")]
         to: String,
-        /// Not supported: only an import can follow changes.
+        /// Always rejected. Only `import` can keep copying changes with --follow.
         #[arg(long)]
         follow: bool,
         #[command(flatten)]

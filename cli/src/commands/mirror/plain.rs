@@ -18,8 +18,10 @@ const LOST: &str = "only data and ACLs are copied. Versions, sequence counters, 
                     lose data";
 
 /// Copies the data and ACLs of the source tree to the target, and then compares the two trees. With
-/// `--follow`, it keeps copying changes until interrupted. `reason` says why the metadata cannot be copied
-/// into a Quorate cluster, and is `None` for an export to ZooKeeper.
+/// `--follow`, keeps copying changes until interrupted.
+///
+/// Node metadata is not copied, and a warning gives `reason` as the cause. `reason` is `None` for an export
+/// to ZooKeeper, whose protocol cannot set metadata.
 pub(super) async fn run(
     (source, target): (&TreeHandle, &TreeHandle),
     reason: Option<Unsupported>,

@@ -105,8 +105,8 @@ impl<'a> Planner<'a> {
         plan
     }
 
-    /// Adds the deletions to `plan`, children first. Returns the deleted paths, and the paths of the parents
-    /// of the nodes that exist only in the target and are kept.
+    /// Adds the deletions to `plan`, children first. Returns two sets of paths: the nodes to delete, and the
+    /// nodes that will keep a child that the source does not have.
     async fn plan_deletes(self, plan: &mut Plan) -> (HashSet<&'a str>, HashSet<&'a str>) {
         let (mut deleted, mut with_children, mut with_extra_children) =
             (HashSet::new(), HashSet::new(), HashSet::new());
@@ -168,9 +168,9 @@ impl<'a> Planner<'a> {
         matches!(self.origin, Origin::Backup) || !self.source.contains_key(parent(path))
     }
 
-    /// Returns a copy of the source's node `image`, in which some values are taken from the target's node
-    /// `live`. These include quota usage, which the target computes itself, and the node kind (container or
-    /// TTL), which ZooKeeper's protocol does not reveal.
+    /// Returns a copy of the source node `image`, completed with values that must come from the target node
+    /// `live`. One such value is quota usage, which the target computes itself. Another is the node kind
+    /// (container or TTL), which ZooKeeper's protocol does not reveal.
     fn completed(self, image: &NodeImage, live: &NodeImage) -> NodeImage {
         let mut image = image.clone();
         let is_usage = !is_user_path(&image.path) && image.path.ends_with("/zookeeper_stats");

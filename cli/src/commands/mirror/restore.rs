@@ -102,9 +102,10 @@ async fn warn_of_system_nodes(state: &State, top: &str, progress: &Progress<'_>)
     }
 }
 
-/// Reads the target cluster's existing nodes at the paths that the restore covers. A node that `source` lacks
-/// is omitted if it contains a subtree that the restore must not touch (`scope.excluded`). Otherwise the
-/// restore would try to delete that node, and fail because it still has children.
+/// Reads the target cluster's existing nodes at the paths that the restore covers.
+///
+/// The ancestors of excluded subtrees (`scope.excluded`) are left out, unless `source` has them too.
+/// Otherwise the restore would try to delete those ancestors, and fail because they still have children.
 async fn read_target(
     loader: &mut Loader,
     scope: &Scope,
@@ -129,10 +130,11 @@ fn planner<'a>(
     Planner { scope, origin: Origin::Backup, delete: options.delete, source, target: &target.nodes }
 }
 
-/// Adjusts a `node` from the backup that the cluster deleted after the restore point, so that clients do not
-/// see its versions and counters go backwards when it is restored. `last` is the node's final `Stat`, and
-/// `deleted` is the zxid of the deletion. A node that did not change between the restore point and its
-/// deletion is left as it is.
+/// Raises the versions and counters of `node`, so that clients do not see them go backwards after a restore.
+///
+/// `node` comes from the backup, and has since been deleted from the cluster. `last` is its `Stat` just
+/// before the deletion, and `deleted` is the zxid of the deletion. A node that had not changed since the
+/// restore point is left as it is.
 fn raise_above(node: &mut NodeImage, last: &Stat, deleted: Zxid) {
     if last.mzxid > node.mzxid {
         (node.mzxid, node.mtime) = (deleted, last.mtime);

@@ -47,8 +47,8 @@ impl Scope {
         }
     }
 
-    /// Returns the paths at which to start a tree walk that visits every node in this scope: the root of the
-    /// subtree and, if it is a different node, the root of its quota nodes.
+    /// Returns the roots of the subtrees that this scope covers: `top`, followed by the root of the copied
+    /// quota nodes if there is a separate one.
     pub fn roots(&self) -> Vec<&str> {
         let quotas = self.quotas.as_deref().filter(|quotas| *quotas != self.top);
         std::iter::once(self.top.as_str()).chain(quotas).collect()

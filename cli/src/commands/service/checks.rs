@@ -110,8 +110,8 @@ impl CheckJson {
         Some((&self.id, &last.output))
     }
 
-    /// Returns whether the automatic removal of the failing instance is suspended because most instances are
-    /// failing too.
+    /// Returns whether this check would remove its failing instance, but automatic removals are suspended
+    /// because most instances are failing.
     pub fn is_removal_suspended(&self) -> bool {
         self.last.as_ref().is_some_and(|last| last.removal_suspended)
     }

@@ -96,7 +96,7 @@ enum ServiceCommand {
         /// Service, as NAME or NAMESPACE/NAME.
         #[arg(value_parser = parse_service)]
         service: ServiceName,
-        /// Name of the importing cluster: the value that it passed to `quorate link create --as`.
+        /// Name of the importing cluster, which its operator chose with `quorate link create --as`.
         #[arg(long, value_name = "NAME")]
         to: String,
         /// Stop exporting the service.

@@ -229,8 +229,9 @@ async fn register_persistent(
 /// Fails if the cluster's `check_targets` setting forbids the instance's health check. Such a check would
 /// never run, so the instance would stay critical.
 ///
-/// Only the `Register` RPC validates check targets, so this function calls it with a lease that does not
-/// exist. The server validates the targets first and then rejects the lease, so nothing is written.
+/// Only the `Register` RPC performs this validation, so this function calls the RPC on behalf of a session
+/// that does not exist. The server validates the check first and then rejects the session, so nothing is
+/// written.
 async fn validate_check(context: &mut Context, mut request: v1::RegisterRequest) -> Outcome {
     request.lease =
         Some(v1::Lease { session_id: u64::MAX, password: vec![0; 16].into(), ..Default::default() });

@@ -202,8 +202,8 @@ pub async fn run(arguments: ShowArguments, context: &mut Context) -> Outcome {
     })
 }
 
-/// Builds a table with one row per instance. The TRAFFIC column is added only if `shows_traffic` is set, so
-/// that scripts that select columns by position keep working.
+/// Builds a table with one row per instance. The TRAFFIC column is included only if `shows_traffic` is true.
+/// It is optional because it shifts the later columns, which scripts may select by position.
 fn table_of(instances: &[InstanceJson], shows_traffic: bool) -> Table {
     const TRAFFIC_COLUMN: usize = 4;
     let mut header = vec!["ID", "ENDPOINT", "STATUS", "WEIGHT", "ZONE", "RELEASE", "SESSION", "NOTE"];

@@ -1,6 +1,8 @@
-//! The exactly-once invariant: the numbered writes of each session take effect once and in order. A write
-//! takes effect only if it carries the session's current epoch, which changes whenever the session is resumed
-//! on a new connection.
+//! The exactly-once invariant: each write of a session takes effect once, in the order of the writes'
+//! sequence numbers.
+//!
+//! A write from a replaced connection must not take effect. Such a write is recognised by its outdated epoch,
+//! a number that changes whenever the session is resumed on a new connection.
 
 use std::collections::BTreeMap;
 

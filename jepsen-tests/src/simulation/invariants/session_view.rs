@@ -12,9 +12,9 @@ use quorate_core::id::{Position, WriteNumber, Zxid};
 pub struct SessionView {
     seen: Zxid,
     acknowledged: WriteNumber,
-    /// The highest zxid that the client has seen in a reply, or `None` while it has no watch registered on
-    /// this connection. Later watch events must have a higher zxid, because the event for a change must
-    /// arrive before any reply that includes the change.
+    /// The zxid that all future watch events must exceed, which is the highest zxid that the client has seen
+    /// in a reply. The event for a change must arrive before any reply that includes the change. `None` until
+    /// the client registers its watch on this connection.
     exposed: Option<Zxid>,
     event: Option<Position>,
 }

@@ -122,9 +122,9 @@ impl Batch<'_> {
     }
 }
 
-/// Returns as much of a watch event as the roles of `identities` permit them to read, or `None` if they may
-/// not read the event's path. If the event reports a change to a child node that they may not read, the
-/// child's stat and value are removed.
+/// Filters a watch event by the roles of the client that has `identities`. Returns `None` if the client may
+/// not read the event's path. If the event concerns a child node that the client may not read, returns the
+/// event without the child's stat and value.
 pub(super) fn filter_by_roles(
     state: &State,
     change: &Change,

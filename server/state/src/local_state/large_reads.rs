@@ -45,8 +45,8 @@ pub enum Encoding {
 /// The large result of a successful read, shared by all connections that request it.
 #[derive(Debug)]
 pub struct SharedRead {
-    /// The reply that was built for the first request. Later identical requests reuse its result, but not its
-    /// zxid.
+    /// The reply that was built for the first request. Later identical requests reuse only `reply.result`,
+    /// and report the zxid at which they were served.
     pub reply: ReadReply,
     /// The result's estimated size in bytes.
     pub weight: usize,
@@ -112,9 +112,9 @@ impl LocalState {
         drop(cached);
     }
 
-    /// Serves a read. A large result is cached and shared with other callers, and any other is built for this
-    /// caller alone. If this call adds a result to the cache, its memory is counted in `backlog`, the
-    /// caller's count of unsent bytes.
+    /// Serves a read. Large results are cached and shared between callers, while small results are built for
+    /// each caller. A newly cached result is charged to `backlog`, which counts the bytes queued for the
+    /// caller.
     pub(super) fn read_shared(
         &self,
         state: &State,
@@ -188,9 +188,9 @@ impl LocalState {
 
 /// Returns a node's `Stat` if the caller may read the node.
 ///
-/// This uses `Get`, because `Exists` also succeeds for a caller that may only pass through the node to reach
-/// a descendant. Such a caller may see only some of the children, and so must not be served the full list
-/// from the cache.
+/// This uses a `Get` request, because `Exists` also succeeds for a caller that only has access to one of the
+/// node's descendants. Such a caller may see only some of the children, so it must not get the full list from
+/// the cache.
 fn stat_of(state: &State, path: &str, caller: &Caller<'_>) -> Option<Stat> {
     match state.read(&ReadRequest::Get { path: path.into(), watch: None }, caller) {
         Ok(ReadResult::Data { stat, .. }) => Some(stat),

@@ -119,9 +119,9 @@ struct Inner {
     gap_seen: bool,
     /// The number of applied commands that were submitted at this member.
     completed_writes: u64,
-    /// The connection tasks to wake once the current log entry has been fully applied. Waking them earlier
-    /// would make them block on the locks that are held during apply, and send the replies one at a time
-    /// instead of in a batch.
+    /// The connection tasks to wake once the current log entry has been fully applied. If the tasks were
+    /// woken earlier, they would block on the locks that are held during apply. They would also send their
+    /// replies one at a time instead of in a batch.
     wakes: Vec<Wake>,
     /// The outgoing queues of connections that have a new watch event, but whose sending task has not been
     /// woken yet. See [`LocalState::run_event_wakes`].
@@ -237,8 +237,8 @@ impl LocalState {
         quotas
     }
 
-    /// If the set of paths with quotas (the tenants) or their quotas have changed, updates the limits on
-    /// watches and notifies the subscribers of [`LocalState::tenants`].
+    /// Propagates any change to the quotas in `state`: updates the watch limits, and notifies the subscribers
+    /// of [`LocalState::tenants`]. A tenant is a path that has a quota.
     fn sync_tenants(&self, state: &State, inner: &mut Inner) {
         if !Arc::ptr_eq(state.tenants(), &self.tenants.borrow()) {
             let tenants = state.tenants().clone();
@@ -273,8 +273,8 @@ impl LocalState {
         inspect(self.progress_now().index, &state)
     }
 
-    /// Runs `change` with mutable access to the state. Use this only to write a checkpoint: to take a
-    /// point-in-time view of the changed records, or to read from that view.
+    /// Runs `change` with mutable access to the state. Only the checkpoint writer may use this. It needs
+    /// mutable access to freeze a point-in-time view of the changed records, and to read that view.
     pub fn with_state_mut<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         change(&mut self.state_mut())
     }
@@ -384,9 +384,9 @@ impl LocalState {
         }
     }
 
-    /// After the entry at `index` has been applied, updates the copy of the state's metadata that the Raft
-    /// thread reads without the state lock. This runs while the state is still locked, so no client can read
-    /// data that is newer than the copy.
+    /// Publishes the state's metadata after the entry at `index` has been applied, so that the Raft thread
+    /// can read the metadata without the state lock. The state is still locked during this call, so clients
+    /// never see data that is newer than the published metadata.
     fn finish_entry(&self, state: &State, index: u64) -> Progress {
         if let Some(observer) = &self.observer {
             observer.entry(self.member, state, index);
@@ -410,9 +410,8 @@ impl LocalState {
 }
 
 impl Inner {
-    /// Fires the watches for an applied command, then responds to the command's client if that client is
-    /// connected to this member. Returns the client's session if it has reads that were waiting for this
-    /// write and can now run.
+    /// Fires the watches for an applied command. Then responds to the command's client, if that client is
+    /// connected to this member. If the client has deferred reads that can now run, returns its session id.
     fn publish(
         &mut self,
         state: &State,

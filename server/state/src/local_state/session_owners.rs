@@ -1,8 +1,8 @@
 //! Limits the number of sessions and the bytes of their cached replies, for each client and in total.
+//! Connection limits are not enough, because sessions and cached replies outlive their connections.
 //!
-//! Sessions and cached replies outlive their connections, so the limits on connections do not bound them. A
-//! session is owned by the IP address that opened it. Every member derives the owners from the log, so a
-//! client gains nothing by spreading its sessions over the members. A session that was loaded from a
+//! A session's owner is the client IP address that opened it. That address is recorded in the Raft log, so
+//! every member counts the client's sessions across the whole cluster. A session that was loaded from a
 //! checkpoint or a snapshot has no owner until its next write, and counts only towards the total number.
 //!
 //! The limits are checked before a command is proposed, so the commands in flight can exceed them.
@@ -30,8 +30,8 @@ const REPLY_MEMORY_DIVISOR: usize = 4;
 /// The size of a session's cached replies is rounded down to a multiple of this many bytes, so that most
 /// writes need not update the usage totals.
 const REPLY_STEP_BYTES: usize = 1 << 10;
-/// The number of unacknowledged writes that a session may still have while cached replies exceed their memory
-/// limit. Further writes are rejected.
+/// The maximum number of writes per session whose replies the client has not acknowledged yet. This limit
+/// applies only while the cached replies exceed their memory limit. Further writes are then rejected.
 const UNACKNOWLEDGED_MAX: u64 = 8;
 
 /// Tracks the number of sessions and the bytes of cached replies for each client IP address. The default

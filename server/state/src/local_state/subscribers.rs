@@ -39,8 +39,8 @@ pub struct AttachParams {
     pub acknowledged: WriteNumber,
     /// Notified when one of the session's writes is applied, or the session is detached from this member.
     pub progress: Arc<Notify>,
-    /// Publishes the time at which the session's most recently confirmed heartbeat was sent to the leader. It
-    /// is updated whenever the leader confirms a heartbeat.
+    /// Updated each time that the leader confirms one of the session's heartbeats. The value is the time at
+    /// which that heartbeat was sent to the leader.
     pub confirmed_at: watch::Sender<Instant>,
 }
 
@@ -76,8 +76,9 @@ pub(super) struct PendingCall {
     pub(super) was_resent: bool,
 }
 
-/// When a client resumes its session, it gets an error for each unacknowledged write whose reply was evicted
-/// from the reply cache. At most this many errors are sent, for the newest of those writes.
+/// The maximum number of errors that a resumed session receives for replies that were evicted from the reply
+/// cache. Each unacknowledged write without a cached reply causes one error. Beyond this limit, only the
+/// newest writes are reported.
 const EVICTED_REPORTED_MAX: u64 = 64 << 10;
 
 impl LocalState {
@@ -170,15 +171,15 @@ impl LocalState {
         writes.chain(calls).collect()
     }
 
-    /// Returns whether a write was lost: a session's write reached the log before its predecessor.
-    /// [`LocalState::unapplied`] resets this flag.
+    /// Returns whether a session's write has reached the log before its predecessor, which means that the
+    /// predecessor was lost. Only gaps since the last call to [`LocalState::unapplied`] count.
     pub fn gap_seen(&self) -> bool {
         self.lock().gap_seen
     }
 
-    /// Fails the pending calls that open or resume a session and cannot be proposed again, so that their
-    /// clients reconnect. Calls are numbered in order, and only those with a number below `ticket` are
-    /// failed.
+    /// Fails the pending requests to open or resume a session, so that their clients reconnect. Requests that
+    /// can safely be proposed again are kept. Each request has an increasing ticket number, and only those
+    /// below `ticket` are failed.
     pub fn fail_connects_before(&self, ticket: u64) {
         let error = Error::new(ErrorKind::Unavailable, "lost the connection to the leader; reconnect");
         self.lock().fail_calls(&error, |number, call| {
@@ -208,8 +209,9 @@ impl LocalState {
         }
     }
 
-    /// Fails all pending calls, and detaches every session that has a write in flight or a watch. The other
-    /// sessions stay attached and can still read with session consistency.
+    /// Releases the clients that are waiting for updates, when this member can no longer keep its state
+    /// current. Fails all pending calls with `reason`, and detaches every session that has a write in flight
+    /// or a watch. The other sessions stay attached and can still read with session consistency.
     pub fn end_waiting_clients(&self, reason: &Error) {
         let mut inner = self.lock();
         let is_waiting = |attached: &Attached| {

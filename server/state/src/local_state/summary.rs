@@ -45,7 +45,8 @@ pub struct Summary {
 #[derive(Debug)]
 pub(super) struct Published {
     summary: Summary,
-    /// When the state's logical clock last advanced.
+    /// The local time at which the state machine's clock last advanced. That clock is the highest timestamp
+    /// in the applied log entries.
     time_advanced_at: Instant,
     cluster: Arc<ClusterRecord>,
     /// The state digests recorded by recent `DigestMark` commands, which are no-ops that let members compare

@@ -257,8 +257,9 @@ impl LocalState {
         reply.result.map(|_| reply.zxid)
     }
 
-    /// Returns the position in the event stream up to which `watcher`, which has no session, has received all
-    /// its events. Returns `None` if events are still queued for it, or if it has been removed.
+    /// Returns the current position in the event stream, provided that `watcher` has received all its events
+    /// so far. Returns `None` if events are still queued for the watcher, or if it has been removed. Used for
+    /// watchers that have no session.
     pub fn delivered_through(&self, watcher: WatcherId) -> Option<Position> {
         let (state, inner) = (self.state(), self.lock());
         let known = inner.watchers.get(&watcher)?;

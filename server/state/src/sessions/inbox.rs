@@ -20,8 +20,8 @@ use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};
 const REQUESTS_MAX: usize = 4096;
 /// Maximum total bytes of queued requests. At this limit the frontend stops reading.
 const BYTES_MAX: u32 = 8 << 20;
-/// The size in bytes from which a request always counts towards the queue's byte limit. A smaller request is
-/// exempt as long as the queue is short.
+/// The minimum size in bytes of a large request. Large requests always count towards the queue's byte limit.
+/// Smaller requests count only once the queue holds about `SHORT_QUEUE_BYTES`.
 const LARGE: usize = 2 << 10;
 
 /// One request of a connected session.
@@ -83,7 +83,8 @@ pub enum Incoming {
 pub struct QueuedRequest {
     /// The request.
     pub incoming: Incoming,
-    /// Must be kept until the request has been served.
+    /// Counts the request's bytes towards the queue's memory limit. Keep it until the request has been
+    /// served.
     pub permit: RequestPermit,
 }
 

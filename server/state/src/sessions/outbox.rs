@@ -39,9 +39,9 @@ const READ_BYTES_MAX: usize = 8 << 20;
 /// A client's reads are served only while its outbox holds fewer messages than this.
 const READ_MESSAGES_MAX: usize = 32 * 1024;
 
-/// The number of bytes in a connection's outbox that are reserved for replies to requests still in progress.
-/// No new read is served once the outbox holds [`READ_BYTES_MAX`]. The two values add up to less than the
-/// outbox's limit, [`BYTES_MAX`], so the outstanding replies always fit.
+/// The number of bytes in a connection's outbox (its outgoing queue) that are reserved for the replies to
+/// reads already in progress. The outbox can hold [`BYTES_MAX`], but new reads are paused at
+/// [`READ_BYTES_MAX`], which leaves at least this much space.
 pub const RESERVED_REPLY_BYTES: usize = 48 << 20;
 
 /// The target size in bytes of a batch from [`OutboxReader::take`]. No more messages are added once the batch
@@ -77,8 +77,8 @@ pub enum Outgoing {
     },
     /// A watch fired.
     Event(WatchEvent),
-    /// A heartbeat response. It means that the heartbeat reached the leader, and that a quorum then confirmed
-    /// its leadership.
+    /// A heartbeat response. It means that the leader received the heartbeat, and afterwards confirmed with a
+    /// quorum that it was still the leader.
     Heartbeat {
         /// The sequence number chosen by the client.
         sequence: u64,
@@ -353,9 +353,9 @@ impl Outbox {
 }
 
 impl OutboxReader {
-    /// Returns the counter of the bytes queued for all of this member's connections. A message is no longer
-    /// counted once it is taken from this queue, so the caller must add it to the counter until it has been
-    /// sent.
+    /// Returns the counter of the bytes queued for all of this member's connections. Taking a message from
+    /// this queue subtracts its bytes from the counter. The caller must charge those bytes again while the
+    /// message is waiting to be sent.
     pub fn backlog(&self) -> &Backlog {
         &self.shared.backlog
     }
@@ -393,7 +393,8 @@ impl OutboxReader {
         self.shared.taken.notify_one();
     }
 
-    /// Returns a signal for new messages, for use with [`OutboxReader::try_take`].
+    /// Returns a handle for waiting until this queue has messages, without taking them. Take them afterwards
+    /// with [`OutboxReader::try_take`].
     pub fn signal(&self) -> OutboxSignal {
         OutboxSignal { shared: self.shared.clone() }
     }

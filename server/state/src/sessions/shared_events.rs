@@ -41,8 +41,9 @@ impl SharedEvents {
         Arc::new(SharedEvents { bodies, path_bytes, value_bytes, _share: share })
     }
 
-    /// Returns a cursor at the start of the list, for one connection. `first` is that connection's copy of
-    /// the first event. Its watch ids and its `with_value` flag apply to every event that the cursor yields.
+    /// Returns a cursor at the start of the list, for one connection. `first` is the first event, as
+    /// addressed to that connection. The cursor copies the watch ids and the `with_value` flag from `first`
+    /// into every event that it yields.
     pub(crate) fn cursor(self: &Arc<Self>, first: WatchEvent) -> EventCursor {
         EventCursor { events: self.clone(), next: 0, with_value: first.with_value, watches: first.watches }
     }

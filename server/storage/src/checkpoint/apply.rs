@@ -1,6 +1,8 @@
-//! Applies changed records to the stored blocks. A small set of changes becomes one sled batch. A large set
-//! is stored in sorted run files instead. An [`Overlay`] merges the runs with the blocks, both for reading
-//! and for compaction.
+//! Applies changed records to a checkpoint in sled, where each value is a block of consecutive records.
+//!
+//! A small set of changes is written as one sled batch. A large set is stored in run files, which are files
+//! of changes sorted by key. An [`Overlay`] merges the run files with the blocks, both for reading and for
+//! compaction.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -100,11 +102,11 @@ impl Overlay {
         Ok(Overlay((!runs.is_empty()).then(|| Merge::open(directory, runs)).transpose()?))
     }
 
-    /// Advances a scan by one record from sled (`key`, `value`), merging in the newer changes from the run
-    /// files.
+    /// Passes the next record of a sled scan (`key`, `value`) to `visitor`, merged with the newer changes
+    /// from the sorted run files.
     ///
-    /// `visitor` first receives the records from the run files that it has not seen yet, up to and including
-    /// `key`. It then receives the record from sled, unless a run file has replaced or deleted it.
+    /// First visits the remaining records in the run files whose keys are less than or equal to `key`. Then
+    /// visits the sled record, unless a run file has replaced or deleted it.
     pub fn visit(
         &mut self,
         key: &[u8],

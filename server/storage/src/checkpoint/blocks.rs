@@ -92,9 +92,11 @@ pub fn open<'a>(key: &[u8], block: &'a [u8]) -> Result<impl Iterator<Item = Reco
     }))
 }
 
-/// Applies sorted `changes` to the `block` that is stored under `key`, and returns the writes that replace
-/// it. If the changes sort before every existing block, pass `None` as `block` and the first change's key as
-/// `key`.
+/// Applies sorted `changes` to the `block` of records that is stored under `key`. Returns the writes that
+/// replace the block.
+///
+/// Changes that sort before every existing block have no block to update. For those, pass `None` as `block`,
+/// and the key of the first change as `key`.
 pub fn update(
     key: &[u8],
     block: Option<&[u8]>,
@@ -133,8 +135,9 @@ pub fn update(
     Ok(out)
 }
 
-/// Gives the first block in `out` the old block's `key`, so that it overwrites the old block. If `out` is
-/// empty, adds a deletion of the old block instead.
+/// Makes the writes in `out` replace the existing block that is stored under `key`. The first new block is
+/// given that key, so that it overwrites the existing block. If `out` is empty, adds a deletion of `key`
+/// instead.
 fn keep_key(key: &[u8], out: &mut Vec<BlockWrite>) {
     let Some(block) = out.first_mut() else {
         out.push(BlockWrite { key: key.to_vec(), value: None });

@@ -21,8 +21,9 @@ use crate::partial_file::PartialFile;
 #[derive(Debug)]
 pub struct Store {
     location: Backend,
-    /// The ids of the cluster that the backup belongs to. They are mutable because a cluster upgrade can add
-    /// a second, random id (`unique_id`) while the backup is running.
+    /// The ids that identify the backed-up cluster: `cluster_id`, which several clusters may share, and the
+    /// random `unique_id`. The field is mutable because an old cluster receives its `unique_id` only when it
+    /// is upgraded, possibly while the backup is running.
     cluster: RefCell<ClusterIds>,
 }
 
