@@ -260,8 +260,8 @@ fn records(state: &State) -> Records {
     records.into_iter().collect()
 }
 
-/// A test harness that applies each step to both a real state and the model. The model is also used to pick
-/// the session and the node that a step refers to.
+/// A test harness that applies each randomly generated step to both the real state machine and the reference
+/// model. A step selects its session and node by index, and the harness looks these up in the model.
 struct Harness {
     model: Model,
     clock: i64,

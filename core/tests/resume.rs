@@ -104,7 +104,8 @@ struct Harness {
     changes: Vec<Change>,
     client_watches: Vec<ClientWatch>,
     is_connected: bool,
-    /// The events sent on this connection, each with its watch's index and that watch's previous position.
+    /// The events sent on this connection, as (index of the watch, event, the watch's resume position before
+    /// the event). The position is restored if a disconnect loses the event.
     sent: Vec<(usize, ReceivedEvent, Position)>,
 }
 
@@ -351,8 +352,8 @@ proptest! {
     }
 }
 
-/// The change log is evicted in whole blocks. Reading from any position must return all later changes, or
-/// `WatchGap` if some of them were evicted.
+/// Tests reading the log of recent changes, which evicts its oldest changes in blocks. A read from any
+/// position must return all later changes, or `WatchGap` if some of them were evicted.
 #[test]
 fn the_change_log_replays_from_any_position_or_reports_a_gap() {
     let mut state = State::new();

@@ -1,5 +1,5 @@
-//! Tests the hash ring and the alternative placement algorithms: golden vectors for gRFC A42, and the
-//! documented properties.
+//! Tests the algorithms that map keys to members, such as ring hash and Maglev. The tests check golden
+//! vectors for gRFC A42 (gRPC's ring hash), and each algorithm's documented properties.
 //!
 //! The golden vectors come from an independent implementation (Python, with the reference XXH64), whose
 //! predictions matched the behaviour of real gRPC and Envoy clients.

@@ -16,8 +16,8 @@ use std::path::{Path, PathBuf};
 use scenario::script::Script;
 use scenario::world::{Restarts, World};
 
-/// The guarantees in docs/semantics.md that need more than the core crate, and therefore have no scenario
-/// script. Each pair is the guarantee's heading and the test file that covers it.
+/// The guarantees in docs/semantics.md that have no scenario script, because the core crate alone cannot test
+/// them. Each pair is the guarantee's heading and the test file that covers it.
 const TESTED_ELSEWHERE: [(&str, &str); 6] = [
     ("Durability", "jepsen-tests/tests/clusters/failover.rs"),
     ("Consistency of reads", "jepsen-tests/tests/clusters/run.rs"),

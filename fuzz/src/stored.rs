@@ -16,9 +16,8 @@ use quorate_storage::{boot_counter_file, bootstrap_file};
 
 const INCARNATION_FILE: &str = "quorate founding 1\ncluster 1f\nid 1\nmember true\nbirth 2a\nfounder 1 2a\n";
 const BOOT_COUNTER_FILE: &str = "quorate starts 1\nlatest 3 000000000000002a\n";
-/// The smallest valid encoding of a checkpoint's metadata, without the checksum. The first byte sets the
-/// cluster version (the version of the state machine's formats) to 1. The rest are zero counters and empty
-/// lists.
+/// The smallest valid encoding of a checkpoint's metadata, without the checksum. The first byte is the
+/// cluster version, 1. The remaining bytes are zero, and encode counters of 0 and empty lists.
 const META: [u8; 27] = {
     let mut meta = [0; 27];
     meta[0] = 1;
@@ -94,8 +93,8 @@ pub fn states() -> Vec<Vec<u8>> {
 /// Loads the replicated state from the key-value records of a checkpoint or snapshot. Returns `None` if the
 /// records are invalid.
 ///
-/// The key of a znode or ACL record is its index in an in-memory table. Indexes above 65,535 also give
-/// `None`, because the time and memory needed for loading grow with the highest index.
+/// Also returns `None` if the key of a znode or ACL record contains a table index above 65,535. The time and
+/// memory needed for loading grow with the highest index, so such inputs would slow down the fuzzer.
 fn load(data: &[u8]) -> Option<State> {
     let mut loader = StateLoader::new();
     for record in record_file::records(data) {
@@ -114,8 +113,8 @@ fn is_meta(data: &[u8]) -> bool {
     CheckpointMeta::decode(&with_checksum(data)).is_ok()
 }
 
-/// Builds a backup file of log entries, with valid checksums, from the key-value records in `data`. Returns
-/// whether the backup parser accepts that file.
+/// Wraps the key-value records in `data` in a backup file with a valid header and valid checksums. Returns
+/// whether the parser for backups of the Raft log accepts that file.
 fn is_backup(data: &[u8]) -> bool {
     let meta = br#"{"cluster_id":"1f","first":1,"last":1}"#;
     let mut file = record_file::encode_header(record_file::Kind::Entries, meta);

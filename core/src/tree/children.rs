@@ -19,7 +19,7 @@ const SINGLE: u32 = 1 << 31;
 #[derive(Debug, Default)]
 pub(crate) struct Children {
     lists: Vec<List>,
-    /// The indexes of unused lists. Their order does not matter, because handles are never persisted.
+    /// The indexes of the child lists that are free for reuse, in no particular order.
     unused: Vec<u32>,
 }
 

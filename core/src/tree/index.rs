@@ -15,8 +15,9 @@ use super::slab::Slab;
 /// The number of bucket heads per allocation: the table grows by 16 KiB at a time.
 const BLOCK: usize = 4096;
 const MASK_FIRST: u32 = 15;
-/// The number of buckets that are prefetched into the CPU cache at once, just before linear hashing splits
-/// them. It equals the table's initial bucket count, so a batch never extends past the last bucket to split.
+/// The number of buckets that are prefetched into the CPU cache in one batch, just before linear hashing
+/// splits them. The batch size equals the table's initial bucket count. Each round of splits therefore
+/// consists of whole batches.
 const PREFETCH_BUCKETS: usize = MASK_FIRST as usize + 1;
 
 /// A hash table from (parent, name) to slot.
@@ -71,9 +72,9 @@ impl NameIndex {
         is_new
     }
 
-    /// Hashes (`parent`, `name`), and returns the slot of the first node in that hash bucket, and the top
-    /// byte of the hash. Each node stores this byte as its `tag`, so a lookup can skip nodes with another
-    /// tag.
+    /// Finds the hash bucket for (`parent`, `name`). Returns the slot of the bucket's first node, and the
+    /// key's tag, which is the top byte of its hash. Each node stores its own tag, so a lookup can skip nodes
+    /// whose tag differs.
     pub fn bucket_of(&self, parent: Slot, name: &[u8]) -> (Slot, u8) {
         let hash = self.hash(parent, name);
         (*self.head(self.bucket(hash)), tag(hash))

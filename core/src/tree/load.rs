@@ -14,8 +14,11 @@ use crate::id::{SessionId, Timestamp, Zxid};
 const SLOT_LOADED_MAX: Slot = 1 << 28;
 
 impl Tree {
-    /// Decodes a node's record and stores the node in `slot`. Returns the node's ACL id. Linking the node to
-    /// its parent, and loading data that is stored in a separate record, are later steps.
+    /// Decodes a znode from its on-disk record `value`, and stores the node in `slot`. Returns the node's ACL
+    /// id.
+    ///
+    /// The caller later links the node to its parent with `link_all`. Large data has a record of its own,
+    /// which the caller passes to `load_data`.
     pub fn load_node(&mut self, slot: Slot, value: &[u8]) -> Result<u32, DecodeError> {
         let mut reader = Reader::new(value, "node record");
         let parent = u32::from_le_bytes(reader.array()?);
@@ -77,7 +80,9 @@ impl Tree {
         Ok(acl)
     }
 
-    /// Attaches large data to a loaded node, after verifying its length and hash.
+    /// Attaches `data` to the loaded node in `slot`. This is for data that was too large to be stored in the
+    /// node's own on-disk record. Fails if the data does not have the length and hash that the node's record
+    /// specifies.
     pub fn load_data(&mut self, slot: Slot, data: Bytes) -> Result<(), &'static str> {
         let large = Large { hash: xxh3_128(&data), data };
         if self.large_expected.remove(&slot) != Some((large.data.len(), large.hash)) {

@@ -167,8 +167,8 @@ impl ManyChildren {
         found.saturating_sub(1)
     }
 
-    /// Shortens the stored length of the prefix that all names in the list share, if a newly inserted name
-    /// does not share all of it. Must be called after an insertion at either end of the list.
+    /// Rebuilds the list's search keys if the common prefix of all names has become shorter. Must be called
+    /// after an insertion at either end of the list.
     fn shorten_prefix(&mut self, slab: &Slab) {
         if self.common_prefix_length(slab) < self.prefix {
             self.rebuild_heads(slab);

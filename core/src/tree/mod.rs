@@ -43,8 +43,8 @@ pub(crate) struct Large {
 }
 
 impl Large {
-    /// Creates the entry from a copy of `data`. Sharing `data` instead could keep the command's much larger
-    /// buffer in memory.
+    /// Copies and hashes `data`. The data is copied because it may be part of a much larger request buffer,
+    /// which a shared reference would keep in memory.
     pub fn new(data: &[u8]) -> Large {
         Large { data: Bytes::copy_from_slice(data), hash: xxh3_128(data) }
     }
@@ -92,7 +92,8 @@ pub(crate) struct Tree {
     expirable: BTreeSet<Slot>,
     count: u64,
     data_bytes: u64,
-    /// The expected lengths and hashes of large data that has not been loaded yet.
+    /// The nodes that were loaded from disk, but whose large data has not been loaded yet. Maps each node's
+    /// slot to the length and hash that its data must have.
     large_expected: BTreeMap<Slot, (usize, u128)>,
 }
 
@@ -227,8 +228,9 @@ impl Tree {
         Descendants { tree: self, walks: vec![self.children(top, None)] }
     }
 
-    /// Resumes a pre-order traversal of the descendants of `top`, starting after the node whose path relative
-    /// to `top` has the segments `names`. That node need not exist.
+    /// Resumes a pre-order traversal of the descendants of `top`. `names` is the path of the last visited
+    /// node, relative to `top` and split into segments. The traversal continues after that node, which need
+    /// not exist any more.
     pub fn descendants_after(&self, top: Slot, names: &[&str]) -> Descendants<'_> {
         let (mut walks, mut at) = (Vec::new(), Some(top));
         for name in names {

@@ -5,29 +5,34 @@
 pub(crate) use crate::bulk::NodeKind as Kind;
 use crate::id::{SessionId, Timestamp, Zxid};
 
-/// A node's index in the slab, which also identifies the node in records.
+/// A node's index in the slab that stores all nodes. The same index identifies the node on disk.
 pub(crate) type Slot = u32;
 
 /// The sentinel for the end of a hash chain, or for a missing parent.
 pub(crate) const NO_SLOT: Slot = u32::MAX;
 
-/// The maximum size in bytes of data that is stored inline with the name, in memory and in the node's record.
-/// Larger data has its own allocation, which readers share without copying, and its own record.
+/// The maximum size in bytes of node data that is stored inline, next to the node's name, both in memory and
+/// on disk. Larger data gets its own on-disk record and its own allocation, which readers share without
+/// copying.
 pub(crate) const INLINE_DATA_MAX: usize = 1024;
 
-/// The size in bytes of the fixed part of a node's record.
+/// The size in bytes of the fixed-length fields at the start of a node's on-disk record.
 pub(crate) const NODE_HEAD_BYTES: usize = 2 * 4 + 6 * 8 + 3 * 4 + 2 + 2;
 
-/// Whether a storage record is dirty, which means that a checkpoint must write it to disk. The start of each
-/// checkpoint switches new modifications between `Even` and `Odd`. This distinguishes the records that the
-/// running checkpoint must write from those that were modified after it started.
+/// Whether a storage record is dirty, which means that a checkpoint must write it to disk.
+///
+/// Modified records are marked `Even` until the next checkpoint starts, then `Odd` until the following one
+/// starts, and so on. A running checkpoint can therefore tell the records that it must write from those that
+/// were modified after it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// Unchanged since a checkpoint wrote it.
     Clean,
-    /// Dirty, and last modified in an even-numbered interval between the starts of two checkpoints.
+    /// Dirty. Modified records get `Even` or `Odd`, and the value in use alternates whenever a checkpoint
+    /// starts.
     Even,
-    /// Dirty, and last modified in an odd-numbered interval between the starts of two checkpoints.
+    /// Dirty. Modified records get `Even` or `Odd`, and the value in use alternates whenever a checkpoint
+    /// starts.
     Odd,
 }
 
@@ -71,7 +76,8 @@ pub(crate) struct Node {
     text: Box<[u8]>,
     pub version: i32,
     pub aversion: i32,
-    /// The number of children ever created, which is the next sequence number.
+    /// The number of children ever created under this node. The next sequential child gets this number as the
+    /// suffix of its name.
     pub creates: i32,
     pub parent: Slot,
     /// The id of the node's ACL in the ACL table.
@@ -198,7 +204,8 @@ impl Node {
         }
     }
 
-    /// Returns the name followed by the inline data, as stored in the record.
+    /// Returns the node's name followed by its inline data. The node's on-disk record contains the same
+    /// bytes.
     pub fn text(&self) -> &[u8] {
         &self.text
     }
@@ -208,7 +215,8 @@ impl Node {
         self.name_length
     }
 
-    /// Returns the kind as stored in the record: a discriminant, and the owner or the TTL.
+    /// Returns the two fields that encode the node's kind on disk. The first is the kind's discriminant. The
+    /// second is the owning session of an ephemeral node, the TTL of a TTL node, or 0.
     pub fn kind_fields(&self) -> (u8, u64) {
         (self.flags & KIND_MASK, self.extra)
     }

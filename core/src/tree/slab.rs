@@ -1,7 +1,9 @@
-//! Stores the nodes in chunks that never move. A new node gets the lowest free slot.
+//! Stores all znodes in a slab, which consists of chunks that never move. A new node gets the lowest free
+//! slot (index).
 //!
-//! Records are keyed by slot, so all members must choose the same slot for a new node. The choice depends
-//! only on which slots are occupied, so it does not change when a state is reloaded from its records.
+//! A node's slot is also its key on disk and in snapshots, so all members must choose the same slot for a new
+//! node. The choice depends only on which slots are occupied, so a member that has restarted still chooses
+//! the same slot as the others.
 
 use std::ops::{Index, IndexMut};
 

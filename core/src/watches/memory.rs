@@ -16,7 +16,7 @@ const WATCH_OVERHEAD: usize = 512;
 /// Tracks and limits the estimated memory use of watches, per client and in total.
 #[derive(Debug, Default)]
 pub(super) struct WatchMemory {
-    /// The limits for all clients together and for one client.
+    /// The memory limits in bytes, as (all clients together, each client). `None` means unlimited.
     limits: Option<(usize, usize)>,
     clients: BTreeMap<WatcherId, IpAddr>,
     by_client: BTreeMap<IpAddr, usize>,
@@ -46,7 +46,8 @@ impl WatchMemory {
 }
 
 impl Watches {
-    /// Limits the bytes of the watches of all clients together, and of each client.
+    /// Sets how many bytes of memory watches may use: `total` for all clients together, and `per_client` for
+    /// each client.
     pub fn limit_memory(&mut self, total: usize, per_client: usize) {
         self.memory.limits = Some((total, per_client));
     }
@@ -56,10 +57,11 @@ impl Watches {
         self.memory.clients.insert(watcher, client);
     }
 
-    /// Checks that there is memory for a connection's new watches on `paths`.
+    /// Checks that the connection `watcher` can add watches on `paths` without exceeding a memory limit.
     ///
     /// # Errors
-    /// [`ErrorKind::TooLarge`] beyond the client's limit; [`ErrorKind::Overloaded`] beyond the total.
+    /// Returns [`ErrorKind::TooLarge`] if the watches would exceed the client's own limit, and
+    /// [`ErrorKind::Overloaded`] if they would exceed the limit for all clients together.
     pub fn check_memory<'a>(
         &self,
         watcher: WatcherId,

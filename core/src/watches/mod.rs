@@ -105,9 +105,11 @@ impl Watches {
         Watches::default()
     }
 
-    /// Registers a watch, and returns whether it is new. Registering the same watcher, id, path and kind
-    /// again updates the existing watch, whose events then include values if either registration requested
-    /// them.
+    /// Registers a watch, and returns whether it is new. With `with_value`, the watch's events include the
+    /// node's data.
+    ///
+    /// If a watch with the same watcher, id, path and kind exists, no second one is added. The existing watch
+    /// then includes the data if either registration requested it.
     pub fn add(
         &mut self,
         watcher: WatcherId,
@@ -142,7 +144,7 @@ impl Watches {
     /// Checks that a connection may register `more` additional watches.
     ///
     /// # Errors
-    /// [`ErrorKind::TooLarge`] beyond [`WATCHES_MAX`].
+    /// Returns [`ErrorKind::TooLarge`] if the connection would have more than [`WATCHES_MAX`] watches.
     pub fn check_watch_limit(&self, watcher: WatcherId, more: usize) -> Result<(), Error> {
         let existing = self.watchers.get(&watcher).map_or(0, HashSet::len);
         if existing + more > WATCHES_MAX {
@@ -154,11 +156,11 @@ impl Watches {
         Ok(())
     }
 
-    /// Removes a connection's watches on a path, optionally only those with the given id or kind. Removing a
-    /// persistent watch does not affect one-shot watches.
+    /// Removes a connection's watches on a path. If `id` or `kind` is given, removes only the watches with
+    /// that id or of that kind.
     ///
     /// # Errors
-    /// [`ErrorKind::NoWatcher`] if none matches.
+    /// Returns [`ErrorKind::NoWatcher`] if no watch matches.
     pub fn remove(
         &mut self,
         watcher: WatcherId,
@@ -190,7 +192,8 @@ impl Watches {
             .any(|list| self.ids_on(watcher, path, list).next().is_some())
     }
 
-    /// Returns whether [`Watches::add`] would register nothing new for these arguments.
+    /// Returns whether this exact watch is already registered, in which case [`Watches::add`] would not add
+    /// another.
     pub fn is_registered(&self, watcher: WatcherId, id: WatchId, path: &str, kind: WatchKind) -> bool {
         self.paths.get(path).is_some_and(|entry| entry.list(kind).contains_key(&(watcher, id)))
     }

@@ -15,12 +15,12 @@ use crate::znode::Stat;
 
 impl Watches {
     /// Returns the events (currently at most one) that the given watch would have received for a past
-    /// `change`. A one-shot watch ends with its first event, so the caller must then stop replaying changes
-    /// and must not register the watch.
+    /// `change`. If a one-shot watch gets an event, the watch has ended: the caller must stop replaying
+    /// changes and must not register it.
     ///
-    /// Each event carries its position in the total order of changes. To neither miss nor repeat events after
-    /// a reconnect, a client must track a position to resume from *for each watch*. That is the position of
-    /// the watch's last event, or a later position that the member has reported.
+    /// Each event carries its position in the total order of changes. A client must remember a resume
+    /// position *for each watch*, so that it neither misses nor repeats events after a reconnect. The resume
+    /// position is that of the watch's last event, or a later position that the member has reported.
     pub fn replay(
         id: WatchId,
         path: &str,
@@ -43,12 +43,12 @@ impl Watches {
     }
 }
 
-/// Returns the event to send immediately when a client re-registers a watch after last seeing the node at
-/// `since` (docs/semantics.md, "Registering watches again"). `None` means that the watch is registered
-/// without an event.
+/// Decides whether a watch fires immediately when a client registers it again after a reconnect. `since` is
+/// the last zxid that the client saw, and `stat` is the node's current Stat, or `None` if the node does not
+/// exist. Returns the event to send, or `None` if the watch should be registered without an event.
 ///
-/// `stat` is the node's current Stat, or `None` if it does not exist. Unlike [`Watches::replay`], this needs
-/// no change log, but reports at most one event for any number of changes.
+/// Unlike [`Watches::replay`], this function needs no history of changes, but it reports at most one event
+/// for any number of changes. See docs/semantics.md, "Registering watches again".
 pub fn rearm(kind: WatchKind, stat: Option<&Stat>, since: Zxid) -> Option<EventKind> {
     match (kind, stat) {
         (WatchKind::Persistent | WatchKind::Recursive, _) => None,

@@ -69,7 +69,8 @@ impl Watches {
         }
     }
 
-    /// Collects all matching watches in `matched`, and removes the one-shot ones from the registry.
+    /// Appends all watches that `trigger` fires to `self.matched`, and unregisters the one-shot watches among
+    /// them.
     fn collect_matches(&mut self, trigger: &Trigger<'_>) {
         if let Some(entry) = self.paths.get_mut(trigger.path) {
             let path = entry.path.clone();
@@ -138,9 +139,11 @@ pub(super) fn triggers(change: &Change) -> impl Iterator<Item = Trigger<'_>> {
     std::iter::once(on_node).chain(on_parent)
 }
 
-/// Returns the contents of an event. A recipient of `NodeChildrenChanged` has READ permission on the parent,
-/// but not necessarily on the child. That event therefore omits the child's data, and zeroes the child's Stat
-/// unless both nodes have the same ACL.
+/// Builds the contents of the watch event that `trigger` describes.
+///
+/// A `NodeChildrenChanged` event omits the child's data, because its recipients may read the parent but not
+/// necessarily the child. For the same reason, the child's Stat is zeroed unless parent and child have the
+/// same ACL.
 pub(super) fn body(trigger: &Trigger<'_>, change: &Change) -> EventBody {
     let is_own = trigger.event != EventKind::NodeChildrenChanged;
     let same_readers = || Arc::ptr_eq(&change.acl, &change.parent_acl) || change.acl == change.parent_acl;

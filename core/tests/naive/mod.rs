@@ -32,8 +32,8 @@ pub struct Model {
     pub sessions: BTreeMap<u64, Session>,
     pub last_session: u64,
     pub requests: BTreeMap<RequestId, WriteReply>,
-    /// The start of the deduplication window, in milliseconds. Request ids that were issued earlier have been
-    /// evicted.
+    /// The time, in milliseconds, before which request ids are forgotten. A retry of a request that was
+    /// issued earlier can no longer be deduplicated.
     pub forgotten_before: i64,
     pub settings: Settings,
     /// The total number of changes so far.

@@ -106,8 +106,9 @@ impl Model {
         Executed { reply, changes: transaction.changes, ended }
     }
 
-    /// Executes an operation that consumes no zxid, such as reconnecting to a session, or expiring a session
-    /// that has already ended. Returns `None` if the operation needs a transaction.
+    /// Executes `operation` if it needs no transaction, and so consumes no zxid. Examples are a reconnect to
+    /// a session, and an expiry that has no effect because the session has already ended. Returns `None` if
+    /// the operation needs a transaction.
     fn without_transaction(&mut self, operation: &Operation) -> Option<Result<WriteResult, Rejection>> {
         let is_idle = match operation {
             Operation::Attach { session, password, member, timeout_ms } => {

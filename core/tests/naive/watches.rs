@@ -10,8 +10,8 @@ use super::parent_of;
 /// A watch: watcher, id, path, kind.
 pub type Watch = (u64, u64, String, WatchKind);
 
-/// An event delivered to one connection: watcher, event kind, path, watch ids, whether the value was
-/// requested.
+/// An event delivered to one connection: (connection id, event kind, path, ids of the watches that fired,
+/// whether the event includes the node's data).
 pub type Delivery = (u64, EventKind, String, Vec<u64>, bool);
 
 /// All registered watches, each mapped to whether it requested values.

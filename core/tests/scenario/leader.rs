@@ -15,9 +15,11 @@ use super::world::{World, outcome};
 impl World {
     /// Runs a script command that applies one of the leader's internal operations:
     ///
-    /// - `leader expire-session s1` expires a session, and `leader expire /a` a TTL or container node;
-    /// - `leader set name=value` changes a setting, and `leader publish text` publishes the membership;
-    /// - `leader mark` applies the no-op at which members hash their state;
+    /// - `leader expire-session s1` expires a session;
+    /// - `leader expire /a` expires a TTL or container node;
+    /// - `leader set name=value` changes a setting;
+    /// - `leader publish text` stores `text` as the member list in `/zookeeper/config`;
+    /// - `leader mark` applies the no-op that tells all members to hash their state for comparison;
     /// - `leader upgrade version=2 cluster=7` raises the cluster version;
     /// - `leader started member=1 number=3` records a member's boot counter.
     pub fn leader(&mut self, words: &mut Words) {

@@ -298,7 +298,8 @@ impl World {
         self.close_ended_session(applied.ended_session);
     }
 
-    /// Applies a write without a session. `Err` means that the write was not applied and consumed no zxid.
+    /// Applies a write that belongs to no session. Returns `Err` if the write was rejected before execution,
+    /// and so consumed no zxid. Other failures are reported inside the reply.
     fn call(
         &mut self,
         request: Option<RequestId>,

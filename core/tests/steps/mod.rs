@@ -1,7 +1,7 @@
 //! Generates random test steps: actions of clients and the leader, and the effects of faults.
 //!
-//! A step refers to sessions and nodes by index. [`resolve`] resolves it to a command on sessions and nodes that
-//! exist, so that many steps have an effect.
+//! A step refers to sessions and nodes by index, and [`resolve`] maps each index to a session or node that
+//! exists. With purely random ids and paths, most commands would simply fail.
 
 // Each test binary uses only part of this module.
 #![allow(dead_code)]
@@ -242,7 +242,7 @@ pub fn identities(caller: u8) -> Vec<Identity> {
 }
 
 /// Converts a randomly generated test step into a state machine command and its log entry header, and
-/// advances `clock`. `count` makes the header's entropy differ from step to step.
+/// advances `clock`. `count` must differ for each step, because it stands in for the header's random bytes.
 ///
 /// A step refers to sessions and nodes by index, and these are looked up in the reference model `model`.
 /// Returns `None` if the model has no suitable session or node.
@@ -394,8 +394,9 @@ fn resolve_path(path: &mut String, model: &Model) {
     };
 }
 
-/// Points a guard (a write's precondition on a node) at an existing node, by replacing the placeholder in its
-/// path. Usually also sets the expected zxid to that node's actual zxid, so that some guards succeed.
+/// Adapts a randomly generated guard (a write's precondition on a node) to the current tree. A placeholder
+/// path such as `?7` is replaced with the path of an existing node. The zxid that the guard expects is
+/// usually replaced with the actual zxid, so that some guards succeed.
 fn resolve_guard(guard: &mut Guard, model: &Model) {
     let (Guard::Lock { path, .. }
     | Guard::Modified { path, .. }

@@ -1,4 +1,4 @@
-//! Checks that transactions on lists are strictly serializable, as Elle does.
+//! Checks that transactions on lists are strictly serializable, as Jepsen's Elle checker does.
 //!
 //! Every element is appended only once, so a list shows which transactions wrote it and in which order. This
 //! yields dependency edges between transactions:
@@ -9,9 +9,13 @@
 //! - *time*: a transaction that completed precedes every transaction invoked later.
 //!
 //! A cycle is an anomaly: G0 with ww only, G1c with ww and wr, G-single with one rw, G2 with more. A cycle
-//! that needs a time edge violates real-time order. Other anomalies are checked first: a duplicate element,
-//! an element of a rejected transaction (G1a) or of no transaction, two reads of which neither is a prefix of
-//! the other (a lost update), and a partially applied transaction.
+//! that needs a time edge violates real-time order. Before it searches for cycles, the checker looks for
+//! these anomalies:
+//!
+//! - an element appears twice;
+//! - an element was appended by a rejected transaction (G1a), or by no transaction;
+//! - two reads of a list diverge: neither is a prefix of the other (a lost update);
+//! - a transaction was only partially applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -13,8 +13,8 @@ use std::time::Duration;
 use super::{Anomaly, Checker, Verdict};
 use crate::history::{Entry, HARNESS_PROCESS, History, Kind, NEMESIS, Operation};
 
-/// The duration from which a test run counts as long. A long run must end with a fault-free period of at
-/// least `Availability::recovery_max`, or its verdict is unknown.
+/// A test run that lasts at least this long must end with a fault-free period of `Availability::recovery_max`
+/// or more. Otherwise, its verdict is unknown.
 const LONG_RUN: Duration = Duration::from_secs(60);
 
 /// Checks that the cluster recovers in time after each fault is healed.
@@ -163,7 +163,7 @@ mod tests {
     }
 
     /// Builds a history with one fault, from second 20 to second `healed`. Operations succeed at second 1 and
-    /// at each second in `successes`.
+    /// at each second in `successes`. If `stop` is given, the workload stops at that second.
     fn run(healed: u64, successes: &[u64], stop: Option<u64>) -> History {
         let mut entries: Vec<Entry> = success(1).into();
         entries.extend([fault(20, false), fault(healed, true)]);

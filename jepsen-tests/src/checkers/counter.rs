@@ -1,9 +1,9 @@
 //! Checks a counter: each increment counts once, and no read is stale.
 //!
-//! - no two increments return the same value, and an increment invoked after a value was observed returns a
-//!   greater one;
-//! - a read returns at least every value observed before its invocation, and at most the number of increments
-//!   that may have been applied by then.
+//! - No two increments return the same value.
+//! - An increment returns more than any value that was observed before the increment was invoked.
+//! - A read returns no less than any value that was observed before the read was invoked.
+//! - No returned value exceeds the number of increments that may have been applied so far.
 
 use std::collections::BTreeMap;
 
@@ -116,8 +116,9 @@ impl InvokedIncrements {
         }
     }
 
-    /// Returns how many increments can have been applied, at most, by the time the counter reached `value`.
-    /// Counts the increments that returned `value` or less, and all those whose outcome is unknown.
+    /// Returns an upper bound on the number of increments that had been applied when the counter reached
+    /// `value`. The bound counts the increments that returned `value` or less, and all increments whose
+    /// outcome is unknown.
     fn up_to(&self, value: u64) -> u64 {
         (self.others + self.returned.partition_point(|other| *other <= value)) as u64
     }

@@ -1,11 +1,11 @@
 //! Checks that ephemeral nodes live exactly as long as their sessions.
 //!
-//! - a node appears in every read that starts after its creation was observed and completes before its
-//!   session's last successful request;
-//! - a node appears in no read that starts after its session's close was acknowledged;
-//! - a node whose session ended more than [`EXPIRY_TIMEOUT`] before the final read does not appear in that
-//!   read. If a remaining node's session ended more recently, the verdict is unknown;
-//! - no read contains a node that no client created.
+//! - Once a node's creation has been observed, later reads must contain the node while its session is known
+//!   to be alive. A session is known to be alive until it sends its last successful request.
+//! - Once the closing of a session has been acknowledged, later reads must not contain the session's nodes.
+//! - The final read must not contain a node whose session ended more than [`EXPIRY_TIMEOUT`] earlier. If it
+//!   contains a node whose session ended more recently, the verdict is unknown.
+//! - No read may contain a node that no client created.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,13 +1,12 @@
 //! Checks that a retried write never takes effect twice. Each node is written by only one client, so that
 //! client's results must obey these rules:
 //!
-//! - a create of a new name is never rejected with `NodeExists`, and succeeds only if the node does not
-//!   exist; a set or delete succeeds only if the node exists;
-//! - a set or delete of a created node is never rejected with `NoNode`, unless a delete has an unknown
-//!   outcome;
-//! - the version grows by one with every set, and by at most one more for each set of unknown outcome;
-//! - at the end a node exists if and only if it was created and not deleted, unless its create or delete has
-//!   an unknown outcome.
+//! - A create succeeds only if the node does not exist, and never fails with `NodeExists`.
+//! - A set or delete succeeds only if the node exists, and never fails with `NoNode` on an existing node.
+//! - Each acknowledged set raises the version by one. A set of unknown outcome raises it by at most one.
+//! - At the end, a node exists if and only if it was created and not deleted.
+//!
+//! A node is no longer checked once a create or delete of it has had an unknown outcome.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,9 +1,10 @@
 //! Checks fencing tokens: a client that has lost a lock without noticing can no longer write under it.
 //!
-//! - every grant has a unique token, and a grant invoked after another token was observed has a greater one;
-//! - in zxid order, the tokens of accepted writes never decrease;
-//! - no write is accepted after its token's release was acknowledged, or if it was invoked after a greater
-//!   token was observed.
+//! - Each acquisition of the lock gets a unique token. That token is greater than any token observed before
+//!   the acquisition was invoked.
+//! - In zxid order, the tokens of accepted writes never decrease.
+//! - A write must be rejected if it was invoked after its lock was released, or after a greater token was
+//!   observed.
 //!
 //! Two clients may both *assume* that they hold the lock. That is not an anomaly: it is why fencing tokens
 //! exist.

@@ -151,8 +151,8 @@ fn call(pair: &Pair<'_>) -> Option<(u32, Call)> {
 
 enum Search {
     Linearizable,
-    /// No linearization exists. For the error report, holds the history indexes of the operations that were
-    /// in flight, or had just completed, at the farthest point that the search reached.
+    /// No linearization exists. The vector holds the history indexes of the operations around the farthest
+    /// point that the search reached. They are shown in the error report.
     Stuck(Vec<usize>),
     TooLong,
 }
@@ -292,8 +292,9 @@ fn search(calls: &[Call], initial: Register) -> Search {
     Search::Linearizable
 }
 
-/// Returns the history indexes of the calls that were in flight at, or completed just before, index
-/// `farthest`.
+/// Selects the calls to show in the error report of a failed search, and returns their history indexes.
+/// `farthest` is the highest history index that the search reached. The selected calls were in flight at that
+/// index, or completed shortly before it.
 fn around(calls: &[Call], farthest: usize) -> Vec<usize> {
     let mut near: Vec<&Call> = calls.iter().filter(|call| call.begin <= farthest).collect();
     near.sort_by_key(|call| call.end.unwrap_or(usize::MAX).min(farthest + 1));

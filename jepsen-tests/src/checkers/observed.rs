@@ -1,8 +1,9 @@
 //! Tracks which values clients had observed by each index of a history.
 
-/// The running maximum of the values that clients observed during a history. Each item is `(index, (max,
-/// max_index))`: `max` is the greatest value observed up to history index `index`, and it was observed at
-/// `max_index`.
+/// The running maximum of the values that clients observed during a history.
+///
+/// Each item is `(index, (max, max_index))`. `max` is the greatest value observed up to history index
+/// `index`. `max_index` is the history index at which `max` was observed.
 pub(super) struct RunningMax(Vec<(usize, (u64, usize))>);
 
 impl RunningMax {
@@ -29,7 +30,7 @@ impl RunningMax {
     }
 }
 
-/// Keeps the minimum of two history indexes: stores `index` in `known` if `known` is `None` or greater.
+/// Sets `known` to the history index `index`, unless `known` already holds an earlier index.
 pub(super) fn note_earliest(known: &mut Option<usize>, index: usize) {
     *known = Some(known.map_or(index, |before| before.min(index)));
 }

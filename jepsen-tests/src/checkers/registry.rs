@@ -1,7 +1,7 @@
 //! Checks that the clients that subscribe to a service's instances converge. Once changes stop, all
 //! subscribers must have the cluster's instance list, and their hash rings must map each key to the same
-//! instance. The list must contain the persistent instance, which belongs to no session, and no deregistered
-//! one.
+//! instance. The list must not contain a deregistered instance. It must contain instance 0, which the
+//! workload registers without a session, and which therefore never expires.
 //!
 //! Each subscriber records its list and a hash of its ring in a `Follow` history entry. A `Follow` entry
 //! without a hash holds the expected list, read directly from the cluster. With fewer than two subscribers,

@@ -1,9 +1,9 @@
-//! Checks sequential creates: every acknowledged node exists exactly once with the returned number, and
-//! numbers are unique and increase over time.
+//! Checks the creation of sequential nodes. Every acknowledged create must yield exactly one node, with the
+//! sequence number that was returned. The numbers must be unique and increase over time.
 //!
-//! A node's data is a tag that identifies its create, so a retry that was applied twice appears as a second
-//! node with the same tag. If a listing contains a create of unknown outcome, that create was applied: its
-//! number is checked too, and the node must not disappear later.
+//! Each create stores a unique tag as its node's data, so a retry that was applied twice appears as two nodes
+//! with the same tag. A create of unknown outcome counts as applied once a read has seen its node. The node's
+//! number is then checked too, and the node must not disappear later.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -6,8 +6,8 @@
 //! the member that serves the new session has already applied all earlier writes.
 //!
 //! Clients send their requests in pipelined batches. If a batch is recorded as successful, each of its writes
-//! must have a response. A read may have none: this happens if the connection is lost after later writes of
-//! the batch were applied.
+//! must have a response. A read in such a batch may lack a response, because the connection can be lost after
+//! the batch's later writes were applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 

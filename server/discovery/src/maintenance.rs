@@ -37,7 +37,7 @@ impl Discovery {
     /// [`Mode::Serving`] ends the maintenance even in that case.
     ///
     /// # Errors
-    /// Returns `NoNode` if the instance is not registered and the call ends no maintenance, and
+    /// Returns `NoNode` if the instance is not registered, except in the case described above. Returns
     /// `BadArguments` or `TooLarge` if `reason` is invalid.
     pub async fn set_mode_with_reason(
         &self,
@@ -86,7 +86,8 @@ impl Discovery {
         }
     }
 
-    /// Deletes an instance's maintenance node. Returns `None` if it has none, or the caller may not delete it.
+    /// Deletes the persistent znode that records that an instance is in maintenance. Returns the zxid of the
+    /// deletion, or `None` if the znode does not exist or the caller may not delete it.
     pub(crate) async fn delete_maintenance_marker(
         &self,
         service: &ServiceName,

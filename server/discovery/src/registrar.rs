@@ -86,7 +86,8 @@ pub(super) struct RegistrationLimiter {
 #[derive(Debug, Default)]
 struct RegistrationCounts {
     by_instance: HashMap<(ServiceName, String), u32>,
-    /// The keys of `by_instance`, oldest first, each with the time at which its rate-limit window started.
+    /// The start time of each instance's current rate-limit window, with the instance's service and id,
+    /// oldest first.
     windows: VecDeque<(Instant, (ServiceName, String))>,
 }
 
@@ -141,7 +142,8 @@ impl SessionGuard {
         self.session = None;
     }
 
-    /// Disarms the guard if the call succeeded, or if a retry has taken over the session.
+    /// Disarms the guard, so that the session stays open, if `outcome` is a success. Also disarms it after
+    /// `SessionMoved`, which means that a retry of the call now uses the session.
     pub fn disarm_on_success<T>(&mut self, outcome: &Result<T, Error>) {
         if outcome.as_ref().err().is_none_or(|error| error.kind == ErrorKind::SessionMoved) {
             self.disarm();
@@ -396,8 +398,8 @@ impl Discovery {
         self.coordinator.create_missing_nodes(nodes, identities).await
     }
 
-    /// Removes an instance and returns the zxid, or 0 if it was not registered. A concurrent new registration
-    /// with the same id is not removed.
+    /// Removes an instance from a service. Returns the zxid of the removal, or 0 if the instance was not
+    /// registered. If the same id is registered again during the call, the new registration is kept.
     pub async fn deregister(
         &self,
         service: &ServiceName,
@@ -447,8 +449,9 @@ impl Discovery {
         self.change_current_entry(service, id, identities, change).await
     }
 
-    /// Like [`Discovery::change_entry`], but does not first wait for this member's view of the registry to be
-    /// up to date. Call it only right after such a wait.
+    /// Applies `change` to an instance's record, retrying if another client changes the record concurrently.
+    /// Unlike [`Discovery::change_entry`], this does not first wait for this member's copy of the registry to
+    /// be up to date. The caller must have just done so.
     pub(super) async fn change_current_entry(
         &self,
         service: &ServiceName,
@@ -484,11 +487,11 @@ impl Discovery {
         Err(without_operation_index(last))
     }
 
-    /// Sets a service's policy, or removes it.
+    /// Sets a service's policy, or removes the policy if `policy` is `None`.
     ///
     /// # Errors
-    /// `BadVersion` if `version` is given and does not match; `BadArguments` and `TooLarge`, which name the
-    /// field.
+    /// Returns `BadVersion` if `version` is given and does not match. Returns `BadArguments` or `TooLarge` if
+    /// a field of the policy is invalid. The message names the field.
     pub async fn set_policy(
         &self,
         service: &ServiceName,

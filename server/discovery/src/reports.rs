@@ -28,8 +28,8 @@ use crate::Discovery;
 const HEALTH_WRITE_INTERVAL: Duration = Duration::from_secs(1);
 /// Minimum interval between two writes of an instance's load.
 const LOAD_WRITE_INTERVAL: Duration = Duration::from_secs(5);
-/// A health or load report counts as delayed if it is still unwritten this long after the rate limit allowed
-/// its write. A delayed report must not overwrite a newer one.
+/// How long a health or load report may be overdue for writing before it counts as delayed. A delayed report
+/// is dropped if another member may have written a newer report for the same instance.
 const DELAYED_AFTER: Duration = Duration::from_secs(1);
 /// How often the pending health and load reports are scanned for those that the rate limits allow to be
 /// written.
@@ -82,11 +82,12 @@ impl Reports {
         self.waiting.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
-    /// Returns whether the health or load report `due` may overwrite `current`, the instance's stored record.
-    /// Returns false if the report is delayed and another member may have written a newer one meanwhile.
+    /// Returns whether a pending health or load report (`due`) may overwrite the instance's stored record
+    /// (`current`). Returns false if the report has been delayed and another member may have written a newer
+    /// one meanwhile.
     ///
-    /// When it returns true, it also saves `proposal`, the record about to be written, so that a retry can
-    /// recognize this member's own write.
+    /// If the write is allowed, this also saves `proposal`, the record about to be written. A retry can then
+    /// recognize that record as this member's own write.
     fn may_propose(&self, due: &DueReport, current: &Entry, proposal: &Instance) -> bool {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let pending = waiting.get_mut(&(due.service.clone(), due.id.clone()));
@@ -128,12 +129,13 @@ impl PendingReport {
 }
 
 impl Discovery {
-    /// Queues reports for a service's instances. Returns how many of them name an instance that is not
-    /// registered.
+    /// Queues health and load reports from a service's instances, to be written later. Returns the number of
+    /// reports that were ignored because their instance is not registered.
     ///
     /// # Errors
-    /// `BadArguments` and `TooLarge`, which name the field, or `NoAuth` if the caller may not change an
-    /// instance; in these cases no report is queued. `Overloaded` if too many instances have pending reports.
+    /// Returns `BadArguments` or `TooLarge` if a field is invalid, and `NoAuth` if the caller may not change
+    /// one of the instances. In these cases, no report is queued. Returns `Overloaded` if too many instances
+    /// have pending reports.
     pub fn report(
         &self,
         service: &ServiceName,

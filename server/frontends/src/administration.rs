@@ -23,8 +23,8 @@ pub struct Administration {
 }
 
 impl Administration {
-    /// Checks that the caller has `role`. Rejections, and all requests that need more than the reader role,
-    /// are written to the audit log under the name `operation`.
+    /// Checks that the caller has `role`. The request is recorded in the audit log, under the name
+    /// `operation`, if it is rejected or if `role` is higher than the reader role.
     ///
     /// # Errors
     /// Returns `NoAuth` if the caller lacks `role`. The message names the role.

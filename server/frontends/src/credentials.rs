@@ -50,9 +50,11 @@ pub async fn authenticate(
     Ok(identities)
 }
 
-/// Resolves with an error once the cluster's access policy forbids an open connection, for example by
-/// requiring TLS. It is for protocols without HTTP headers, such as ZooKeeper's. `identities` are those that
-/// the connection itself establishes, such as the names in its client certificate.
+/// Returns a future that resolves to an error once the cluster's access policy no longer allows an open
+/// connection. For example, the policy may start to require TLS. This function serves protocols without HTTP
+/// headers, such as ZooKeeper's.
+///
+/// `identities` holds the connection's own identities, such as the names in its client certificate.
 pub fn until_forbidden(
     coordinator: &Coordinator,
     is_encrypted: bool,

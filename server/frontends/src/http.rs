@@ -4,7 +4,8 @@
 //! - `/commands/ruok`: the same check, for probes written for ZooKeeper;
 //! - `/commands/…`: other commands of ZooKeeper's AdminServer ([`admin_server`]);
 //! - `/v1/prometheus/targets`: service instances for Prometheus to scrape ([`targets`]);
-//! - `/readyz`: this member is [current](quorate_coordination::serving) and is not stopping.
+//! - `/readyz`: this member is known to be [current](quorate_coordination::serving) (up to date with the
+//!   cluster) and is not stopping.
 //!
 //! The port opens before the member has joined its cluster. A member that is waiting for its peers is healthy
 //! but not ready.
@@ -36,7 +37,7 @@ pub struct HttpFrontend {
     pub backend: Arc<OnceLock<Backend>>,
     /// The ZooKeeper frontend. Unset until the member has joined its cluster.
     pub zookeeper: Arc<OnceLock<ZooKeeperFrontend>>,
-    /// Reports which peers the member is waiting for before it has joined.
+    /// While the member has not joined its cluster yet, reports which peers it is waiting for.
     pub switch: PeerSwitch,
     /// Becomes true when shutdown begins. A dropped sender also means shutdown.
     pub stopping: watch::Receiver<bool>,

@@ -102,9 +102,9 @@ impl Expectation {
         }
     }
 
-    /// Returns the time, in microseconds since the start of the fault, from which all health reports met this
-    /// expectation until the fault ended. Returns `None` if the expectation was still unmet when the fault
-    /// ended.
+    /// Returns how long after the start of the fault the health reports began to meet this expectation, in
+    /// microseconds. The expectation counts as met only if no later report during the fault contradicts it.
+    /// Returns `None` if it was unmet when the fault ended.
     fn met_after_us(self, history: &History, window: &Window) -> Option<u64> {
         // Some expectations are already true when the fault begins. They count as met at time 0, unless a
         // report contradicts them.

@@ -60,8 +60,8 @@ pub fn bounded(bounds: Bounds) -> Vec<Box<dyn Checker>> {
     ]
 }
 
-/// The period during which an injected fault affects one member, with an [`Impairment`] that says which
-/// member and how. If the fault is never healed, the period lasts until the end of the history.
+/// The period during which an injected fault affects one member. Its [`Impairment`] says which member is
+/// affected, and how. If the fault is never healed, the period lasts until the end of the history.
 struct Window {
     /// The index of the history entry that records which member the fault affects.
     index: usize,

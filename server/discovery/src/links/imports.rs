@@ -1,5 +1,7 @@
-//! Writes imported services to the tree, one node per service and link unless the service is too large.
-//! Many nodes are batched into one transaction.
+//! Stores the services that this cluster imports from linked (remote) clusters in the znode tree.
+//!
+//! Each service takes one znode for each cluster that it is imported from, or several znodes if it is large.
+//! Writes to many znodes are batched into one transaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,7 +35,7 @@ const REMOVE_AFTER: Duration = Duration::from_secs(24 * 3600);
 /// A change to one imported service.
 #[derive(Clone, Debug)]
 pub enum Change {
-    /// Store these instances. New nodes get this ACL.
+    /// Store these instances of the service. Any znode that has to be created for them gets the given ACL.
     Put(Import, Vec<AclEntry>),
     /// Remove the imported service.
     Remove,
@@ -86,8 +88,8 @@ impl Links {
         counts
     }
 
-    /// Writes changes to the services imported through `link`. Returns the services of which only some instances
-    /// could be stored, each with a message.
+    /// Writes `changes` to the services that are imported from the linked cluster `link`. Returns a warning
+    /// message for each service whose instances could not all be stored.
     ///
     /// # Errors
     /// The same as [`Coordinator::write`](quorate_coordination::Coordinator::write).

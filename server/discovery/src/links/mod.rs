@@ -1,20 +1,22 @@
-//! Links to other clusters. The leader connects to each linked cluster and writes its exports to the local
-//! log.
+//! Links to other clusters. A link lets this cluster import the services and configuration values that
+//! another cluster exports. The leader connects to each linked cluster and writes the received data to the
+//! local Raft log.
 //!
 //! - [`record`]: a link's configuration and status, as stored in the tree;
 //! - [`import_task`]: the leader's task that imports from one cluster, over a [`stream`] from one of its
 //!   members;
 //! - `acceptance`: decides what is imported, and who may read it;
-//! - [`imports`]: writes imported services to the tree, large ones in several `parts`;
+//! - [`imports`]: writes imported services to the tree; `parts` splits a large service over several znodes;
 //! - [`exports`]: serves local services to linked clusters; [`values`]: mirrors configuration.
 //!
 //! Invariants:
 //! - Imported data goes through the Raft log, so that all members see the same instances and map each hash
-//!   key to the same one.
-//! - Every write is fenced by the term of the leader that received the data, so an import never replaces a
-//!   newer one.
+//!   key to the same instance.
+//! - Every write is fenced by the term of the leader that received the data, so a former leader cannot
+//!   overwrite newer data.
 //! - The instances of an unreachable cluster are marked stale, and removed only after a day.
-//! - A new leader or connection reconciles the existing imports. It never clears and reloads them.
+//! - After a leader change or a reconnect, the imported data is updated in place. It is never cleared and
+//!   reloaded.
 //! - Imported instances are not re-exported.
 
 mod acceptance;
@@ -47,8 +49,8 @@ use self::record::{Link, StoredStatus};
 use self::stream::LinkConnector;
 use crate::Discovery;
 
-/// How long `create_link` waits for the cluster to reach a version that supports links. The wait is for a
-/// newly bootstrapped cluster, which upgrades its version automatically shortly after it starts.
+/// How long `create_link` waits for a newly bootstrapped cluster to reach a cluster version that supports
+/// links. Such a cluster upgrades its version automatically shortly after it starts.
 const FIRST_UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often the leader checks for added, changed and removed links.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -66,8 +68,8 @@ impl Links {
         Links { discovery }
     }
 
-    /// Asks the leader how old its imported data is, in milliseconds for each linked cluster. Returns an
-    /// empty map if the leader does not respond.
+    /// Asks the leader how far the data imported from each linked cluster lags behind. Returns the lags in
+    /// milliseconds by link name, or an empty map if the leader does not respond.
     pub async fn fetch_lags(&self) -> BTreeMap<String, u64> {
         self.coordinator().replica().fetch_link_lags().await
     }

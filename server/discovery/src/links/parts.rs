@@ -1,7 +1,7 @@
-//! Distributes the instances of a large import over several nodes.
+//! Distributes the instances of a large service, imported from a linked cluster, over several znodes.
 //!
-//! An instance stays in its node for as long as it fits there. A change therefore rewrites only the nodes of
-//! the instances that have changed, however large the service is.
+//! An instance stays in its znode for as long as it fits there. A change therefore rewrites only the znodes
+//! of the instances that have changed, however large the service is.
 
 use std::collections::BTreeMap;
 

@@ -46,9 +46,11 @@ pub struct Link {
     /// The name expected in the linked cluster's certificates. If empty, the endpoint's host is used.
     pub server_name: String,
     /// Patterns that select the services and configuration values to import, such as `service:shop/*` and
-    /// `config:orders`. If the list is empty, the link imports whatever this cluster allows the identity
-    /// `link:NAME` to create, where `NAME` is the link's name. A link that was created before cluster version
-    /// 3 has `None`, and imports everything.
+    /// `config:orders`.
+    ///
+    /// If the list is empty, local permissions decide: the link `NAME` imports whatever the identity
+    /// `link:NAME` may create. If the field is `None`, the link imports everything. Only links created before
+    /// cluster version 3 have `None`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accept: Option<Vec<String>>,
 }
@@ -57,7 +59,7 @@ impl Link {
     /// Validates the link and adds the scheme to endpoints that lack one.
     ///
     /// # Errors
-    /// `BadArguments` or `TooLarge`, naming the field.
+    /// Returns `BadArguments` or `TooLarge` if a field is invalid. The message names the field.
     pub fn complete(mut self) -> Result<Link, Error> {
         check_label("link.name", &self.name)?;
         check_label("link.own_name", &self.own_name)?;
@@ -171,7 +173,8 @@ pub enum State {
 pub struct StoredStatus {
     /// The connection state.
     pub state: State,
-    /// When the link entered `state`, in milliseconds of this cluster's time.
+    /// When the link entered `state`, in milliseconds since the Unix epoch, according to the local cluster's
+    /// clock.
     pub since_ms: i64,
     /// The remote endpoint that responded last.
     pub endpoint: String,

@@ -57,8 +57,9 @@ impl From<Status> for StreamError {
 /// The responses of one `Links.Follow` call.
 pub type Responses = BoxStream<'static, Result<v1::FollowResponse, StreamError>>;
 
-/// Calls `Links.Follow` on a member of a linked cluster: over gRPC, or in the simulator. The caller enforces the
-/// timeouts.
+/// Opens a stream of exported data from a member of a linked cluster, by calling its `Links.Follow` method.
+/// The real implementation uses gRPC, and the simulation tests provide their own. Implementations need no
+/// timeouts, because the caller enforces them.
 pub trait LinkConnector: Send + Sync + fmt::Debug + 'static {
     /// Connects to `endpoint` and sends the request.
     fn follow<'a>(

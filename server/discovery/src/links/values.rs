@@ -64,9 +64,11 @@ impl Links {
             .await
     }
 
-    /// Checks that revoking the export of `prefix` to cluster `to` had the intended effect. Fails if a parent
-    /// prefix is still exported to `to`, or if `to` looks misspelled: it has no exports, while the values are
-    /// exported to other clusters. The check is skipped for a caller that may not read the values.
+    /// Checks that the values under `prefix` are no longer exported to the cluster named `to`, after that
+    /// export was revoked. The check is skipped if the caller may not read the values.
+    ///
+    /// Fails if the cluster still receives the values through a parent prefix. Also fails if the name `to`
+    /// looks misspelled: nothing is exported to that cluster, but the values are exported to others.
     fn check_stopped(&self, prefix: &str, to: &str, identities: &[Identity]) -> Result<(), Error> {
         let path = configuration::path(prefix)?;
         let may_know = |state: &State| {
@@ -206,9 +208,9 @@ impl Links {
         Ok(())
     }
 
-    /// Makes the local copies of the values mirrored through `link` writable, so that this cluster owns them
-    /// once the link is removed. Copies that no client may access, because the exporting cluster restricted
-    /// them, stay inaccessible.
+    /// Makes the local copies of the configuration values mirrored through `link` writable, so that this
+    /// cluster owns them once the link is removed. A copy stays inaccessible if the exporting cluster
+    /// restricted who may read the value.
     pub(super) async fn release_mirrored_values(&self, link: &Link) -> Result<(), Error> {
         for name in self.mirrored(link).into_keys() {
             let path = configuration::path(&name)?;

@@ -53,7 +53,7 @@ pub struct Response {
     pub ttl: u32,
     /// The SOA record of a negative response.
     pub authority: Option<Record>,
-    /// The addresses of the names in the answers.
+    /// The additional section: address records for the host names that SRV or NS answers point to.
     pub additionals: Vec<Record>,
     /// The code and text of an extended error. It is sent only if the query uses EDNS.
     pub extended_error: Option<(u16, String)>,

@@ -43,7 +43,7 @@ pub struct ServiceQuery {
 /// A name under `in-addr.arpa` or `ip6.arpa`: the leading bits of an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReverseName {
-    /// The value of the leading bits.
+    /// The leading bits of the IP address that the name encodes, as a right-aligned integer.
     prefix: u128,
     prefix_bits: u32,
     /// 32 for IPv4, 128 for IPv6.

@@ -29,7 +29,8 @@ struct Datagram {
     destination: Destination,
 }
 
-/// The local address at which a datagram arrived, in the form in which it is set as a source address.
+/// The local address at which a datagram arrived. It is kept as the kernel's packet information, which sets
+/// the source address of the response.
 enum Destination {
     V4(in_pktinfo),
     /// An IPv6 address, or an IPv4-mapped address if an IPv4 datagram arrived on a dual-stack socket.

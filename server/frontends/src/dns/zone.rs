@@ -202,7 +202,8 @@ impl Lookup<'_> {
         (is_empty || !response.answers.is_empty()).then_some(response)
     }
 
-    /// Builds the response to a reverse lookup. It is refused unless it concerns an instance's address.
+    /// Builds the response to a reverse lookup. The response is REFUSED unless the name matches the address
+    /// of a service instance that the client may see.
     fn reverse(&self, reverse: &ReverseName) -> Option<Response> {
         let mut names = Vec::new();
         for service in self.discovery.services() {

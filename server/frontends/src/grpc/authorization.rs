@@ -27,9 +27,9 @@ use crate::credentials::{authenticate, has_credentials};
 /// revoked.
 const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections/Campaign"];
 
-/// A request extension that holds the caller's identities. The authorization layer sets those that come from
-/// the connection and the headers. The handler adds those from credentials in the request message, so that
-/// the layer also notices when their access is revoked.
+/// A request extension that holds the caller's identities, so that the authorization layer can end the call
+/// when their access is revoked. The layer sets the identities from the connection and the headers. The
+/// handler adds the identities from any credentials in the request message.
 #[derive(Clone, Debug)]
 pub(super) struct CallIdentities(watch::Sender<Vec<Identity>>);
 
@@ -142,8 +142,9 @@ where
     }
 }
 
-/// Returns which of the caller's permissions the long-lived gRPC method `path` depends on, such as its
-/// built-in role or its rules for znode paths. Losing those permissions ends a call in progress.
+/// Returns the kind of permission that a long-lived call to the gRPC method `path` relies on. Examples are
+/// the caller's built-in role, and the rules that grant access to znode paths. The call is ended if the
+/// caller loses that permission.
 fn dependency_of(path: &str) -> Dependency {
     match path.split('/').nth(1).unwrap_or_default() {
         "quorate.v1.Session" => Dependency::None,

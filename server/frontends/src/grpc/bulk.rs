@@ -18,7 +18,7 @@ use crate::administration::Administration;
 
 /// The maximum number of nodes in a page. The state is locked while a page is read.
 const PAGE_NODES_MAX: usize = 2_000;
-/// The size in bytes at which a page of nodes ends.
+/// The approximate maximum size in bytes of the znodes in one page of a paginated bulk read.
 const PAGE_BYTES: usize = 1 << 20;
 /// How much of the change log (the retained history of znode changes) is scanned for one page of a
 /// `ListDeletions` response, in blocks of about 16 KiB.
@@ -36,8 +36,8 @@ impl BulkService {
         BulkService { context, administration }
     }
 
-    /// Checks that the caller may make bulk writes, and brings this member up to date. Returns the request's
-    /// message and the caller's identities.
+    /// Checks that the caller may make bulk writes, and waits until this member has applied all committed
+    /// writes. Returns the request's message and the caller's identities.
     async fn authorise<M>(
         &self,
         operation: &'static str,

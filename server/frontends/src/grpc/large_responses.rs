@@ -46,7 +46,8 @@ enum Large {
 #[derive(Clone, Debug)]
 struct BypassSlot {
     message: Arc<Mutex<Option<Large>>>,
-    /// Counts the bytes of large messages against the limit on unsent data, until they are sent.
+    /// Tracks the memory of responses that have not been sent yet. Each large message is counted in it until
+    /// the message is sent.
     backlog: Backlog,
 }
 
@@ -70,9 +71,12 @@ pub fn streaming<M: Message + 'static>(
     streaming_replies(messages.map(|message| message.map(Reply::Message)), Backlog::default())
 }
 
-/// Like [`streaming`], but also accepts messages that are already encoded (`Reply::Parts`). Each buffer of
-/// such a message is sent as its own HTTP frame. Large messages that are encoded or compressed here count
-/// towards `backlog`, the total of unsent bytes, until they are sent.
+/// Builds a streaming response whose large messages bypass tonic's encoder. Unlike [`streaming`], it also
+/// accepts messages that are already encoded (`Reply::Parts`), and sends each of their buffers as its own
+/// HTTP frame.
+///
+/// `backlog` tracks the memory of unsent responses. A large message that is encoded or compressed here is
+/// counted in `backlog` until it is sent.
 pub(super) fn streaming_replies<M: Message + 'static>(
     replies: impl Stream<Item = Result<Reply<M>, Status>> + Send + 'static,
     backlog: Backlog,
@@ -110,7 +114,8 @@ fn framed_if_large(message: &impl Message) -> Option<Bytes> {
 /// tonic's encoder. Other responses are returned unchanged. Every gRPC response must pass through this
 /// function.
 ///
-/// Messages that wait to be compressed count towards the unsent bytes of `client` in `backlog`.
+/// `backlog` tracks each client's unsent bytes. While a message is being compressed, its size is added to the
+/// count for the address `client`.
 pub(super) fn enable_bypass(
     response: http::Response<Body>,
     backlog: &Backlog,
@@ -124,8 +129,8 @@ pub(super) fn enable_bypass(
 impl Large {
     /// Returns the HTTP frames that carry the message, compressed if `compression` is set.
     ///
-    /// `client` tracks the client's unsent bytes. While it is full, the message is sent uncompressed, because
-    /// compression allocates a copy. A compressed copy counts towards `backlog` until it is sent.
+    /// Compression allocates a copy, so it is skipped while the client is at its limit of unsent bytes, which
+    /// `client` tracks. The compressed copy is counted in `backlog` until it is sent.
     fn into_frames(
         self,
         compression: Option<Compression>,

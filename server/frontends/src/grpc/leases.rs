@@ -1,13 +1,16 @@
 //! Leases: locks and election leadership for callers that have no session stream.
 //!
-//! A lease is a dedicated session with one ephemeral sequential node (the contender) under the lock's node.
-//! The contender with the lowest sequence number holds the lock, and other children are ignored. The fencing
-//! token is the zxid that created the contender, so tokens increase with every grant, even if the lock's node
-//! was deleted in between. Extending a lease touches its session, and releasing it closes the session.
+//! Each caller gets a dedicated session, which creates one ephemeral sequential node under the lock's node.
+//! This node is called a contender. The contender with the lowest sequence number holds the lock, and
+//! children that are not contenders are ignored. Extending a lease sends a heartbeat for its session, and
+//! releasing the lease closes the session.
 //!
-//! A call that has a request id shares its session with its retries, on any member. An interrupted call
-//! therefore leaves the session open, so that a retry can resume where the call stopped. If no retry arrives,
-//! the session times out, which releases the lease or the position in the queue.
+//! The fencing token is the zxid that created the contender. Tokens therefore increase with every new holder,
+//! even if the lock's node was deleted in between.
+//!
+//! If a call has a request id, its retries use the same session, on any member. An interrupted call therefore
+//! leaves the session open, so that a retry can resume where the call stopped. If no retry arrives, the
+//! session times out, which releases the lease or the position in the queue.
 
 use std::time::Duration;
 
@@ -42,7 +45,7 @@ pub struct AcquireParams {
     pub ttl_ms: u32,
     /// How long to wait for the lock. `None` waits until the call is cancelled.
     pub wait: Option<Duration>,
-    /// The contender's data.
+    /// The data to store in the znode that represents the caller in the lock's queue.
     pub data: Option<Bytes>,
     /// Makes the call idempotent, so that it can be retried safely.
     pub request: Option<RequestId>,
@@ -50,11 +53,11 @@ pub struct AcquireParams {
     pub identities: Vec<Identity>,
 }
 
-/// Queues for a lock and waits until it is held.
+/// Joins the queue for a lock, and waits until the caller holds the lock.
 ///
 /// # Cancel safety
-/// Dropping the future leaves the queue immediately. With a request id, the contender instead stays until its
-/// TTL expires, so that a retry can resume it.
+/// If the future is dropped, the caller leaves the queue immediately. If the call has a request id, the
+/// caller instead keeps its position until the lease's TTL expires, so that a retry can continue waiting.
 pub async fn acquire(coordinator: &Coordinator, params: AcquireParams) -> Result<v1::Lease, Error> {
     let deadline = params.wait.map(|wait| Instant::now() + wait);
     create_parents(coordinator, &params.path, &params.identities).await?;
@@ -156,7 +159,8 @@ pub async fn holder(
     }
 }
 
-/// Builds a request that lists all children of a lock's node, contenders or not.
+/// Builds a request that lists all children of a lock's node, including any that are not part of the lock's
+/// queue.
 fn list_children(path: &str) -> ReadRequest {
     ReadRequest::List {
         path: path.into(),

@@ -365,7 +365,8 @@ fn missing(field: &str) -> Status {
 struct LeaseRenewer {
     first: Option<v1::KeepResponse>,
     response: v1::KeepResponse,
-    /// The zxid at the last renewal, or the error that ended the renewals.
+    /// The outcome of the latest lease renewal: this member's last zxid at that time, or the error that
+    /// stopped the renewals.
     renewals: watch::Receiver<Result<Zxid, Error>>,
     _task: TaskGuard,
 }

@@ -34,9 +34,9 @@ impl RingService {
         RingService { context }
     }
 
-    /// Returns the service at `version`, or its current state if `version` is 0, and builds its hash rings. A
-    /// large ring takes seconds to build, so this first checks that the caller's roles allow it to read the
-    /// service.
+    /// Returns the service at `version`, or its current state if `version` is 0, and builds its hash rings.
+    /// Fails if the caller's roles do not allow it to read the service. This check comes first, because a
+    /// large ring takes seconds to build.
     async fn service(
         &self,
         name: &ServiceName,

@@ -55,9 +55,11 @@ impl ServiceWatch {
     /// Returns the service as it was at `version`, so that a resuming client can be sent only the changes
     /// since then.
     ///
-    /// Returns `None` if that version is unavailable, or if it has an instance that the client may not read
-    /// or that has since been removed, along with its ACL. It is then unknown which instances the client has,
-    /// so it needs a full snapshot.
+    /// Returns `None` if the client needs a full snapshot, because it is unknown which instances the client
+    /// has. This happens in three cases:
+    /// - the version is no longer available;
+    /// - the client may not read one of the version's instances;
+    /// - one of those instances has since been removed, so its ACL cannot be checked.
     fn known_since(&self, version: Zxid) -> Option<Arc<Service>> {
         let known = self.discovery.service_at(&self.name, version).ok()?;
         let visible = self.discovery.visible(&self.name, known.entries(), &self.identities);

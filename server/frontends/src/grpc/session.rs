@@ -1,8 +1,8 @@
-//! `Session.Open`: the stream of a client's session.
+//! Implements `Session.Open`, the bidirectional gRPC stream that carries a client's session.
 //!
-//! The reader decodes frames and puts requests into the session's inbox, in order. When the inbox is full it
-//! stops reading, and HTTP/2 flow control slows the client down. The writer drains the outbox and batches the
-//! queued messages into one frame.
+//! A `Reader` decodes the client's frames and puts their requests, in order, into the session's request queue
+//! (the inbox). When the inbox is full, reading pauses, and HTTP/2 flow control slows the client down. A
+//! `Writer` drains the session's queue of outgoing messages (the outbox), and batches them into frames.
 
 use std::pin::Pin;
 

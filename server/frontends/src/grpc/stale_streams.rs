@@ -25,9 +25,9 @@ use super::request_metrics::methods;
 
 /// Streaming methods that keep running when this member is stale (possibly out of date):
 /// - health watches and reflection;
-/// - finite responses, for which the caller chooses the consistency level;
-/// - session streams, which are ended separately, as soon as the session needs more than this member's local
-///   state.
+/// - methods with a finite response, for which the caller chooses the consistency level;
+/// - session streams. The session code ends these itself, once a session cannot be served from this member's
+///   local state.
 const EXEMPT_STREAMS: [&str; 6] = [
     "/quorate.v1.Session/Open",
     "/grpc.health.v1.Health/Watch",

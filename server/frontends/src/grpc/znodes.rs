@@ -27,14 +27,14 @@ use super::large_responses::{Streamed, streaming};
 const LIST_MESSAGE_CHILDREN: usize = 1000;
 /// Maximum total size of the names and data in one `List` message. gRPC clients accept 4 MiB by default.
 const LIST_MESSAGE_BYTES: usize = 3 << 20;
-/// The maximum number of bytes that one response counts against the limit on memory used for a client. A
-/// larger response counts as this size, so that it can still fit within the limit.
+/// The maximum charge in bytes for one response against the client's memory budget. A larger response is
+/// charged only this amount, because it might otherwise never fit in the budget.
 const CHARGED_BYTES_MAX: usize = 32 << 20;
 /// How often an idle watch stream tells the client the position up to which all events have been delivered.
 /// The report is sent even if that position is unchanged, because it also serves as a heartbeat: `quorate
 /// watch` treats a member that sends nothing as unreachable.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of events taken from the watcher at once.
+/// Maximum number of queued events that a `Watch` stream dequeues at once.
 const EVENT_BATCH_MAX: usize = 256;
 
 /// The `Znodes` service.

@@ -95,8 +95,9 @@ impl LinkerdService {
         })
     }
 
-    /// Resolves a target to a service or a single instance. Returns `None` for an address with no registered
-    /// instance.
+    /// Resolves the destination that a Linkerd proxy asks about (`target`) to a whole service or a single
+    /// instance. For a service, `path` is the name that the proxy should pass to `Destination.Get`. Returns
+    /// `None` for an address with no registered instance.
     fn call_target(&self, target: Target, path: &str, identities: &[Identity]) -> Option<CallTarget> {
         match target {
             Target::Service(name) => Some(CallTarget::Service(name, path.to_owned())),
@@ -154,8 +155,9 @@ impl Subscription {
         weighted.collect()
     }
 
-    /// Computes the next update from the endpoints already `sent`. Returns the endpoints that the proxy will
-    /// have after the update, and the update itself (`None` if nothing changed).
+    /// Computes the next endpoint update for the proxy. `sent` holds the endpoints that the proxy already
+    /// has, and is `None` before the first update. Returns the endpoints that the proxy will have afterwards,
+    /// and the update itself (`None` if nothing changed).
     fn change(&mut self, sent: Option<&Endpoints>) -> (Endpoints, Option<Change>) {
         let now = self.endpoints();
         let Some(sent) = sent else {
@@ -195,8 +197,8 @@ impl Subscription {
     }
 }
 
-/// Builds the update for a service without instances. It sets `exists`, because the proxy would otherwise
-/// fall back to DNS.
+/// Builds the update for a service without instances. The update says that the service exists, because the
+/// proxy would otherwise fall back to DNS.
 fn no_endpoints() -> Change {
     Change::NoEndpoints(NoEndpoints { exists: true })
 }

@@ -16,8 +16,8 @@ use super::wire::{malformed, next_field};
 /// Requests of up to this many bytes skip the check on the number of repeated protobuf elements, because they
 /// cannot contain many.
 pub(super) const SMALL_BYTES: usize = 512;
-/// The request size limit is divided by this number of bytes to derive the limit on a request's repeated
-/// protobuf elements. Elements with real content are larger than this.
+/// The assumed minimum size in bytes of a repeated protobuf element with real content. The maximum number of
+/// such elements in a request is the request size limit divided by this size.
 const BYTES_PER_ELEMENT: usize = 20;
 /// The approximate memory of a decoded element that is a message.
 const MESSAGE_BYTES: usize = 256;
@@ -99,10 +99,11 @@ impl Schema {
         self.requests.get(path).copied()
     }
 
-    /// Checks the number of elements in `message`, and returns their approximate memory once decoded.
+    /// Counts the repeated protobuf elements in the encoded `message`, and checks the count against the
+    /// limits. Returns approximately how many bytes of memory the elements will take once decoded.
     ///
     /// # Errors
-    /// `TooLarge` for too many elements; `Internal` if the bytes are not a message.
+    /// Returns `TooLarge` if there are too many elements, and `Internal` if `message` is not valid protobuf.
     pub fn check(&self, message_type: Option<usize>, message: &[u8]) -> Result<usize, Error> {
         if message.len() <= SMALL_BYTES {
             return Ok(0);

@@ -43,8 +43,8 @@ pub(super) trait Sink: Send {
 /// A growable buffer whose capacity counts against a client's memory budget.
 pub(super) struct Buffer {
     bytes: Vec<u8>,
-    /// The expected size of the contents, in bytes. Beyond it, the capacity grows only as needed, instead of
-    /// doubling.
+    /// The expected final size of the contents, in bytes. The capacity doubles until it reaches this size,
+    /// and then grows only by as much as is needed.
     expected: usize,
     charge: Charge,
 }
@@ -87,8 +87,8 @@ pub(super) struct Messages {
     unread: Bytes,
     compression: Option<Compression>,
     limits: Arc<RequestLimits>,
-    /// A charge of zero bytes against the client's memory budget. The charge for each message is created from
-    /// it.
+    /// A handle to the client's memory budget, used to reserve memory for each message. The handle itself
+    /// reserves nothing.
     client: Charge,
 }
 

@@ -55,8 +55,9 @@ const CALL_BYTES: usize = 16 << 10;
 /// The limits on one request, which are derived from the member's settings.
 #[derive(Debug)]
 struct RequestLimits {
-    /// The maximum size of a request after decompression, in bytes. It is higher than the setting
-    /// `request_bytes`, which is checked later against the more compact encoding used in the Raft log.
+    /// The maximum size of a request after decompression, in bytes. This limit is higher than the setting
+    /// `request_bytes`. That setting is enforced later, on the request's more compact encoding in the Raft
+    /// log.
     bytes: usize,
     /// The configured `request_bytes`, for error messages.
     configured_bytes: usize,
@@ -289,8 +290,8 @@ mod tests {
         Body::new(CheckedBody(stream::iter(frames).map(|frame| Ok(Bytes::from(frame))).boxed()))
     }
 
-    /// Calls a service that responds with `bytes` bytes, or echoes its request if that is 0. Returns the frames of
-    /// the response, which count as unsent until they are dropped.
+    /// Calls a test service through `layer`. The service responds with `bytes` bytes, or echoes the request
+    /// if `bytes` is 0. Returns the frames of the response, which count as unsent until they are dropped.
     async fn call(
         layer: &LimitRequests,
         (host, path): (u8, &str),

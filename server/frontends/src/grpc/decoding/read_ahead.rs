@@ -1,10 +1,12 @@
-//! Charges a client for the part of a request stream that the stream's handler has not read yet.
+//! Counts the unread data of a request stream against the client's memory budget.
 //!
-//! While a handler is not reading, for example because its client does not read the responses, HTTP/2 buffers
-//! up to a full receive window without reporting how much. To measure this memory, a task reads ahead of the
-//! handler and charges the buffered bytes to the client's memory budget. At [`READ_AHEAD_BYTES`] the task
-//! pauses, so that flow control slows the client, and also charges a full receive window. If the budget is
-//! exhausted, the stream fails and its buffers are freed.
+//! A handler may stop reading its stream, for example because the client does not read the responses. HTTP/2
+//! then buffers up to a full receive window, without reporting how much. To measure this memory, a background
+//! task reads ahead of the handler and counts the bytes that it buffers.
+//!
+//! Once the task has buffered [`READ_AHEAD_BYTES`], it stops reading, so that flow control slows the client.
+//! It then also counts a full receive window, which HTTP/2 may now fill. If the budget is exhausted, the
+//! stream fails and its buffers are freed.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -24,7 +26,8 @@ use super::messages::{Buffer, Message, Sink};
 use crate::grpc::STREAM_WINDOW_BYTES;
 use crate::grpc::caller::to_status;
 
-/// The task stops reading when this many bytes wait for the handler.
+/// How many bytes of a request stream are read ahead of its handler. Once this many are buffered, reading
+/// pauses until the handler catches up.
 const READ_AHEAD_BYTES: usize = 128 << 10;
 
 type Sender = mpsc::Sender<Result<Message, Status>>;

@@ -59,11 +59,10 @@ pub(super) struct ChargedBody {
 
 impl ChargedBody {
     /// Returns the response frame `data`, wrapped so that a large frame counts against the client's memory
-    /// limits until it is freed.
+    /// limits until it is freed. Frames of session streams are returned unchanged.
     ///
-    /// Fails if the client has too much unsent data. Ending the response here cannot truncate a message,
-    /// because frames hold whole messages. Session streams are the exception, and their frames are never
-    /// rejected.
+    /// Fails if the client has too much unsent data. The response then ends between two messages, because the
+    /// frames that can be rejected contain only whole messages.
     fn charge(&self, data: Bytes) -> Result<Bytes, Error> {
         let is_write = match &self.accounting {
             Accounting::Whole(charge) => return Ok(with_charge(data, charge.clone())),
