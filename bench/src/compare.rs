@@ -3,8 +3,8 @@
 //!
 //! Steady-state workloads, such as reads and writes, use one cluster per server for all rounds. That cluster
 //! is first warmed up with every workload. Disruptive workloads, such as killing the leader, get a new
-//! cluster for each of their rounds (`--hard-rounds`), with no other cluster running. If a workload fails,
-//! the failure is reported and the comparison continues.
+//! cluster in each round, and no other cluster runs meanwhile. `--hard-rounds` sets their number of rounds.
+//! If a workload fails, the failure is reported and the comparison continues.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -147,8 +147,8 @@ impl Comparison {
         Ok(progress.report)
     }
 
-    /// Returns the targets in the order in which they run in `round`. The order rotates each round, so that
-    /// no target always runs first.
+    /// Returns the servers under comparison in the order in which they run in round number `round`. The order
+    /// rotates each round, so that no server always runs first.
     fn order_for_round(&self, round: usize) -> Vec<Protocol> {
         let mut targets = self.targets.clone();
         let count = targets.len().max(1);
@@ -230,8 +230,8 @@ struct Progress {
 }
 
 impl Progress {
-    /// Adds the result of a warm-up to the report. A failed warm-up is listed among the failed runs with the
-    /// round number 0, since measured rounds start at 1.
+    /// Adds the result of a warm-up to the report. A failed warm-up is recorded as a failed run in round 0;
+    /// the measured rounds start at 1.
     fn record_warm_up(&mut self, target: Protocol, workload: Workload, outcome: Outcome<Option<Warmed>>) {
         match outcome {
             Ok(warmed) => self.report.warm_ups.extend(warmed),

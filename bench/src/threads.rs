@@ -13,8 +13,8 @@ use crate::workloads::{Params, TargetCluster, Workload, get};
 
 /// The name of a member's worker threads.
 const WORKER: &str = "quorate-worker";
-/// The number of cores to which the report extrapolates when it estimates the speed-up over a single core.
-/// The estimate assumes the default number of worker threads, which is the number of cores minus one.
+/// The number of cores of a hypothetical machine, for which the report estimates the speed-up over a single
+/// core. The estimate assumes the default number of worker threads: one fewer than the number of cores.
 const CORES: f64 = 8.0;
 
 /// Options of `quorate-bench threads`.

@@ -16,8 +16,7 @@ use crate::followers::{Api, Followers};
 use crate::targets::Protocol;
 use crate::workloads::{Params, TargetCluster, Workload, run_steady, tree};
 
-/// The client protocols to exercise while profiling, each with the time for which every workload runs over
-/// it.
+/// The client protocols to exercise while profiling, as (protocol, duration of each workload).
 const PROTOCOLS: [(Protocol, Duration); 3] = [
     (Protocol::Quorate, Duration::from_secs(3)),
     (Protocol::QuorateTls, Duration::from_millis(500)),
@@ -26,8 +25,8 @@ const PROTOCOLS: [(Protocol, Duration); 3] = [
 /// Number of nodes to create before a member is restarted, so that the profile covers writing and loading a
 /// checkpoint.
 const NODES: u64 = 100_000;
-/// The size of the service discovery load: the number of clients that subscribe to one service, and the
-/// number of instances of that service. The registry API is exercised with twice as many instances as xDS.
+/// The size of the service discovery load, as (subscribed clients, service instances). These numbers apply to
+/// the xDS run. The run over the registry API uses twice as many instances.
 const FOLLOWING: (usize, usize) = (100, 200);
 
 /// Runs the training load over each protocol.

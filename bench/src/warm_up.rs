@@ -15,8 +15,7 @@ const WINDOW: usize = 3;
 /// Throughput counts as steady if the average of the last `WINDOW` samples differs from the average of the
 /// `WINDOW` samples before them by less than this fraction.
 const TOLERANCE: f64 = 0.05;
-/// Number of throughput samples to take during the minimum warm-up time. This sets the duration of each
-/// sample.
+/// The duration of one throughput sample is the minimum warm-up time divided by this number.
 const SAMPLES: u32 = 20;
 /// A cluster's initial warm-up stops after this multiple of the minimum warm-up time, even if throughput is
 /// not yet steady.
@@ -60,8 +59,8 @@ impl WarmUp {
         repeat(cluster, Workload::Set, &params, self.minimum(), self.minimum() * LIMIT_FACTOR).await
     }
 
-    /// Runs `workload` until its throughput is steady, on a cluster that has already had its general warm-up.
-    /// Here the `--warm-up` time is an upper limit rather than a minimum.
+    /// Warms up a cluster for one specific workload, by running `workload` until its throughput is steady.
+    /// Call this after the cluster's initial warm-up. The `--warm-up` option gives the maximum duration.
     pub async fn workload(
         self,
         cluster: &Cluster,

@@ -39,8 +39,8 @@ use crate::failure::{Failure, Outcome};
 use crate::output::human::now_ms;
 use crate::values::AuthArgument;
 
-/// Maximum size of a gRPC message, in bytes. No response exceeds it, because members split long lists into
-/// several messages and limit the size of a node's data.
+/// Maximum size of a gRPC message, in bytes. Responses stay below this size, because members split long lists
+/// into several messages and because a node's data is limited in size.
 const MESSAGE_BYTES_MAX: usize = 128 << 20;
 
 /// A sessionless gRPC client that fails over between the configured endpoints.
@@ -284,11 +284,11 @@ impl Api {
         self.headers(|_| true)
     }
 
-    /// Returns an interceptor that sends the `user` and `token` credentials, and no others, as headers.
+    /// Returns an interceptor that sends only the `user` and `token` credentials as headers.
     ///
-    /// These headers are sent even if the request has a credentials field, for two reasons. Members accept
-    /// user passwords only in a header. Also, a new token sent in a header works even on a member that has
-    /// not yet applied the log entry that created it.
+    /// The request's own credentials field is not enough for these two schemes. Members accept user passwords
+    /// only in a header. A newly created token also needs the header to work on a member that has not yet
+    /// applied the token's creation.
     fn accounts(&self) -> Authorization {
         self.headers(|scheme| matches!(scheme, "user" | "token"))
     }
@@ -440,8 +440,8 @@ impl Api {
 }
 
 /// Converts the gRPC error of a response stream into a `Failure`. A broken connection is reported as
-/// "unavailable", because these streams only read. The usual "outcome unknown" would suggest that a write may
-/// have been applied.
+/// "unavailable" rather than "outcome unknown", because a response stream only reads and so leaves no write
+/// in doubt.
 pub fn stream_failure(status: &Status, subject: &str) -> Failure {
     let mut error = classify(status);
     if error.kind == quorate::ErrorKind::OutcomeUnknown {

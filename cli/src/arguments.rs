@@ -155,8 +155,10 @@ pub struct TlsArguments {
 }
 
 impl TlsArguments {
-    /// Returns the TLS files, or `None` if no option enables TLS. A private key alone does not enable TLS,
-    /// because `QUORATE_TLS_KEY` may be set only for `quorated`, which reads that variable too.
+    /// Returns the TLS files, or `None` if no option enables TLS.
+    ///
+    /// A private key alone does not enable TLS. The server also reads `QUORATE_TLS_KEY`, so that variable
+    /// might not be meant for the CLI.
     pub fn files(&self) -> Option<TlsFiles> {
         let mut files = TlsFiles::new();
         if let Some(authority) = &self.tls_ca {

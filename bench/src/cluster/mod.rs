@@ -77,9 +77,10 @@ pub struct Programs {
 impl Programs {
     /// Locates the server executables.
     ///
-    /// `quorated` is taken from `$QUORATED`, or else from the directory of this executable. If that directory
-    /// is under `target/tuned/`, which holds profile-guided builds that no package ships,
-    /// `target/release/quorated` is used instead. ZooKeeper and etcd are expected in `target/peers/`.
+    /// `quorated` is taken from `$QUORATED`, or else from the directory of this executable. If this
+    /// executable is under `target/tuned/`, the default is `target/release/quorated` instead, because the
+    /// profile-guided builds in `target/tuned/` are not shipped. ZooKeeper and etcd are expected in
+    /// `target/peers/`.
     pub fn find() -> Outcome<Programs> {
         let executable = std::env::current_exe()?;
         let target = executable.ancestors().nth(2).unwrap_or(&executable);

@@ -17,8 +17,8 @@ const LAST: u16 = 30_000;
 const PORTS: u16 = 5;
 /// The index, among a member's five ports, of the port that accepts replication traffic.
 pub(super) const PEER: u16 = 1;
-/// The index, among a member's five ports, of the port for a TCP relay that adds network latency. The relay
-/// forwards to the member's [`PEER`] port.
+/// The index, among a member's five ports, of the port on which the member's TCP relay listens. The relay
+/// adds network latency, and forwards the traffic to the member's [`PEER`] port.
 pub(super) const RELAY: u16 = 4;
 const BLOCK: u16 = PORTS * MEMBERS as u16;
 

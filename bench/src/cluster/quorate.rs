@@ -47,8 +47,8 @@ pub(super) fn plan(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup)
     (0..MEMBERS).map(member).collect()
 }
 
-/// Returns the members' command lines from [`plan`] with the ZooKeeper frontend enabled. Clients connect to
-/// that frontend instead of the gRPC port.
+/// Like [`plan`], which builds each member's command line, but also enables the ZooKeeper frontend. Clients
+/// then connect to that frontend instead of the gRPC port.
 pub(super) fn plan_with_zookeeper(quorated: &Path, dir: &Path, ports: &PortBlock, setup: Setup) -> Vec<Plan> {
     let mut plans = plan(quorated, dir, ports, setup);
     for (index, plan) in plans.iter_mut().enumerate() {

@@ -21,8 +21,8 @@ use crate::followers::{self, Envoy};
 use crate::targets::{Connection, Freshness, Protocol, ResponseFuture};
 use crate::workloads::{Params, Workload, ensure, tree, unique};
 
-/// The path of the node under which the loads keep their data. It is short because ZooKeeper logs the paths
-/// of all ephemeral nodes of a closing session in one record, which is limited to 1 MB.
+/// The path of the node under which the benchmark keeps its data. The path must be short: when a session
+/// closes, ZooKeeper logs the paths of all its ephemeral nodes in one record of at most 1 MB.
 const ROOT: &str = "/i";
 /// Maximum number of connection attempts or writes in flight during preparation.
 const PREPARE_CONCURRENCY: usize = 64;
@@ -78,7 +78,8 @@ pub(super) struct Scenario {
     load: Load,
     protocol: Protocol,
     clients: usize,
-    /// The number of nodes, bytes or services, depending on the load.
+    /// The amount of data that the clients work on. Depending on the kind of work, this is a number of nodes,
+    /// the size of a value in bytes, or a number of services.
     size: usize,
 }
 
@@ -116,7 +117,7 @@ impl Scenario {
         }
     }
 
-    /// Creates the data that all rounds share.
+    /// Creates the nodes or services that the scenario's clients read. Repeated measurements share this data.
     pub(super) async fn populate(&self, cluster: &Cluster) -> Outcome<()> {
         let leader = cluster.leader().await?;
         let writer = cluster.connect(leader).await?;
@@ -142,7 +143,7 @@ impl Scenario {
         writer.close().await
     }
 
-    /// Opens the sessions of one round at `endpoint`.
+    /// Opens the client sessions for one measurement, all on the member at `endpoint`.
     pub(super) async fn open_sessions(&self, endpoint: &str) -> Outcome<Sessions> {
         let count = match self.load {
             Load::List | Load::Read | Load::Watch | Load::Ephemerals => self.clients,

@@ -48,7 +48,7 @@ pub struct Isolation {
     /// Multiply the number of clients and the amount of data in every load by this factor.
     #[arg(long, default_value_t = 1.0)]
     scale: f64,
-    /// Number of times to measure each load. Unless --warm-up is 0, each load first runs once unmeasured.
+    /// Number of times to measure each kind of load. One unmeasured run comes first, unless --warm-up is 0.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..))]
     rounds: u16,
     /// The latency to add to the network and the disk.
@@ -74,7 +74,7 @@ struct Row {
     load: String,
     target: &'static str,
     rounds: Vec<Round>,
-    /// The error that ended the measurement early.
+    /// The error that prevented the remaining measurements of this row, if any.
     error: Option<String>,
 }
 

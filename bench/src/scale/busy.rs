@@ -23,7 +23,7 @@ const SINGLE_CLIENT: Params = Params {
 };
 /// Number of sessions over which the lock contenders are spread.
 const CONTENDER_SESSIONS: usize = 15;
-/// Number of subscribed clients in the measurement of a service with many instances.
+/// Number of clients that subscribe to the service in the benchmark of a service with many instances.
 const FOLLOWERS: usize = 200;
 /// Number of child nodes created per transaction.
 const BATCH: usize = 500;

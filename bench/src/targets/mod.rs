@@ -21,7 +21,8 @@ use crate::failure::{Failure, Outcome};
 
 pub use etcd::status as etcd_status;
 
-/// The pending response to a request. The request is sent no later than the first poll.
+/// A future that resolves to the response to a request. The request is sent, at the latest, when the future
+/// is first polled.
 pub type ResponseFuture<T> = BoxFuture<'static, Outcome<T>>;
 
 /// A stream that yields one item for each change of a watched node.

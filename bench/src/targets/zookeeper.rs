@@ -1,8 +1,8 @@
 //! Drives ZooKeeper's protocol with the crate `zookeeper-client`.
 //!
-//! The crate queues a request when its method is called, but some of its futures borrow the client. These
-//! calls are wrapped in an owning future that is polled once immediately, so that they are still queued in
-//! call order.
+//! Some of the crate's methods return a future that borrows the client. This module wraps each such call in a
+//! future that owns the client, and polls the wrapper once immediately. That poll queues the request, so
+//! requests are still sent in call order.
 
 use std::future::Future;
 use std::sync::Arc;

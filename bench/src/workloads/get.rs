@@ -15,7 +15,7 @@ pub(super) async fn run(
     Ok(vec![measure(connections, cluster_info, params, freshness).await?])
 }
 
-/// Opens the sessions and creates their nodes.
+/// Opens the client sessions for the get workload, and creates the 100 nodes that each session will read.
 pub async fn prepare(cluster_info: &TargetCluster, params: &Params) -> Outcome<Vec<Box<dyn Connection>>> {
     let connections = cluster_info.connect_all(params.connections).await?;
     let value = params.value();

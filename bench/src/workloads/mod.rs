@@ -126,7 +126,7 @@ pub struct Params {
     pub value_bytes: usize,
     /// Duration of the run. The first tenth is warm-up.
     pub duration: Duration,
-    /// Number of nodes in the large tree.
+    /// Number of nodes to create in the workloads that need a large tree, such as `Growth` and `Restart`.
     pub nodes: u64,
     /// Number of times that a member is killed.
     pub kills: usize,
@@ -214,8 +214,9 @@ pub async fn run_steady(
     }
 }
 
-/// Runs a workload that needs a dedicated cluster, such as one that kills members. The caller passes the same
-/// cluster to each of these workloads in turn, so `Restart` reuses the large tree that `Growth` has created.
+/// Runs a workload that needs a dedicated cluster, such as one that kills members.
+///
+/// Successive calls may share a cluster. `Restart` then reuses the large tree that `Growth` has created.
 pub async fn run_disruptive(
     workload: Workload,
     cluster: &mut Cluster,

@@ -19,8 +19,8 @@ pub(super) async fn run(label: &str, cluster_info: &TargetCluster, params: &Para
     Ok(vec![closed_loop::run(label, connections, &cluster_info.pids, params, send).await?])
 }
 
-/// Runs the workload at the leader and then at a follower, which has to forward each write. Omits a row if no
-/// endpoint has that role.
+/// Runs the set workload at the leader, and then at a follower, which has to forward each write. Returns the
+/// statistics of each run. A run is skipped if no endpoint has the required role.
 pub(super) async fn run_by_role(cluster_info: &TargetCluster, params: &Params) -> Outcome<Vec<Stats>> {
     let mut rows = Vec::new();
     for (label, at_leader) in [("single set, at leader", true), ("single set, at follower", false)] {

@@ -19,8 +19,8 @@ use crate::failure::{Failure, Outcome};
 
 /// The maximum number of operations in one request. Other writes wait while a request is applied.
 const BATCH_OPERATIONS_MAX: usize = 1_000;
-/// The maximum size in bytes of the operations that are batched into one request. A single node that exceeds
-/// it is still sent.
+/// The maximum total size in bytes of the operations that are batched into one request. An operation that is
+/// larger on its own is still sent.
 const BATCH_BYTES: usize = 512 << 10;
 /// An upper bound in bytes on the encoded size of an operation, without its path, data and ACL.
 const OPERATION_BYTES: usize = 128;
@@ -91,8 +91,8 @@ impl Loader {
         })
     }
 
-    /// Returns the root paths of the subtrees that were closed to clients by an unfinished import at the time
-    /// the loader connected.
+    /// Returns the root paths of the subtrees into which an import from ZooKeeper was in progress when the
+    /// loader connected. Clients cannot use such a subtree until its import finishes.
     pub fn imports(&self) -> &[String] {
         &self.cluster.imports
     }
@@ -152,7 +152,8 @@ impl Loader {
         Ok(())
     }
 
-    /// Makes the next request raise the cluster's zxid above `zxid`.
+    /// Makes the next request advance the cluster's zxid counter past `zxid`. An import uses this to keep the
+    /// cluster's zxids above those of the source ZooKeeper.
     pub fn raise_zxid(&mut self, zxid: Zxid) {
         self.zxid_floor = self.zxid_floor.max(zxid);
     }

@@ -1,10 +1,11 @@
 //! `quorate backup run`: takes periodic snapshots and archives the Raft log between them.
 //!
 //! The archiver streams the log from one member, and fails over to another if that member stops or loses its
-//! quorum. Entries that it receives again after a failover are not deduplicated. Members retain their log for
-//! only a few minutes, so a longer interruption leaves a gap and the backup continues with a new snapshot. On
-//! each connection, the archiver first checks that the member's log continues the history in the backup (see
-//! [continuity](super::continuity)).
+//! quorum. After a failover, some entries may be stored twice. Members retain their log for only a few
+//! minutes. A longer interruption therefore leaves a gap, and the backup continues with a new snapshot.
+//!
+//! On each connection, the archiver first checks that the member's log continues the history in the backup
+//! (see [continuity](super::continuity)).
 
 use std::time::Duration;
 
@@ -36,13 +37,13 @@ use crate::values::parse_duration;
 /// The buffer size, in bytes, at which log entries are flushed to the store. The buffer can exceed this size
 /// by at most one message of the log stream.
 const PENDING_MAX: usize = 16 << 20;
-/// How often buffered log entries are written to the backup while the cluster commits no transactions. The
-/// interval is long so that an idle cluster causes few backup files and few progress reports.
+/// The minimum time for which log entries stay buffered while the cluster commits no transactions. The time
+/// is long so that backing up an idle cluster does not produce many small files and progress reports.
 const IDLE_FLUSH_INTERVAL: Duration = Duration::from_secs(300);
 /// How often the backup's progress is reported to the cluster.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// The ratio of archived log size to snapshot size at which a new snapshot is taken, provided that the log
-/// also exceeds `LOG_MIN` bytes. This limits how much log a restore must replay.
+/// A new snapshot is taken once the log archived since the last snapshot is this many times as large as that
+/// snapshot. The log must also exceed `LOG_MIN` bytes. This limits how much log a restore must replay.
 const LOG_PER_SNAPSHOT: u64 = 4;
 const LOG_MIN: u64 = 256 << 20;
 /// The pause after a failed request to the cluster or the store.
@@ -72,7 +73,8 @@ pub struct RunArguments {
     #[arg(long)]
     new_snapshot: bool,
     /// Continue an existing backup even though it cannot be verified to belong to this cluster. Only needed
-    /// if the cluster was bootstrapped by release 0.1.0 and has no record of the backup.
+    /// for a cluster created by release 0.1.0, if this backup has never reported its progress to that
+    /// cluster.
     #[arg(long)]
     adopt: bool,
     /// Name of this backup in `cluster status` and in metrics.
@@ -134,8 +136,9 @@ struct Archiver<'a> {
     context: &'a mut Context,
     bar: ProgressBar,
     tail: Tail,
-    /// The log index that must be archived before the command exits with `--once`. It starts as the cluster's
-    /// applied index, and advances to the index of each snapshot that this process takes.
+    /// With `--once`, the command exits after it has archived the log up to this index. The value is
+    /// initially the cluster's applied index. Each snapshot that this process takes raises the value to the
+    /// snapshot's index.
     target_index: u64,
     /// The next log index to request. If `None`, streaming starts at the next entry that the cluster applies.
     next: Option<u64>,

@@ -1,10 +1,9 @@
 //! Checks that a cluster's log continues the history stored in a backup, before anything is added to the
 //! backup.
 //!
-//! Comparing the cluster's ids with the backup's is usually enough, but misses two cases. Two clusters
-//! created by release 0.1.0 can have identical ids, and a cluster keeps its ids if all its disks are rolled
-//! back. The last log entry in the backup is therefore also compared with the same entry in the cluster's
-//! log.
+//! A backup records the id of its cluster, but a matching id is not proof. Two clusters created by release
+//! 0.1.0 can have the same id, and a cluster keeps its id if all its disks are rolled back. The backup's last
+//! log entry is therefore also compared with the same entry in the cluster's log.
 
 use std::time::Duration;
 
@@ -32,7 +31,8 @@ pub struct Tail {
     /// The index and payload of the backup's last log entry that contains commands. The leader adds random
     /// bytes to every payload, so a cluster that has an identical entry must have the same history.
     entry: Option<(u64, Bytes)>,
-    /// Whether the operator has confirmed that the backup is of this cluster.
+    /// Whether the operator passed `--adopt`, which asserts that the backup belongs to this cluster even if
+    /// that cannot be verified.
     is_adopted: bool,
 }
 
@@ -50,7 +50,8 @@ impl Tail {
         Ok(Tail { index: objects().map(|object| object.last()).max().unwrap_or(0), entry, is_adopted })
     }
 
-    /// Advances the tail to the last log entry in the newly received `part`.
+    /// Moves this position forward to the end of `part`, a batch of log entries just received from the
+    /// cluster.
     pub fn advance(&mut self, part: &v1::LogPart) {
         self.index = self.index.max(part.through_index);
         if let Some(entry) = part.entries.last() {
@@ -125,9 +126,11 @@ impl Tail {
     }
 }
 
-/// Checks that the member that returned `status` belongs to the backup's cluster. The cluster ids must match.
-/// If the backup also records the cluster's second, random id (`unique_id`), the member must report the same
-/// one, so `status` must come from an up-to-date member.
+/// Checks that the member that returned `status` belongs to the cluster from which the backup was taken.
+///
+/// The member must report the backup's `cluster_id`. If the backup records a `unique_id`, which distinguishes
+/// clusters with the same `cluster_id`, the member must report that too. `status` must come from an
+/// up-to-date member, because a lagging one may not know the `unique_id` yet.
 pub fn check_status(backup: &ClusterIds, status: &v1::StatusResponse) -> Outcome {
     let found = ClusterIds::new(&status.cluster_id, &status.unique_id);
     check_ids(backup, &found)?;

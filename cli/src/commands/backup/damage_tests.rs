@@ -125,9 +125,10 @@ impl History {
         name
     }
 
-    /// Applies one random fault to the backup `files`, such as a flipped bit or a missing file. One of the
-    /// faults replaces a file with its counterpart in `twin`, the backup of another cluster that has the same
-    /// cluster id.
+    /// Applies one random fault to the backup `files`, such as a flipped bit or a missing file.
+    ///
+    /// `twin` is the backup of another cluster with the same cluster id. One kind of fault replaces a file
+    /// with the file of the same name from `twin`.
     fn inject(&mut self, files: &mut Files, twin: &Files, random: &mut Random) {
         let (name, other) = (random.name_in(files), random.name_in(files));
         let mut bytes = files[&name].clone();

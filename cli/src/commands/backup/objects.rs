@@ -1,11 +1,13 @@
 //! The files of a backup: snapshots and the log segments between them. File names describe their contents.
 //!
 //! ```text
-//! archive.json                     the format version, the cluster id and the cluster's random unique id
+//! archive.json                     the format version, the cluster id and the unique id
 //! unique-id.json                   the same fields, if the unique id was assigned after the backup began
 //! snapshot-INDEX-ZXID-TIME.qsnap   a full state, as written by `quorate snapshot save`
 //! entries-FIRST-LAST-TIME.qlog     log entries from FIRST to LAST
 //! ```
+//!
+//! The unique id is a random value that distinguishes clusters that have the same cluster id.
 //!
 //! Names sort in log order. Segments may overlap if `backup run` had to reconnect, but readers apply each
 //! entry only once. docs/formats.md specifies the format.
@@ -134,9 +136,9 @@ pub struct Archive {
 
 impl Archive {
     pub const NAME: &str = "archive.json";
-    /// The name of the file that records the cluster's random `unique_id`, if an upgrade assigned that id
-    /// after the backup was created. The id cannot be added to `archive.json`, because backup files are never
-    /// modified.
+    /// The name of the file that stores the cluster's `unique_id`, a random value that distinguishes clusters
+    /// with the same cluster id. The file exists only if the cluster got that value after the backup was
+    /// created. `archive.json` cannot be updated then, because backup files are never modified.
     pub const UNIQUE_ID_NAME: &str = "unique-id.json";
     pub const FORMAT: u32 = 1;
 }

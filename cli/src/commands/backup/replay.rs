@@ -1,8 +1,9 @@
-//! Rebuilds the state at a restore point: loads the last intact snapshot before it and replays the log from there.
+//! Rebuilds the state at a restore point: loads the last intact snapshot before it and replays the log from
+//! there.
 //!
 //! Each log entry is applied with the semantics of the cluster version that was active when the entry was
-//! committed. The result is therefore byte-identical to the cluster's state, which the digests stored with
-//! the log segments verify.
+//! committed. The result is therefore byte-identical to the cluster's state. The replay verifies this against
+//! the state digests that are stored in the log segments.
 
 use std::collections::BTreeMap;
 
@@ -39,9 +40,9 @@ impl Replay {
         Replay { state, index, start: index, seen: BTreeMap::new() }
     }
 
-    /// Applies the segment's entries that have not been applied yet, up to the log index `through`. Returns
-    /// true if the restore point `until` was reached. Segments must be applied in file name order, without
-    /// gaps.
+    /// Applies the log segment's entries that have not been applied yet. Stops after the log index `through`
+    /// or at the restore point `until`, whichever comes first, and returns true if `until` was reached.
+    /// Segments must be applied in file name order, without gaps.
     ///
     /// # Errors
     /// Fails if the segment contradicts an earlier segment, its own digest or its file name. The replay is
@@ -178,7 +179,7 @@ pub(super) async fn rebuild(
     Ok((replay, warnings))
 }
 
-/// An attempt to restore one point.
+/// An attempt to rebuild, from a backup's files, the cluster's state at a given time or zxid.
 struct Attempt<'a> {
     store: &'a Store,
     stored: &'a [StoredObject],
@@ -250,8 +251,8 @@ impl Attempt<'_> {
         }
     }
 
-    /// Returns whether the latest state was requested, but `replay` could reach only an earlier one because
-    /// newer snapshots are damaged. Returns false if a log segment after the end of `replay` is damaged too.
+    /// Returns whether a restore of the latest state has to settle for the older state in `replay`, because
+    /// newer snapshots are damaged. Returns false if any of the newer damaged files is a log segment.
     fn has_fallen_back(&self, replay: &Replay) -> bool {
         let mut later = self.damage.iter().filter(|damage| damage.object.last() > replay.index).peekable();
         self.point == RestorePoint::Newest
