@@ -42,8 +42,9 @@ pub enum Kind {
     Info,
 }
 
-/// The response to one pipelined request, as (zxid, value). For a read, these are the serving member's last
-/// applied zxid and the value that was read. For a write, they are the write's zxid and `None`.
+/// The response to one pipelined request, as (zxid, value):
+/// - for a read, the serving member's last applied zxid and the value that was read;
+/// - for a write, the write's zxid and `None`.
 pub type PipelineResponse = (u64, Option<u64>);
 
 /// An operation in a history. The completion repeats the invocation's fields, with the result filled in.
@@ -94,8 +95,8 @@ pub enum Operation {
         /// The element. Each element is added only once.
         element: u64,
     },
-    /// Reads all elements of the set that `Add` operations fill. The exactly-once workload uses this
-    /// operation to list which of its nodes exist.
+    /// Reads all elements of the set that `Add` operations fill. The workload that tests exactly-once writes
+    /// also uses this operation, to record which of its nodes exist.
     ReadSet {
         /// The result: the elements read.
         elements: Option<Vec<u64>>,
@@ -141,7 +142,7 @@ pub enum Operation {
     /// A watcher was notified that it missed events. It resumes watching after the zxid that is recorded in
     /// this history entry.
     Gap,
-    /// A watcher has caught up: it has received the event for the workload's last change.
+    /// A watcher has caught up: it has received the event for the final write of the test run.
     Caught,
     /// Reads lists and appends to some of them, in one transaction.
     Transaction {
@@ -187,8 +188,9 @@ pub enum Operation {
         session: u64,
         /// The requests in order: `Some(value)` is a write, and `None` is a read.
         sent: Vec<Option<u64>>,
-        /// The result: one response per request. A response is `None` for a read that lost its connection and
-        /// could not be retried, because later writes had already been applied (`Error::Overtaken`).
+        /// The result: one response per request. A response is `None` if a read failed with
+        /// `Error::Overtaken`. This means that the connection was lost, and the read could not be retried
+        /// because later writes had already been applied.
         #[serde(rename = "told")]
         responses: Option<Vec<Option<PipelineResponse>>>,
     },
@@ -233,8 +235,9 @@ pub enum Operation {
     Follow {
         /// The result: the numbers of the instances.
         instances: Option<Vec<u64>>,
-        /// A hash of the consistent-hash ring that the subscribed client uses to map keys to instances. It is
-        /// `None` in the invocation, and if the instances were read directly from the cluster.
+        /// A checksum of the subscribed client's consistent-hash ring, which maps keys to instances. It is
+        /// `None` in the invocation entry. It is also `None` if the instances were read directly from the
+        /// cluster.
         ring: Option<u64>,
     },
     /// A fault is injected or healed.
@@ -246,11 +249,11 @@ pub enum Operation {
         /// The ids of the affected members.
         members: Vec<u64>,
     },
-    /// Describes how the fault that was just injected affects a member. Recorded only if the fault injector
-    /// (nemesis) knows the effect.
+    /// Records how a newly injected fault affects one member, for example whether the member can still serve.
+    /// This entry is omitted if the fault injector cannot predict the effect.
     Impair(Impairment),
-    /// An observation by a monitoring client of the `probes` workload, for example that it held a lock or
-    /// that a member reported itself ready.
+    /// An observation made by a client that monitors the cluster during faults (the `probes` workload). For
+    /// example, the client held a lock, or a member reported itself ready.
     Probe(Observation),
     /// The test harness signals the workload's clients to stop. The cluster's availability is not checked
     /// after this point in the history.

@@ -56,12 +56,12 @@ enum Command {
         /// Client protocol: grpc or zookeeper.
         #[arg(long, alias = "door", default_value = "grpc", value_parser = parse_protocol)]
         protocol: Protocol,
-        /// Minimum duration of each fault that is meant to outlast a session timeout (marked "long" in
-        /// `list`).
+        /// Minimum duration of the faults that `list` marks as "long". These faults are meant to last longer
+        /// than a session timeout.
         #[arg(long, default_value = "15s", value_parser = parse_duration)]
         fault_time: Duration,
         /// Time within which the cluster must react to a fault, for example by resuming writes. By default,
-        /// each check of the behaviour during a fault has its own limit. This option overrides them all.
+        /// each expected reaction has its own time limit. This option overrides all of those limits.
         #[arg(long, value_parser = parse_duration)]
         bound: Option<Duration>,
         /// Output directory for the history, the report and the members' logs.
@@ -97,7 +97,7 @@ enum Command {
     },
     /// Run random combinations of workloads and faults for hours.
     Soak(series::soak::Arguments),
-    /// Simulate clusters under faults: the real server code on simulated time, one cluster for each seed.
+    /// Run the real server code under faults in a deterministic simulation. Each seed simulates one cluster.
     Simulate {
         /// Seeds to run: a range (0..1000), one seed (7), or a list (1,2,3).
         #[arg(long, value_parser = parse_seed_list, default_value = "0..100", conflicts_with = "seed")]
@@ -180,7 +180,7 @@ enum Scenario {
     Overload,
     /// Check that 100 ms of latency between members causes no election or disconnect.
     HighLatency,
-    /// Send malformed, oversized, too many and too deeply nested requests.
+    /// Send malformed, oversized and too deeply nested requests, and open many idle connections.
     BadInput,
     /// Check that thousands of service instances and their subscribers survive a rolling restart.
     ManyServices,
@@ -315,8 +315,8 @@ fn check_standalone(path: &Path, workload: &str) -> Result<bool, RunError> {
     Ok(findings.iter().all(|finding| finding.verdict.is_valid()))
 }
 
-/// Checks the history of a saved run again, and optionally rewrites its report. Returns whether the run is
-/// valid.
+/// Checks the history of a saved test run again, and rewrites its report if `with_report` is true. Returns
+/// whether the run passes all checks.
 fn recheck(path: &Path, with_report: bool) -> Result<bool, RunError> {
     let dir = path.parent().unwrap_or(Path::new("."));
     let history = History::read(path)?;

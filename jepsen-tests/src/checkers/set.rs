@@ -17,7 +17,8 @@ struct Attempt {
     begin: usize,
     /// The history index at which the add was acknowledged.
     acknowledged: Option<usize>,
-    /// The history index at which the element was first acknowledged or read.
+    /// The earliest history index at which the element is known to be in the set, because its add was
+    /// acknowledged or a read returned it.
     known: Option<usize>,
 }
 

@@ -1,14 +1,16 @@
 //! Checks that a watcher receives every change exactly once and in order. The workload numbers the changes of
 //! each node, and each event carries the number of its change.
 //!
-//! - a watcher's events are in ascending order of zxid, and of their ordinal within a zxid;
+//! The checker requires that:
+//! - a watcher's events are ordered by zxid, and then by their position within the transaction;
 //! - every change acknowledged after the watch started produces an event;
 //! - every event belongs to a change that was invoked and not rejected;
 //! - all watchers see a change at the same zxid;
 //! - if one watcher saw a change, every watcher with later events saw it too. So a change of unknown outcome
-//!   is delivered to all watchers or to none;
-//! - if the server tells a watcher that it missed events, the watcher is expected to have only the changes
-//!   after the zxid in that notification.
+//!   is delivered to all watchers or to none.
+//!
+//! If the server notifies a watcher that it missed events, the watcher only has to receive the changes after
+//! the zxid in that notification.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,8 +21,8 @@ use crate::history::{History, Kind, Operation, Process};
 #[derive(Clone, Copy, Debug)]
 pub struct Watch;
 
-/// A set of changes to watched nodes. The key is the change's zxid and the node's index. The value is the
-/// number that the workload gave the change, and the index of the history entry that reports it.
+/// The changes to watched nodes, as a map from (zxid, node index) to (change number, history index). The
+/// workload assigns the change number. The history index locates the entry that reports the change.
 type Events = BTreeMap<(u64, u32), (u64, usize)>;
 
 /// The events that one watcher received.

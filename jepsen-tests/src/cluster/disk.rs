@@ -1,8 +1,9 @@
 //! Mounts a small tmpfs on each member's data directory, so that a test can fill it without filling the
 //! host's disk. A tmpfs cannot reproduce a power failure; the deterministic simulation covers that.
 //!
-//! Each test cluster locks a range of TCP ports while it runs, and its mounts are named after that range. A
-//! mount whose range is unlocked was therefore left behind by a killed test, and a later test removes it.
+//! A killed test can leave mounts behind, which a later test removes. To identify them, each mount is named
+//! after the range of TCP ports that its test cluster has reserved. If that range is no longer reserved, the
+//! mount is stale.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -30,9 +31,11 @@ pub(super) fn mount(block: u16, id: u64, dir: &Path, megabytes: u64) -> Result<(
     }
 }
 
-/// Unmounts the file systems that killed test runs left behind. Each mount is named after a block of ports,
-/// which a running test cluster keeps locked. A mount is stale if its block is unlocked, or if its block is
-/// `own`, which the caller has only just locked.
+/// Unmounts the file systems that killed test runs left behind.
+///
+/// Each mount is named after the first port of the range that its test cluster has reserved. A mount is stale
+/// if that range is no longer reserved. Mounts named after `own` are stale too, because the caller has only
+/// just reserved that range.
 pub(super) fn sweep(own: u16) {
     let mounts = std::fs::read_to_string("/proc/mounts").unwrap_or_default();
     for line in mounts.lines() {

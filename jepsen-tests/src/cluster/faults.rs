@@ -2,8 +2,8 @@
 //! A shim library (shim/faults.c), preloaded into the member's process, reads the page on every intercepted
 //! call.
 //!
-//! Drift changes both the wall clock and the monotonic clock. Jumps change only the wall clock, because the
-//! kernel's monotonic clock never jumps.
+//! There are two clock faults. Drift changes the rate of both the wall clock and the monotonic clock. A jump
+//! shifts only the wall clock, because the kernel's monotonic clock never jumps.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -30,8 +30,8 @@ pub struct Faults {
     settings: Settings,
 }
 
-/// The clock and fsync faults to inject, as stored in the control page (the file that the preloaded shim
-/// library reads). Omits the page's sequence counter. shim/faults.c documents the fields.
+/// The clock and fsync faults to inject into a member. The harness writes these fields to a file, from which
+/// a library preloaded into the member reads them. shim/faults.c documents the fields.
 #[derive(Clone, Copy, Debug, Default)]
 struct Settings {
     wall_ahead_ns: i64,
@@ -69,8 +69,8 @@ impl Faults {
         Ok(path)
     }
 
-    /// Creates the control page, the file that selects the faults that a member's shim library injects, at the
-    /// path `page`. No faults are set at first.
+    /// Creates the file at `page` through which the harness controls a member's clock and fsync faults. A
+    /// library preloaded into the member reads this file. No faults are set at first.
     pub(super) fn create(page: PathBuf) -> Result<Faults, ClusterError> {
         let failed = |source| ClusterError::Files { path: page.clone(), source };
         let file = File::options().create(true).truncate(true).write(true).open(&page).map_err(failed)?;

@@ -52,9 +52,10 @@ pub(crate) struct Guard {
 }
 
 impl Guard {
-    /// Starts a shell process that waits for the test harness to exit, and then kills the processes
-    /// registered with `Guard::add`. If `dir` is given, the shell also kills any unregistered member whose
-    /// data is in `dir`. If `removes` is true, it finally deletes `dir`.
+    /// Starts a shell process that cleans up when the test harness exits. The shell:
+    /// - kills the processes registered with `Guard::add`;
+    /// - kills any other member whose data is in `dir`, if `dir` is given;
+    /// - deletes `dir`, if `removes` is true.
     pub(crate) fn start(dir: Option<&Path>, removes: bool) -> Result<Guard, ClusterError> {
         let dir = dir.map(Path::as_os_str).unwrap_or_default();
         let mut shell = Command::new("/bin/sh")

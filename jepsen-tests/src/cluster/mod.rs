@@ -84,9 +84,11 @@ pub struct Cluster {
     retired: Vec<(u64, PathBuf)>,
     guard: Guard,
     _temporary: Option<TempDir>,
-    /// The block of TCP ports reserved for this cluster. This field is declared last so that the block stays
-    /// reserved until `guard` has finished its cleanup. Network namespaces are named after the block, so the
-    /// guard could otherwise delete the namespaces of the next cluster that reserves it.
+    /// The block of TCP ports reserved for this cluster.
+    ///
+    /// This field must be dropped after `guard`, which deletes the network namespaces named after the block.
+    /// Otherwise another cluster could reserve the block first, and `guard` would delete that cluster's
+    /// namespaces.
     ports: PortBlock,
 }
 
@@ -227,8 +229,8 @@ impl Cluster {
         self.flags[index + 1] = value.to_string();
     }
 
-    /// Moves the stopped members in `ids` to new loopback ports. Any member started afterwards gets the new
-    /// addresses on its command line. Members that are already running are not notified.
+    /// Assigns new loopback ports to the stopped members in `ids`. Every member that starts afterwards gets
+    /// the new addresses on its command line. Members that are already running are not told about the change.
     ///
     /// # Panics
     /// If a member in `ids` is running.

@@ -70,9 +70,10 @@ impl PortBlock {
     }
 }
 
-/// Checks that a port is free by binding to it, and fails if it is in use. The socket deliberately does not
-/// listen: a child process forked by another thread could inherit it, and would then keep the port busy until
-/// it calls exec.
+/// Checks that a port is free by binding to it, and fails if it is in use.
+///
+/// The socket deliberately does not listen. A child process forked by another thread could inherit the
+/// socket, and a listening socket would keep the port busy until the child calls exec.
 fn probe(port: u16) -> std::io::Result<()> {
     let socket = TcpSocket::new_v4()?;
     socket.set_reuseaddr(true)?;

@@ -1,8 +1,8 @@
 //! Locates the binaries of past releases, which members run before an upgrade and after a rollback.
 //!
-//! They are in the directory given by `--released` or QUORATE_RELEASED, or else next to the checkout, where
-//! CI puts them. The directory holds `quorated` and `quorate`, or an archive of both. An archive is unpacked
-//! once, into Cargo's output directory for the running executable, such as `target/debug`.
+//! `--released` or QUORATE_RELEASED names the directory to search. The default is a directory next to the
+//! checkout, which CI fills. The directory holds `quorated` and `quorate`, or an archive of both. An archive
+//! is unpacked once, into Cargo's output directory, such as `target/debug`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};

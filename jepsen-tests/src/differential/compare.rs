@@ -154,7 +154,8 @@ impl Mapping {
     }
 }
 
-/// Returns the items with each run of consecutive events sorted by path and kind.
+/// Returns a copy of `items` in which adjacent watch events are sorted by path and event type. All other
+/// items keep their positions.
 fn by_path(items: &[Item]) -> Vec<Item> {
     let mut items = items.to_vec();
     let is_event = |item: &Item| matches!(item, Item::Event { .. });

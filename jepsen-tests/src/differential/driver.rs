@@ -7,7 +7,8 @@ use super::jute::{Reader, Truncated};
 use super::request::{Body, Field, Request, Since, join, read_reply};
 use super::wire::{ConnectRequest, Connection, Incoming};
 
-/// The number of concurrent sessions. Each occupies a numbered slot.
+/// The number of simulated clients in a test case. Each has at most one session, and is identified by an
+/// index called its slot.
 pub const SLOTS: usize = 3;
 
 /// A message or connection event received from a server.
@@ -79,8 +80,8 @@ pub struct ServerDriver {
 #[derive(Debug, Default)]
 struct Slot {
     connection: Option<Connection>,
-    /// The session's previous connection. It is kept open while the client reconnects, to observe whether the
-    /// server closes it.
+    /// The session's previous connection, if the session was resumed on a new one. The test leaves it open,
+    /// to observe whether the server closes it.
     older: Option<Connection>,
     session: i64,
     password: Vec<u8>,
@@ -151,7 +152,7 @@ impl ServerDriver {
         Ok(received)
     }
 
-    /// Returns `(is_connected, has_session)` for each slot.
+    /// Returns `(is_connected, has_session)` for each simulated client, in index order.
     pub fn states(&self) -> Vec<(bool, bool)> {
         self.slots.iter().map(|slot| (slot.connection.is_some(), slot.session != 0)).collect()
     }

@@ -27,7 +27,7 @@ use super::request::{Field, Request, code};
 pub enum Step {
     /// Opens a new session.
     Open {
-        /// The slot of the session that performs this step.
+        /// The index of the simulated client that opens the session.
         slot: usize,
         /// The requested session timeout.
         timeout_ms: i32,
@@ -36,7 +36,7 @@ pub enum Step {
     },
     /// Resumes a session on a new connection, even if an older connection is still open.
     Resume {
-        /// The slot of the session that performs this step.
+        /// The index of the simulated client that resumes its session.
         slot: usize,
         /// Whether to send a wrong session password.
         wrong_password: bool,
@@ -45,12 +45,12 @@ pub enum Step {
     },
     /// Drops the connection without closing the session.
     Drop {
-        /// The slot of the session that performs this step.
+        /// The index of the simulated client that drops its connection.
         slot: usize,
     },
     /// Sends pipelined requests.
     Batch {
-        /// The slot of the session that performs this step.
+        /// The index of the simulated client that sends the requests.
         slot: usize,
         /// The requests, in the order in which they are sent.
         requests: Vec<Request>,
@@ -58,7 +58,7 @@ pub enum Step {
 }
 
 impl Step {
-    /// Returns the slot of the session that performs this step.
+    /// Returns the index of the simulated client that performs this step.
     pub fn slot(&self) -> usize {
         match self {
             Step::Open { slot, .. }
@@ -106,11 +106,12 @@ pub struct Generator {
     /// Recently created paths that end in a sequence number.
     pub(super) sequential_paths: VecDeque<String>,
     pub(super) is_3_9: bool,
-    /// Whether this test case creates nodes whose ACL denies reads to some clients. Every second test case
-    /// does, except against ZooKeeper 3.8, which reveals the Stat of such a node to every client.
+    /// Whether this test case creates nodes whose ACL denies reads to some clients. This is true for half of
+    /// the test cases. It is always false with ZooKeeper 3.8, which reveals the Stat of such a node to every
+    /// client.
     ///
-    /// These test cases send no setWatches requests, because ZooKeeper would respond with events for
-    /// unreadable nodes and Quorate would not.
+    /// If true, the test case sends no setWatches requests. ZooKeeper would respond with events for
+    /// unreadable nodes, and Quorate would not.
     pub(super) has_unreadable_nodes: bool,
     /// Set while generating a multi request. Null fields are then avoided, because ZooKeeper's decoder fails
     /// on them in implementation-specific ways.
@@ -140,7 +141,8 @@ impl Generator {
         }
     }
 
-    /// Returns the next step. `states` holds `(is_connected, has_session)` for each slot.
+    /// Returns the next random client action. `states` holds `(is_connected, has_session)` for each simulated
+    /// client.
     pub fn next(&mut self, states: &[(bool, bool)]) -> Step {
         let slot = self.random.usize(..SLOTS);
         match states[slot] {

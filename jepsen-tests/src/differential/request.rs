@@ -53,8 +53,8 @@ pub struct Request {
 pub enum Body {
     /// A record that is sent unchanged to both ZooKeeper and Quorate.
     Same(Vec<u8>),
-    /// An encoded body that is prefixed with a zxid when it is sent, as setWatches requires. ZooKeeper and
-    /// Quorate assign different zxids, so [`Since`] says which of the receiving server's zxids to use.
+    /// The body of a setWatches request, without its leading "last seen" zxid. ZooKeeper and Quorate assign
+    /// different zxids, so that field is filled in separately for each server, as [`Since`] specifies.
     After(Since, Vec<u8>),
 }
 

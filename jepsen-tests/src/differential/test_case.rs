@@ -1,8 +1,8 @@
-//! Runs one differential test case against ZooKeeper and Quorate: a sequence of steps generated from a seed,
-//! which starts and ends with an empty tree.
+//! Runs one differential test case against ZooKeeper and Quorate. A test case is a sequence of steps
+//! generated from a seed. It starts and ends with an empty tree.
 //!
-//! Each test case can be replayed on its own, because it does not depend on earlier ones. They only advance
-//! counters, such as the root node's versions, and do so equally on both servers.
+//! Each test case can be replayed on its own. Earlier test cases leave behind only higher counters, such as
+//! the root node's versions, and those counters are equal on both servers.
 
 use super::Failure;
 use super::compare::Mapping;

@@ -3,8 +3,8 @@
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// How much unused sending time an uplink may save up. This lets it catch up after a timer fires late, so
-/// that it still reaches the configured rate.
+/// The burst allowance of a rate-limited host, expressed as sending time. It lets the host catch up after a
+/// timer fires late, and so still reach the configured rate.
 const BURST: Duration = Duration::from_millis(20);
 
 /// For each host, the time at which its uplink will have sent all queued data.

@@ -50,8 +50,8 @@ struct Connection {
     is_dropped: bool,
 }
 
-/// A scheduled fault that drops one connection: the first one of the given kind, between the given hosts,
-/// that sends more than `after_bytes`.
+/// A scheduled fault that drops one connection. The fault hits the first connection of type `kind` between
+/// the hosts in `route` to send more than `after_bytes`.
 #[derive(Debug)]
 struct Trigger {
     route: (u8, u8),
@@ -78,8 +78,8 @@ impl Connections {
         self.open.remove(&id);
     }
 
-    /// Counts the bytes that the connecting side of a connection has sent. Marks the connection as dropped if
-    /// it now meets the condition of a scheduled fault (a [`Trigger`]).
+    /// Records that the host that opened connection `id` has sent `payload`. Drops the connection if its
+    /// total bytes sent now exceed the threshold of a scheduled fault (a [`Trigger`]).
     pub(super) fn record(&mut self, id: ConnectionId, payload: &[u8]) {
         let Some(connection) = self.open.get_mut(&id).filter(|open| !open.is_dropped) else { return };
         if connection.sent == 0 {

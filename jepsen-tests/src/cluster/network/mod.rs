@@ -71,9 +71,11 @@ pub(super) struct Hosts {
 }
 
 impl Network {
-    /// Creates a network without members; [`Network::attach`] adds them. `block` is the first port of the
-    /// port range that the cluster has reserved, and `number` is the index of that range. Device names and IP
-    /// addresses are derived from them, so that concurrent test clusters do not collide.
+    /// Creates a network without members; [`Network::attach`] adds them.
+    ///
+    /// Each test cluster reserves its own range of ports. `block` is the first port of that range, and
+    /// `number` is the range's index. Device names and IP addresses are derived from these two values, so
+    /// that concurrent test clusters do not collide.
     ///
     /// # Errors
     /// [`ClusterError::Network`] if the backend cannot be set up.

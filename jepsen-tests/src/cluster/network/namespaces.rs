@@ -64,9 +64,11 @@ fn probe() -> Result<(), String> {
         .map_err(|error| format!("/dev/net/tun: {error}"))
 }
 
-/// Deletes the network namespaces that killed test runs left behind. Each is named after a block of ports,
-/// which a running test cluster keeps locked. A namespace is stale if its block is unlocked, or if its block
-/// is `own`, which the caller has only just locked.
+/// Deletes the network namespaces that killed test runs left behind.
+///
+/// Each namespace is named after the first port of the range that its test cluster has reserved. A namespace
+/// is stale if that range is no longer reserved. Namespaces named after `own` are stale too, because the
+/// caller has only just reserved that range.
 pub(super) fn sweep(own: u16) {
     let Ok(listed) = Command::new("ip").args(["netns", "list"]).output() else { return };
     let mut blocks: Vec<(u16, String)> = String::from_utf8_lossy(&listed.stdout)

@@ -8,10 +8,13 @@
 //! ```
 //!
 //! The proxy identifies a connection's source through /proc: it finds the socket's inode, and then the
-//! process that holds the socket. A proxy forwards byte streams, not Ethernet frames, so it can only
-//! approximate some faults. A partition holds data back, packet loss and reordering appear as delay, and
-//! nothing is duplicated ([`super::Network::forwards_frames`]). The bytes of one socket read count as one
-//! packet. If they exceed the route's packet size limit, the connection stalls.
+//! process that holds the socket.
+//!
+//! A proxy forwards byte streams, not Ethernet frames, so it can only approximate some faults:
+//! - a partition holds data back;
+//! - packet loss and reordering appear as delay;
+//! - nothing is duplicated ([`super::Network::forwards_frames`]);
+//! - a limit on the packet size stalls a connection as soon as one socket read exceeds the limit.
 
 use std::collections::HashMap;
 use std::io;
@@ -313,9 +316,9 @@ mod tests {
 
     use super::*;
 
-    /// Starts an echo server that stands in for member 1, and returns the address of the proxy in front of
-    /// it. Registers the test process as member 2, so that the proxy applies the faults between these two
-    /// members to the test's connections.
+    /// Starts an echo server as member 1, and returns the address of the proxy in front of the server. Also
+    /// registers the test process as member 2. Faults set between members 1 and 2 then affect the test's
+    /// connections.
     fn start_echo_server(proxies: &Proxies) -> SocketAddr {
         let listener = Bound::bind((MEMBER_IP, 0)).expect("bind an ephemeral port");
         let port = listener.local_addr().expect("the listener is bound").port();

@@ -131,8 +131,9 @@ type DelayedFrame = (Instant, u64, u8, Vec<u8>);
 struct DelayQueue {
     heap: BinaryHeap<Reverse<DelayedFrame>>,
     count: u64,
-    /// For each route (source host, destination host), the delivery time of the latest in-order frame. Later
-    /// frames are not delivered before it. Frames that are deliberately reordered do not update it.
+    /// For each route (source host, destination host), the delivery time of the last queued frame. To
+    /// preserve their order, later frames are not delivered before that time. Deliberately reordered frames
+    /// do not count.
     last: HashMap<(u8, u8), Instant>,
     uplinks: Uplinks,
 }
