@@ -18,7 +18,8 @@ use crate::config::Config;
 use crate::error::ServerError;
 use crate::member::Member;
 
-/// How often a member retries to store `default_access = "deny"` in the policy.
+/// The interval between a member's attempts to write the setting `default_access = "deny"` into the cluster's
+/// replicated access policy.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Starts access control: enables audit logging if `audit` is set, and spawns the task that closes a client's

@@ -16,7 +16,8 @@ use quorate_runtime::metrics::Metrics;
 pub struct ResponseCounters {
     frontend: &'static str,
     all: IntCounterVec,
-    /// Cached counters for successful reads and writes, which avoids a label lookup in the common case.
+    /// The counters of successful reads and successful writes. They are cached here so that the common case
+    /// needs no lookup by label.
     succeeded: [IntCounter; 2],
 }
 

@@ -38,8 +38,8 @@ impl Handoff {
         self.ready.notified().await;
     }
 
-    /// Delivers the notifications from worker threads to the receiver, each after yielding to the worker's
-    /// other ready tasks. Runs until the future is dropped.
+    /// Forwards notifications from worker threads to the receiver, until the future is dropped. Before it
+    /// forwards a notification, this task yields so that the worker's other ready tasks can queue more work.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.deferred.notified().await;

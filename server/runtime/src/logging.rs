@@ -52,8 +52,10 @@ pub fn install_with(extra: Option<ExtraLayer>, queue: Option<LogQueue>, as_json:
     }
 }
 
-/// Parses a log filter such as `info,openraft=warn`, and rejects a misspelt level such as `inof`. The
-/// `Targets` parser alone would take that word for a target name, and the filter would then match nothing.
+/// Parses a log filter such as `info,openraft=warn`.
+///
+/// Rejects a misspelt level such as `inof`. The parser of `Targets` would accept `inof` as a target name, and
+/// the filter would then match nothing.
 fn parse(text: &str) -> Result<Targets, String> {
     let filter = text.parse::<Targets>().map_err(|error| error.to_string())?;
     let is_target = text.contains([',', '=', ':']) || text.starts_with("quorate") || text == "openraft";

@@ -16,8 +16,9 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Returns whether the process is close to running out of memory: free memory is below both 384 MiB and a
-    /// third of the total. That much must stay free to write a checkpoint and to finish the writes in flight.
+    /// Returns whether the process is close to running out of memory. The threshold for free memory is 384
+    /// MiB or a third of the total, whichever is less. The member needs this reserve to write a checkpoint
+    /// and to finish the writes in flight.
     pub fn is_low(self) -> bool {
         self.free < (self.total / 3).min(384 << 20)
     }

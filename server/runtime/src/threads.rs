@@ -28,8 +28,9 @@ const DEFAULT_WORKERS_MAX: usize = 16;
 /// How long shutdown waits for a runtime's threads. A thread that is stuck in a DNS lookup could otherwise
 /// delay it indefinitely.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest that [`Threads::on_each`] blocks a worker thread that has already run the action. Blocking it
-/// forces tokio to schedule the remaining calls on the other workers.
+/// How long [`Threads::on_each`] may keep a worker thread blocked after that thread has run the callback.
+/// tokio cannot run a task on a chosen worker, so blocking the finished workers forces the remaining calls
+/// onto the others.
 const RENDEZVOUS_TIMEOUT: Duration = Duration::from_millis(2);
 
 thread_local! {
@@ -178,11 +179,11 @@ fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// Runs a computation that takes a millisecond or more without stalling the calling worker's other tasks,
-/// which `block_in_place` moves to another thread. At most one computation per core runs at a time (two on a
-/// single core), and further callers wait in arrival order.
+/// Runs `work`, a computation that takes a millisecond or more, without stalling other tasks.
+/// `block_in_place` moves the calling worker's other tasks to another thread.
 ///
-/// On a single-threaded runtime, this simply calls `work`.
+/// At most one computation per core runs at a time, or two on a single-core machine. Further callers wait in
+/// arrival order. On a single-threaded runtime, this function simply calls `work`.
 pub async fn long_work<T>(work: impl FnOnce() -> T) -> T {
     // At least two, so that one very long computation does not hold up all others.
     static RUNNING: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new(cores().max(2)));

@@ -5,8 +5,8 @@ use clap::{Args, Command};
 use super::Settings;
 
 const PREFIX: &str = "QUORATE_";
-/// The names, without the `QUORATE_` prefix, of the environment variables that are valid although they set no
-/// configuration key. `CONFIG` stands for `--config`, and the `quorate` CLI reads or sets the others.
+/// Valid `QUORATE_*` environment variables that do not set a configuration key, listed without the prefix.
+/// `QUORATE_CONFIG` is the equivalent of `--config`. The rest are read or set by the `quorate` CLI.
 const OTHERS: [&str; 15] = [
     "CONFIG",
     "AUTH",

@@ -10,7 +10,8 @@ use super::Settings;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum DefaultAccess {
-    /// Access is decided by ACLs alone, unless the cluster's access policy is already set to deny.
+    /// ACLs alone decide access. This value does not override a replicated access policy that already denies
+    /// access by default.
     Allow,
     /// Only admins have access.
     Deny,

@@ -92,7 +92,8 @@ pub struct Config {
     pub authenticator: Authenticator,
     /// Which clients may administer the cluster.
     pub admin_access: AdminAccess,
-    /// Whether this member serves clients only while the access policy denies by default.
+    /// Whether the `default_access` setting is `deny`. If so, this member serves no clients until the
+    /// cluster's replicated access policy also denies access by default.
     pub denies_by_default: bool,
     /// The settings that a new member must share with this one, as lines of quorate.toml.
     pub security_settings: Vec<String>,

@@ -31,12 +31,14 @@ impl Settings {
     }
 }
 
-/// Checks that `path`, the value of the setting `key`, does not rely on shell expansion. If such a path
-/// exists literally, it is accepted with a warning, because an earlier release may have created it and stored
-/// a member's data there.
+/// Checks that `path`, the value of the setting `key`, does not rely on shell expansion, as `~/data` does.
+///
+/// If the unexpanded path exists on disk, it is accepted with a warning. An earlier release may have created
+/// that path and stored a member's data there.
 ///
 /// # Errors
-/// The path is empty, starts with `~`, or has a component that starts with `$`.
+/// Fails if the path is empty. Also fails if the path does not exist, and starts with `~` or has a component
+/// that starts with `$`.
 pub fn check_literal(key: &'static str, path: &Path) -> Result<(), ConfigError> {
     let text = path.to_string_lossy();
     let unexpanded = match text.split('/').find(|part| part.starts_with('$')) {

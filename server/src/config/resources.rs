@@ -10,12 +10,12 @@ use super::{ConfigError, Settings};
 const WORKERS_MAX: usize = 256;
 /// The default of the `client_memory_mb` setting, in bytes, if the machine's memory size is unknown.
 const UNKNOWN_CLIENT_MEMORY: usize = 2 << 30;
-/// The minimum ratio of the `client_memory_mb` setting to the maximum request size, `request_bytes`. One
-/// client may use only a fraction of that memory, and the fraction must be enough to decode the largest
-/// request.
+/// The `client_memory_mb` setting must be at least this many times the maximum request size, `request_bytes`.
+/// The margin is needed because one client gets only a fraction of that memory, and must still be able to
+/// send the largest request.
 const REQUESTS_MIN: usize = 16;
-/// By default, a member accepts one client connection per this many bytes of its memory. The buffers and
-/// queues of a busy connection take up to 150 KiB that the `client_memory_mb` limit does not cover.
+/// By default, a member accepts one client connection per this many bytes of its memory. A busy connection
+/// uses up to 150 KiB for buffers and queues. That memory is not counted against `client_memory_mb`.
 const MEMORY_PER_CONNECTION: u64 = 256 << 10;
 /// The lower bound of the default limit on client connections. It lets even a member with little memory
 /// accept thousands of clients, such as those behind one proxy.

@@ -74,8 +74,8 @@ pub struct Settings {
     /// TTL of DNS records, in seconds.
     #[arg(long, env = "QUORATE_DNS_TTL_S")]
     pub dns_ttl_s: Option<u32>,
-    /// Respond to DNS queries with SERVFAIL if this member is partitioned or lagging and its data is this
-    /// many seconds old. Default: never.
+    /// Maximum age, in seconds, of the data with which a partitioned or lagging member answers DNS queries.
+    /// With older data, the member responds with SERVFAIL. Default: no limit.
     #[arg(long, env = "QUORATE_DNS_MAX_STALE_S")]
     pub dns_max_stale_s: Option<u32>,
     /// Comma-separated map from client networks to availability zones, such as `10.1.0.0/16=a,10.2.0.0/16=b`.
@@ -93,8 +93,8 @@ pub struct Settings {
     /// Comma-separated addresses or networks of proxies whose X-Forwarded-For header identifies a Consul client.
     #[arg(long, env = "QUORATE_CONSUL_PROXIES")]
     pub consul_proxies: Option<String>,
-    /// Treat the service ids that Consul clients register as cluster-wide. By default, an id is scoped to the
-    /// client's host.
+    /// Make the service ids that Consul clients register unique across the cluster. By default, an id only
+    /// has to be unique on the client's host.
     #[arg(long, env = "QUORATE_CONSUL_SHARED_IDS", value_parser = BoolishValueParser::new())]
     #[arg(num_args = 0..=1, default_missing_value = "true")]
     pub consul_shared_ids: Option<bool>,

@@ -5,9 +5,9 @@
 //! report. Waiting requests let KEDA scale a service up from zero instances. All members return the same
 //! values, because KEDA may query any of them. The values are not smoothed; the autoscaler does that.
 //!
-//! `GetMetricSpec` reads only the trigger's metadata, so it works without a quorum. This matters because KEDA
-//! applies its fallback replica count only while that method succeeds. The other methods fail without a
-//! quorum, since reporting 0 instead would scale the service to zero.
+//! Without a quorum, the methods that report values fail, because reporting 0 would scale the service to
+//! zero. KEDA then uses its fallback replica count, but only if `GetMetricSpec` still succeeds.
+//! `GetMetricSpec` therefore reads only the trigger's metadata, and needs no quorum.
 
 use std::collections::HashMap;
 use std::time::Duration;

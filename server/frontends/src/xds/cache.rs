@@ -2,8 +2,9 @@
 //! copy.
 //!
 //! Clients share a service's resources if they have the same [properties](ClientInfo) (client type, zone and
-//! CA file) and may read the whole service. Each client's permissions are still checked whenever the service
-//! changes. The shared [`Cache`] holds only weak references, so resources are freed when no stream uses them.
+//! CA file). A client that is not allowed to read all of the service's instances and its policy gets its own
+//! copy. Permissions are checked again whenever the service changes. The shared [`Cache`] holds only weak
+//! references, so resources are freed when no stream uses them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
@@ -27,7 +28,8 @@ const NAMESPACES: &str = "namespaces";
 /// The node metadata key for [`ClientInfo::instance_ca`].
 const INSTANCE_CA: &str = "instance_ca";
 /// Maximum length, in characters, of the zone name and of the CA file path that a client reports. Longer
-/// values are truncated, to limit memory: both are copied for each service that the client uses.
+/// values are truncated. The limit bounds memory use, because the member copies these strings for each
+/// service that the client uses.
 const PROPERTY_CHARS_MAX: usize = 1024;
 
 /// An encoded resource.
@@ -80,14 +82,16 @@ impl ServiceResources {
         self.routing.get_or_init(|| Arc::new(routes::routing(&self.view))).clone()
     }
 
-    /// Returns the encoded CDS resource for the cluster `name`. It is cached only if `name` is one of
+    /// Returns the encoded CDS resource for the xDS cluster `name`. `release` is the application version that
+    /// the cluster is restricted to, if any. The result is cached only if `name` is one of
     /// [`Self::cluster_names`].
     pub fn cluster(&self, name: &str, release: Option<&str>) -> Arc<Resource> {
         let build = || Arc::new(Resource::from(clusters::cluster(&self.view, name, release).encode_to_vec()));
         self.clusters.get(name).map_or_else(build, |cached| cached.cluster.get_or_init(build).clone())
     }
 
-    /// Returns the endpoint assignment of the cluster `name`.
+    /// Returns the encoded EDS resource (endpoint assignment) for the xDS cluster `name`. `release` is the
+    /// application version that the cluster is restricted to, if any.
     pub fn assignment(&self, name: &str, release: Option<&str>) -> Arc<Resource> {
         let build = || {
             let value = endpoints::assignment(&self.view, name, release).encode_to_vec();
@@ -106,14 +110,15 @@ pub struct Cache {
 #[derive(Debug, Default)]
 struct Table {
     latest: BTreeMap<(ServiceName, ClientInfo), Weak<ServiceResources>>,
-    /// When `latest` reaches this many entries, those whose weak references have expired are removed.
+    /// The table size at which the entries whose weak references have expired are next removed.
     sweep_at: usize,
 }
 
 impl Cache {
-    /// Returns the xDS resources for the service in `view`. They are shared among all clients with an equal
-    /// `ClientInfo`, so `view` must contain the whole service, with nothing filtered out by one client's
-    /// permissions.
+    /// Returns the shared xDS resources for the service in `view`, and creates them if they are not cached.
+    ///
+    /// All clients with an equal `ClientInfo` get the same resources. `view` must therefore contain the whole
+    /// service, with nothing filtered out by one client's permissions.
     fn share(&self, view: ServiceView) -> Arc<ServiceResources> {
         let mut table = self.table.lock().unwrap_or_else(PoisonError::into_inner);
         if table.latest.len() >= table.sweep_at {
@@ -133,8 +138,8 @@ impl Cache {
 pub struct Snapshot {
     /// The service's resources.
     pub resources: Arc<ServiceResources>,
-    /// Whether wildcard subscriptions include the service: it exists, is in one of the client's namespaces,
-    /// and is not hidden from the client.
+    /// Whether the client's wildcard subscriptions include the service. This is true if the service exists,
+    /// is in a namespace that the client has selected, and is readable by the client.
     pub is_listed: bool,
 }
 

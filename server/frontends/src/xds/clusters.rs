@@ -14,9 +14,8 @@ use super::endpoints::tiers;
 use super::protocols::{HTTP_OPTIONS, HttpVersion, tls_socket};
 use super::resources::{ServiceView, ads_source, duration};
 
-/// The circuit breaker limit on a client's in-flight requests to a service. It applies if the service's
-/// policy sets no limit, and also caps any limit that the policy sets. Without it, clients would use their
-/// default of only 1,024.
+/// The highest circuit breaker limit on a client's in-flight requests to a service. This value is also the
+/// default if the service's policy sets no limit, because the clients' own default is only 1,024.
 const IN_FLIGHT_MAX: u32 = 1_000_000;
 /// Percentage of failed requests at which gRPC clients eject an endpoint. A percentage is used because gRPC
 /// clients do not support ejection after a number of consecutive failures.

@@ -17,9 +17,8 @@ type LocalityKey = (String, String, String);
 /// Returns a service's available instances, grouped in failover order with the nearest group first. If
 /// `release` is given, only instances of that application version are included.
 ///
-/// If that version has no available instances, those of the whole service are returned instead. This prevents
-/// failed requests when a client receives new endpoints while its old routes still send traffic to that
-/// version.
+/// If that version has no available instances, the result is the same as without `release`. A client may
+/// still have old routes to that version, and its requests would fail if there were no endpoints.
 pub fn tiers<'a>(view: &'a ServiceView, release: Option<&str>) -> Vec<Vec<&'a Arc<Entry>>> {
     let selection = view.select();
     if release.is_some()
@@ -91,9 +90,9 @@ fn address(instance: &Instance, policy: &Policy) -> Option<(IpAddr, u16)> {
     instance.address.parse().ok().zip(instance.port(&policy.port))
 }
 
-/// Returns an instance's xDS locality and weights, as `((locality, share), endpoint_weight)`.
-/// - `share` is the amount that the instance adds to the weight of its locality. If it is 0, the locality
-///   gets a fixed weight of 1.
+/// Returns an instance's xDS locality and weights, as `((locality, locality_weight), endpoint_weight)`.
+/// - `locality_weight` is the instance's contribution to the total weight of its locality. 0 means that the
+///   locality has a fixed weight of 1.
 /// - `endpoint_weight` is the instance's own weight, or 0 to leave that field unset.
 fn locality(instance: &Instance, policy: &Policy) -> ((LocalityKey, u32), u32) {
     let at = &instance.locality;

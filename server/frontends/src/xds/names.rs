@@ -8,8 +8,9 @@ use std::fmt;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::to_label;
 
-/// Name of the route configuration that covers all services in an Envoy node's namespaces. Envoy's bootstrap
-/// configuration uses the same name for a static cluster, so no service's cluster may have it.
+/// Name of the route configuration that covers all services in an Envoy node's namespaces. The name is
+/// reserved: Envoy's bootstrap configuration also uses it for a static cluster, so it must never name the xDS
+/// cluster of a service.
 pub const ALL_ROUTES: &str = "quorate";
 
 /// The parsed name of a cluster or of its endpoint assignment.

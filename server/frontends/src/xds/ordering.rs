@@ -4,9 +4,10 @@
 //! ```text
 //!   new cluster ──▶ its endpoints ──▶ routes ──▶ ACK and a delay ──▶ removal of the old cluster
 //! ```
-//! Envoy applies routes immediately, and fails requests for a cluster that is missing or still waits for its
-//! endpoints. Only clients with a wildcard subscription to clusters need this order. gRPC requests each cluster
-//! by name once a route refers to it, queues calls meanwhile, and is never sent a removal.
+//! Only clients with a wildcard subscription to clusters, such as Envoy, need this order. Envoy applies
+//! routes immediately, and fails requests to a cluster that is missing or has no endpoints yet. A proxyless
+//! gRPC client instead requests each cluster by name once a route refers to it, and queues its calls until
+//! the cluster arrives. Such a client is never told to remove a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,8 +23,8 @@ use super::routes::Routing;
 /// cluster to retry requests in flight. A client that has just reconnected may also still have old routes
 /// that refer to it.
 const REMOVAL_DELAY: Duration = Duration::from_secs(3);
-/// How long a service's routes are held back if the client has none for that service yet. The delay gives the
-/// client time to request the endpoints of the clusters that the routes refer to.
+/// The maximum time for which a service's first routes are withheld from a client. The delay lets the client
+/// first request the endpoints of the xDS clusters that the routes refer to.
 const FIRST_ROUTES_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The routes that a client has for one service.
@@ -40,7 +41,8 @@ pub struct Published {
 pub struct UpdateOrder {
     published: BTreeMap<ServiceName, Published>,
     has_changed: bool,
-    /// The services whose new routes wait for their clusters.
+    /// The services whose new routes are withheld until the client has the xDS clusters that the routes refer
+    /// to.
     waiting: BTreeSet<ServiceName>,
     /// The deadline after which held-back routes are published even if their clusters are not ready. It
     /// applies only to services for which the client has no routes yet.
@@ -70,9 +72,11 @@ impl UpdateOrder {
         std::mem::take(&mut self.waiting)
     }
 
-    /// Records `routes` as the routes to send for `service`, if `is_ready` says that the client has all the
-    /// clusters that they refer to. Otherwise the client keeps its old routes, which still work. If it has no
-    /// old routes, the new ones are sent after a timeout even if they are not ready.
+    /// Schedules `routes` to be sent to the client as the routes of `service`, or holds them back.
+    ///
+    /// `is_ready` says whether the client has all the xDS clusters that `routes` refers to. If not, the
+    /// routes are held back, and the client keeps its old ones. A client without old routes gets the new ones
+    /// after a timeout regardless.
     pub fn offer(&mut self, service: &ServiceName, routes: Published, is_ready: bool, now: Instant) {
         let old = self.published.get(service);
         if old == Some(&routes) {
@@ -92,9 +96,9 @@ impl UpdateOrder {
         self.has_changed |= self.published.remove(service).is_some();
     }
 
-    /// Returns whether RDS responses must be delayed, because some service has no routes on this stream yet
-    /// and is still waiting for its clusters. A response would omit that service, and a client that has
-    /// routes for it from an earlier connection would delete them.
+    /// Returns whether RDS responses must be delayed, because the first routes of some service are still
+    /// being held back. A response sent now would omit that service. A reconnected client would then delete
+    /// the routes that it still has for the service.
     pub fn holds_routes(&mut self, now: Instant) -> bool {
         let is_held = self.waiting.iter().any(|service| !self.published.contains_key(service));
         self.first_routes_deadline =
@@ -102,9 +106,10 @@ impl UpdateOrder {
         is_held
     }
 
-    /// Returns whether the client must keep `cluster` for now, although it is no longer needed. If
-    /// `may_be_routed` is true, the client might still have routes to the cluster's service, so the removal
-    /// is scheduled for later instead of happening at once.
+    /// Returns whether the client must keep the unneeded xDS cluster `cluster` for now.
+    ///
+    /// `may_be_routed` says whether the client might still have routes to the cluster's service. If so, this
+    /// call schedules the cluster's removal for later.
     pub fn keeps(&mut self, cluster: &str, may_be_routed: bool, now: Instant) -> bool {
         if may_be_routed && !self.removable.contains(cluster) {
             self.retired.entry(cluster.into()).or_insert(now + REMOVAL_DELAY);

@@ -30,7 +30,8 @@ const RETRY_PICKS_MAX: i64 = 5;
 /// The routes of one service.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Routing {
-    /// The encoded virtual host for the service's own route configuration. It matches any host name.
+    /// The encoded virtual host for a route configuration that contains only this service. The virtual host
+    /// matches any host name.
     pub alone: Vec<u8>,
     /// The encoded virtual host for the route configuration of all services. It matches the service's names.
     pub among_all: Vec<u8>,

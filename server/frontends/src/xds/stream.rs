@@ -29,9 +29,11 @@ use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into
 /// omit some of those clusters, and the client would then delete them.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The user agent of gRPC for Node.js. Its ring hash balancer (1.14) throws an uncaught exception if it gets two
-/// updates in one turn of the event loop and the second removes an endpoint. So this client gets one response at
-/// a time, and one endpoint assignment per response.
+/// The user agent of gRPC for Node.js. This client is sent one response at a time, with at most one endpoint
+/// assignment in each.
+///
+/// The pacing works around a bug in version 1.14. Its ring hash balancer throws an uncaught exception if two
+/// updates arrive in one turn of the event loop and the second removes an endpoint.
 const PACED_USER_AGENT: &str = "gRPC Node";
 /// How long the next response to a [paced client](PACED_USER_AGENT) waits for the ACK of the previous one.
 const ACK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -49,8 +51,8 @@ struct Dirty {
 pub struct XdsStream<V: Variant> {
     cache: ClientCache,
     client: ClientHandle,
-    /// Tracks the memory held by unsent responses to the client's IP address, over all of its streams. Large
-    /// responses wait while that memory is at its limit.
+    /// Tracks the memory held by unsent responses, summed over all streams from the client's IP address.
+    /// Large responses are delayed while that sum is at its limit.
     backlog: Backlog,
     has_node: bool,
     requests: Streaming<V::Request>,
@@ -258,9 +260,10 @@ impl<V: Variant> XdsStream<V> {
         self.cache.invalidate_beyond(2 * (used + self.order.published().len()) + 64);
     }
 
-    /// Updates the routes to send for the changed services in `dirty`, and for services whose routes were
-    /// delayed earlier, which it adds to `dirty`. New routes are delayed until the client has the clusters
-    /// that they refer to. Returns whether an RDS response may be sent now.
+    /// Updates the routes to send to the client, and returns whether an RDS response may be sent now.
+    ///
+    /// `dirty` lists the services that have changed. This function adds the services whose routes were held
+    /// back earlier. New routes are held back until the client has the xDS clusters that they refer to.
     fn update_routes(&mut self, dirty: &mut Dirty, now: Instant) -> bool {
         let [clusters, assignments, _, routes] = &self.subscriptions;
         let wants_all = routes.names.contains(ALL_ROUTES);
@@ -289,10 +292,10 @@ impl<V: Variant> XdsStream<V> {
         !self.order.holds_routes(now)
     }
 
-    /// Returns the names of the resources of type `kind` to consider for the next response, as a pair:
-    /// - resources that the client should have and that may have changed;
-    /// - candidates for removal: resources that the client already has. A candidate must be removed unless it
-    ///   is also in the first set.
+    /// Returns two collections of resource names for the next response of type `kind`:
+    /// - the resources that the client should have and that may have changed;
+    /// - resources that were already sent and may now be obsolete. The caller must remove each of these from
+    ///   the client, unless it is also in the first collection.
     fn names(&mut self, kind: Kind, dirty: &Dirty, now: Instant) -> (BTreeSet<String>, Vec<String>) {
         let subscribed = &self.subscriptions[kind as usize];
         let (mut names, mut held) = (BTreeSet::new(), Vec::new());
@@ -332,8 +335,9 @@ impl<V: Variant> XdsStream<V> {
         (names, held)
     }
 
-    /// Queues a response of type `kind`, unless the client is up to date. The arguments come from
-    /// [`Self::names`].
+    /// Queues a response of type `kind`, unless the client is up to date. `names` lists the resources to send
+    /// if they have changed. `removed` lists the resources to remove unless they are in `names`. Both come
+    /// from [`Self::names`].
     fn respond(&mut self, kind: Kind, names: BTreeSet<String>, mut removed: Vec<String>) {
         let is_due = self.due.remove(&kind);
         let is_whole = !V::IS_DELTA && kind.requires_full_state();

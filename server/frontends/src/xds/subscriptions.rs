@@ -126,9 +126,11 @@ fn spellings(service: &ServiceName) -> BTreeSet<String> {
     [service.to_string(), format!("{}/{}", service.namespace(), service.service())].into()
 }
 
-/// Yields the resource names that refer to the service `name`, given the results of two lookups in a sorted
-/// collection. `exact` is the entry equal to `name`, if any, and comes first. It is followed by the leading
-/// entries of `following` that have the form `name@version`.
+/// Yields the resource names that refer to the service `name`: first `name` itself, and then each
+/// `name@version`.
+///
+/// The caller looks the names up in a sorted collection. `exact` is the entry equal to `name`, if any.
+/// `following` iterates over the collection from the first possible `name@version` onwards.
 fn with_releases<'a>(
     exact: Option<&'a String>,
     following: impl Iterator<Item = &'a String> + 'a,

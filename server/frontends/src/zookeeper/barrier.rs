@@ -1,10 +1,10 @@
 //! Delays a session's responses unless the leader has recently confirmed one of the session's heartbeats.
 //!
-//! After each response or event, a ZooKeeper client assumes that its session stays alive for another two
-//! thirds of the session timeout. The leader, however, only keeps the session for one timeout after the last
-//! heartbeat. A response sent more than a third of the timeout after that heartbeat would therefore let the
-//! client rely on a session that may have expired. Withholding such responses prevents this, even if the
-//! client never learns that its connection was closed.
+//! The leader expires a session one timeout after its last heartbeat. A ZooKeeper client, however, takes
+//! every response or event as proof that its session will last another two thirds of the timeout. That
+//! assumption is safe only during the first third of the timeout after a confirmed heartbeat, so responses
+//! are withheld outside that period. This protects even a client that never learns that its connection was
+//! closed.
 
 use std::time::Duration;
 

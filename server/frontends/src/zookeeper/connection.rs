@@ -43,8 +43,8 @@ use crate::requests::ResponseCounters;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Delay between attempts to attach a session during a leader change.
 const ATTACH_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// The read buffer grows by this many bytes at a time. A frame larger than this counts against the limit on
-/// memory used for the client's requests.
+/// The number of bytes by which the read buffer grows at a time. Only frames larger than this count against
+/// the client's memory limit.
 const READ_BYTES: usize = 16 << 10;
 /// Maximum size of one write to the socket.
 const WRITE_BYTES: usize = 64 << 10;
@@ -148,8 +148,8 @@ async fn open<R, W>(
     serve_session(frontend, frames, writer, (connection, barrier), (identities, traffic)).await;
 }
 
-/// Returns whether the client has seen a zxid beyond the cluster's latest. This happens when it was connected
-/// to the cluster that this one was migrated or restored from.
+/// Returns whether `seen`, the last zxid that a client has seen, is higher than the cluster's latest zxid.
+/// This can happen after a migration or a restore, if the client was connected to the original cluster.
 async fn is_ahead_of_cluster(frontend: &ZooKeeperFrontend, seen: Zxid) -> bool {
     let is_ahead = || frontend.coordinator.last_zxid() < seen;
     is_ahead() && frontend.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
@@ -227,8 +227,8 @@ pub(super) struct Frames<R> {
     buffer: BytesMut,
     /// The maximum size of a frame, in bytes. A larger frame closes the connection.
     frame_bytes_max: usize,
-    /// Counts the size of the most recent frame against the limit on memory used for the client's requests.
-    /// Small frames are not counted.
+    /// The memory reserved for the most recent frame, which counts against the client's memory limit. Nothing
+    /// is reserved for small frames.
     charge: Charge,
 }
 
@@ -539,9 +539,9 @@ impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
 
     /// Encodes one message into `out`. Returns false if the connection must close after it.
     ///
-    /// The body of a read result that several connections share is not copied into `out`. Instead, `out` is
-    /// emptied, and the pair `(contents of out, shared body)` is pushed onto `earlier`. The caller must send
-    /// the buffers in `earlier`, in order, before `out`.
+    /// Several connections can share the body of a read result, and such a body is not copied. Instead, the
+    /// bytes encoded so far are moved from `out` to `earlier`, paired with the shared body. The caller must
+    /// send all buffers in `earlier`, in order, and then `out`.
     fn put(&mut self, earlier: &mut Vec<(Bytes, Bytes)>, out: &mut BytesMut, outgoing: Outgoing) -> bool {
         self.counters.iter().for_each(|counter| counter.send());
         self.responses.record(&outgoing);

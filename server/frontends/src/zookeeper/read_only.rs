@@ -2,9 +2,11 @@
 //! reads return this member's last known state, and writes are rejected.
 //!
 //! Watches are not registered. The connection closes once this member has caught up again, and the client
-//! registers its watches on its next connection. A new session exists only on this connection and is not
-//! replicated. A client may also resume a replicated session that this member knows; that session is neither
-//! attached to the connection nor closed with it.
+//! registers its watches on its next connection.
+//!
+//! A session opened in this mode is not replicated, and ends with its connection. A client may also resume an
+//! existing replicated session that this member knows. The read-only connection then does not take ownership
+//! of that session, and does not close it.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

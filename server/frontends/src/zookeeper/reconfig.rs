@@ -4,10 +4,12 @@
 //! server.4=10.0.0.4:2888:3888:participant;2181
 //! ```
 //!
-//! The first port is for peers and the second for gRPC clients, as in zoo.cfg. The part after the semicolon
-//! is only published in /zookeeper/config for clients to read. Checks run in ZooKeeper's order: the version,
-//! the syntax, then the permission to write /zookeeper/config. Unlike in ZooKeeper, member ids are never
-//! reused, and a voter cannot be demoted to an observer.
+//! The first port is for peers and the second for gRPC clients, as when Quorate reads a zoo.cfg. The address
+//! after the semicolon is only published in /zookeeper/config, for clients to read.
+//!
+//! A request is checked in the same order as in ZooKeeper: first the expected configuration version, then the
+//! syntax, then the permission to write /zookeeper/config. Unlike in ZooKeeper, member ids are never reused,
+//! and a voter cannot be demoted to an observer.
 //!
 //! [`quorate_admin::membership`] performs the change.
 

@@ -1,5 +1,6 @@
-//! Encodes responses in ZooKeeper's wire format. Responses leave the outbox in request order, so encoding one
-//! needs only the xid and the response type that its request expects.
+//! Encodes responses in ZooKeeper's wire format. A session produces its responses in request order, so the
+//! caller knows the request that each one answers. The encoder needs only that request's xid and expected
+//! response type.
 
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_coordination::outbox::{Encoding, SharedRead};

@@ -239,8 +239,8 @@ fn decode_body(
     }
 }
 
-/// Returns the operation that stands in for a write request whose path is null. The operation fails with
-/// `MarshallingError`, but it still goes through the Raft log and so consumes a zxid.
+/// Returns the operation to submit for a write request whose path is null. The operation always fails with
+/// `MarshallingError`. It still goes through the Raft log, and so consumes a zxid.
 fn no_path() -> Operation {
     Operation::Rejected(Error::new(ErrorKind::MarshallingError, "path: null"))
 }
@@ -275,8 +275,9 @@ fn read_create(code: i32, reader: &mut Reader) -> Result<Option<Create>, Malform
     Ok(path.map(|path| Create { path, data, acl, mode }))
 }
 
-/// Adjusts the mode of a create request that is not part of a multi. For such a request, the opcode, not the
-/// flags, decides whether the node is a container. Inside a multi, only the flags decide.
+/// Returns the effective mode of a create request outside a multi. `mode` is the mode that the request's
+/// flags specify. Outside a multi, the opcode `code` overrides the flags in deciding whether the node is a
+/// container.
 fn mode_by_operation(code: i32, mode: CreateMode) -> CreateMode {
     match (code, mode) {
         (opcode::CREATE | opcode::CREATE2, CreateMode::Container) => CreateMode::Persistent,

@@ -16,8 +16,8 @@ pub struct ZooKeeperSettings {
     pub commands: Option<Vec<String>>,
     /// The SASL mechanisms that clients can authenticate with.
     pub sasl: Mechanisms,
-    /// The authentication schemes, such as `sasl`, of which a client must have used at least one. If the list
-    /// is empty, clients need not authenticate.
+    /// Authentication schemes, such as `sasl`. A client must authenticate with at least one of them. If the
+    /// list is empty, clients need not authenticate.
     pub required_schemes: Vec<String>,
     /// The plaintext port, which `conf` reports.
     pub client_port: Option<u16>,

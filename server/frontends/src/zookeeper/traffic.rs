@@ -93,7 +93,7 @@ impl Traffic {
         }
     }
 
-    /// Records that responses up to `zxid` are being sent.
+    /// Records the current time and `zxid` as those of the most recent response.
     pub fn record_response(&self, zxid: u64) {
         self.last_zxid.store(zxid, Ordering::Relaxed);
         self.last_response_ms.store(self.created.elapsed().as_millis() as u64, Ordering::Relaxed);

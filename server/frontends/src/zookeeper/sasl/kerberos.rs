@@ -66,9 +66,11 @@ impl Acceptor {
     }
 }
 
-/// Returns the identity for the Kerberos principal `client`, without its host or realm if the settings say
-/// so. Only principals in the same realm as `service` are shortened, so that another realm cannot impersonate
-/// them.
+/// Returns the identity for the Kerberos principal `client`. Removes the principal's host or realm if the
+/// settings say so.
+///
+/// A principal is shortened only if it is in the same realm as the server's principal, `service`. Otherwise a
+/// user from another realm could get the identity of a local user with the same name.
 fn shorten(settings: &Kerberos, client: &str, service: &str) -> String {
     let own_realm = service.rsplit_once('@').map(|(_, realm)| realm);
     let parts =
