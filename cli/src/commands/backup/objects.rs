@@ -110,7 +110,8 @@ impl ClusterIds {
         }
     }
 
-    /// Returns the ids stored in `record`, or `None` if it has none, as is the case at cluster version 1.
+    /// Extracts the ids from `record`, the cluster's replicated metadata. Returns `None` at cluster version
+    /// 1, which does not store any id.
     pub fn of_record(record: &ClusterRecord) -> Option<ClusterIds> {
         let hex = |id: u128| format!("{id:032x}");
         (record.id != 0)
