@@ -110,7 +110,8 @@ impl ClientBuilder {
     }
 
     /// Sets the heartbeat interval, at least 100 ms. The default and maximum is a third of the session
-    /// timeout. A shorter interval keeps [`Client::deadline`] further in the future.
+    /// timeout. Each acknowledged heartbeat extends the session's [`Client::deadline`], so a shorter interval
+    /// leaves more time to reconnect after a failure.
     pub fn heartbeat_interval(mut self, interval: Duration) -> ClientBuilder {
         self.options.heartbeat_interval = interval.max(Duration::from_millis(100));
         self

@@ -16,10 +16,10 @@ type Finish<T> = Box<dyn FnOnce(Result<Response>) -> Result<T> + Send>;
 /// future is never polled.
 ///
 /// Requests take effect in queue order, even across reconnects. If the connection fails before a read's
-/// response arrives, the client retries the read, unless later writes of the session have been applied in the
-/// meantime: the retry would see them. In that case a read that was queued with `.send()` fails with
-/// [`Error::Overtaken`]. A read that was awaited directly is always retried, because its caller cannot have
-/// sent anything after it.
+/// response arrives, the client normally retries the read. However, a read that was queued with `.send()`
+/// must not see writes that the session queued after it. If such a write has already been applied, the read
+/// fails with [`Error::Overtaken`]. A read that was awaited directly is always retried, because its caller
+/// cannot have sent anything after it.
 ///
 /// # Cancel safety
 /// Dropping the future discards the response but does not cancel the request: a write is still applied.

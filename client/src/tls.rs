@@ -198,9 +198,8 @@ mod files {
         }
     }
 
-    /// Returns a readable explanation if `error` is a TLS error. Also recognizes two wrapped forms that the
-    /// source chain does not expose: a TLS error inside an `io::Error`, and one that h2 has reduced to its
-    /// text.
+    /// Returns a readable explanation if `error` is a TLS error, or an `io::Error` that wraps one. The
+    /// wrapped error may be a rustls error, or only the text of a TLS alert, which is all that h2 preserves.
     pub(super) fn reason(error: &(dyn StdError + 'static)) -> Option<String> {
         let inner = error.downcast_ref::<io::Error>().and_then(io::Error::get_ref);
         let inner: Option<&(dyn StdError + 'static)> = inner.map(|inner| inner as _);

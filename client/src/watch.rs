@@ -155,10 +155,10 @@ pub struct Watch {
 }
 
 impl Watch {
-    /// Waits for the next event. Returns `None` after an error.
+    /// Waits for the next event. After an error, the stream has ended and later calls return `None`.
     ///
     /// # Errors
-    /// The session has ended, or the watch could not be re-registered after a reconnect.
+    /// Fails if the session has ended, or if the watch could not be re-registered after a reconnect.
     ///
     /// # Cancel safety
     /// This method is cancel safe: no event is lost.

@@ -27,9 +27,9 @@ pub struct Record {
     pub leader: Option<u64>,
     /// The epoch of the last ZooKeeper leader that the migration copied from.
     pub epoch: u64,
-    /// The zxid and tree digest up to which every ZooKeeper transaction has been copied, so that only later
-    /// changes remain to be written. `None` if the cluster's contents are uncertain, and must be compared
-    /// with ZooKeeper's in full.
+    /// The point in ZooKeeper's history up to which every transaction has been copied to the cluster. Only
+    /// later changes remain to be written. `None` if the cluster's contents are uncertain, and must be
+    /// compared with ZooKeeper's in full.
     pub(crate) complete: Option<Position>,
     /// The ensemble that is being followed; `None` for an import of files.
     pub(crate) ensemble: Option<Ensemble>,

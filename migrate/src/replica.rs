@@ -45,8 +45,9 @@ pub enum DigestCheck {
 pub struct Replica {
     pub tree: Tree,
     pub zxid: u64,
-    /// The zxid from which the tree is consistent. ZooKeeper writes snapshots while the tree changes, so a
-    /// snapshot may contain partial effects of transactions up to this zxid.
+    /// The zxid that the replica must reach before its tree is consistent. ZooKeeper writes snapshots while
+    /// the tree changes, so the initial snapshot may contain only some effects of the transactions up to this
+    /// zxid.
     pub consistent_from: u64,
     pub digest_check: DigestCheck,
     /// The zxid of the last applied transaction that changed the ensemble's membership, or 0 if there is
@@ -57,7 +58,9 @@ pub struct Replica {
 }
 
 impl Replica {
-    /// Starts from a snapshot that contains every transaction up to `zxid`.
+    /// Creates a replica from the snapshot `tree`, which contains every transaction up to `zxid`. The
+    /// snapshot may also contain parts of later transactions, up to the zxid `consistent_from`.
+    /// `snapshot_digest` is the checksum stored in the snapshot file, if any.
     pub fn new(tree: Tree, zxid: u64, consistent_from: u64, snapshot_digest: Option<Position>) -> Replica {
         let digest_check = match snapshot_digest {
             Some(at) if at.zxid <= zxid && tree.has_digest(at.digest) => DigestCheck::Verified,

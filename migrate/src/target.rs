@@ -233,8 +233,9 @@ impl<'a, C: Cluster> Target<'a, C> {
         self.cluster.flush(zxid_floor).await.map(drop).map_err(explain::<C>)
     }
 
-    /// Queues the writes and deletes in `difference`, which make the cluster equal to `tree`. They are
-    /// ordered so that parents and sessions exist for as long as the nodes that depend on them.
+    /// Queues the writes and deletes in `difference`, which make the cluster equal to `tree`. Parents are
+    /// created before their children and deleted after them. Likewise, sessions are created before their
+    /// ephemeral nodes and deleted after them.
     async fn write(&mut self, tree: &Tree, difference: Difference<'_>) -> Result<(), C::Error> {
         let Difference { written, deleted, sessions } = difference;
         for (id, timeout_ms) in sessions.iter().filter_map(|id| Some((*id, *tree.sessions().get(id)?))) {

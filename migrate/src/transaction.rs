@@ -84,7 +84,8 @@ impl Transaction {
     }
 }
 
-/// Decodes a close-session transaction. Since ZooKeeper 3.6, it may list the ephemeral nodes to delete.
+/// Decodes a close-session transaction. Since ZooKeeper 3.6, such a transaction may list the ephemeral nodes
+/// to delete. `rest` holds the bytes that `reader` has not read yet, which show whether that list is present.
 fn read_close(reader: &mut Reader, session: u64, rest: &[u8]) -> Result<Vec<Change>, Malformed> {
     // A digest without a list is not a list of two paths: those would need more than twelve bytes.
     let is_only_digest = rest.len() == DIGEST_BYTES && rest.starts_with(&DIGEST_VERSION.to_be_bytes());

@@ -44,8 +44,8 @@ pub struct Node {
     pub owner: u64,
 }
 
-/// A reference to a node of a [`Tree`], with its path and kind. Ephemeral nodes whose session no longer
-/// exists have no `Entry`, because they are not imported.
+/// A reference to a node of a [`Tree`], with its path and kind. The tree returns entries only for the nodes
+/// to import, which excludes ephemeral nodes whose session no longer exists.
 #[derive(Clone, Copy, Debug)]
 pub struct Entry<'a> {
     pub path: &'a str,
@@ -284,11 +284,12 @@ impl Tree {
     }
 }
 
-/// ZooKeeper's tree digest: the wrapping sum of the CRC-32 checksums of all nodes outside `/zookeeper/`. It
-/// does not cover ACLs or sessions.
+/// The two possible values of ZooKeeper's tree digest: one with paths encoded as UTF-8, and one with paths
+/// encoded as ASCII. The digest is the wrapping sum of the CRC-32 checksums of all nodes outside
+/// `/zookeeper/`. It does not cover ACLs or sessions.
 ///
-/// ZooKeeper encodes paths in the JVM's default character set. Before Java 18 that is ASCII in the POSIX
-/// locale, where every other character becomes a question mark. So there are two possible sums.
+/// ZooKeeper encodes paths in the JVM's default character set. Before Java 18, the default in the POSIX
+/// locale is ASCII, which turns each non-ASCII character into a question mark.
 #[derive(Debug, Default)]
 struct Digests {
     utf8: u64,

@@ -14,8 +14,9 @@ use crate::tls::explain;
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The upper limit of a call's total timeout. It keeps the deadline calculation from overflowing.
 const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
-/// How many more bytes a failed attempt must have received than the best earlier attempt for the call to
-/// count as making progress. The call's deadline is then extended.
+/// The number of bytes that a failed attempt must have received to extend the call's deadline. Each further
+/// extension requires an attempt to receive this many bytes more than the attempt that earned the previous
+/// one.
 const PROGRESS_MIN: u64 = 16 << 10;
 
 /// The retry policy of a request.
@@ -31,10 +32,12 @@ pub enum Retry {
     MultiStepWrite,
 }
 
-/// The inactivity timeouts of a call. They do not expire while the request or response is being transferred.
+/// The timeouts of a call. They limit only inactivity, so a slow transfer of a large request or response does
+/// not time out while data keeps flowing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// How long the call may go without progress, across all attempts, before it fails.
+    /// The inactivity timeout of the whole call, including its retries. The call fails after waiting this
+    /// long without transferring more of the request or response.
     pub total: Duration,
     /// How long one attempt may go without progress before a retryable request is sent to another member.
     /// This timeout doubles each time that it expires.

@@ -134,7 +134,7 @@ pub struct Connection {
     pub(super) index: usize,
     channel: Channel,
     pub(super) traffic: Arc<Traffic>,
-    /// Whether the channel may open another socket after its first has closed.
+    /// Whether the gRPC channel may reconnect by itself when its socket closes.
     may_redial: Arc<AtomicBool>,
 }
 

@@ -109,7 +109,7 @@ impl Failover {
     /// Returns the connection in use, or connects to a member.
     ///
     /// # Errors
-    /// No member responded within `timeout`, or the TLS handshake failed with all of them.
+    /// Fails if no member responds within `timeout`, or if the TLS handshake fails with all members.
     ///
     /// # Cancel safety
     /// This method is cancel safe: dropping the future releases everything that it acquired.
@@ -210,9 +210,9 @@ impl Failover {
         }
     }
 
-    /// Picks a member that responds, for use when no member is known to reach a quorum. `is_due` says whether
-    /// the wait for a member with a quorum has timed out. Before that, this returns `None` while any endpoint
-    /// is still being tried.
+    /// Picks a member that responds, for use when no member is known to reach a quorum. `is_due` is true once
+    /// the search for a member with a quorum has timed out. While `is_due` is false, this returns `None` if
+    /// any endpoint is still being tried.
     ///
     /// The member that failed most recently is skipped while others are still connecting. Otherwise a nearby
     /// faulty member would always be chosen over a more distant healthy one.

@@ -15,9 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, Sleep, sleep};
 
-/// How often a socket checks whether it has received any data. Its idle time is the sum of these intervals,
-/// not a difference of clock readings, so time during which this process was paused does not count toward the
-/// socket's timeout.
+/// How often a socket checks whether it has received any data. The socket measures idle time by counting
+/// these checks instead of reading the clock. A pause of this process therefore does not cause a timeout.
 pub(super) const TICK: Duration = Duration::from_millis(250);
 /// The upload rate of the slowest supported link, in bytes per second.
 const UPLOAD_RATE_MIN: u64 = 64 << 10;
@@ -25,12 +24,13 @@ const UPLOAD_RATE_MIN: u64 = 64 << 10;
 /// before the member acknowledges some of it.
 const IN_FLIGHT_MAX: u64 = 1 << 20;
 
-/// The number of bytes in flight at which outgoing data counts as a large upload. When an upload reaches this
-/// size, the next few socket reads are not taken as acknowledgements of it (see `EARLIER_READS_MAX`).
+/// The number of bytes in flight at which outgoing data counts as a large upload. `EARLIER_READS_MAX`
+/// describes how the socket treats the start of such an upload.
 const UPLOAD_BYTES_MIN: u64 = 64 << 10;
-/// How many socket reads are not taken as acknowledgements at the start of a large upload. To estimate how
-/// much data has reached the member, the socket assumes that each read is an HTTP/2 window update. The first
-/// few reads, however, may be replies to earlier pings or settings frames.
+/// How many socket reads to disregard at the start of a large upload, when estimating the upload's progress.
+///
+/// The estimate assumes that each read is an HTTP/2 window update, which shows that the member has received
+/// data. The first few reads, however, may be replies to earlier pings or settings frames.
 const EARLIER_READS_MAX: u64 = 3;
 
 /// The life cycle of a socket.
@@ -55,8 +55,9 @@ pub(super) struct Traffic {
     received: AtomicU64,
     /// An estimate of the written bytes that are still in buffers on their way to the member.
     in_flight: AtomicU64,
-    /// How many of the next socket reads are not taken as acknowledgements of the data being uploaded. They
-    /// may be replies to HTTP/2 frames that were sent before the upload began.
+    /// How many more socket reads to disregard when estimating `in_flight`. A read normally shows that the
+    /// member has received uploaded data, but the first reads of an upload may be replies to earlier HTTP/2
+    /// frames.
     earlier_reads: AtomicU64,
 }
 

@@ -30,9 +30,9 @@ use crate::error::{Error, Result};
 use crate::pending::Pending;
 use crate::watch::OneShot;
 
-/// How long a client that waits for a lock trusts its last read of the lock's wait queue. If the read is
-/// older than this when the previous holder's node is deleted, the client reads the queue again before it
-/// takes the lock, to check that its own node still exists.
+/// How long a waiting client trusts its last read of a lock's wait queue. When the lock becomes free, the
+/// client takes it at once if that read is recent enough. Otherwise the client first reads the queue again,
+/// to check that its own node still exists.
 const OWN_READ_MAX_AGE: Duration = Duration::from_millis(50);
 
 /// The delay before a client checks again that its node in a lock or election still exists, after the check
@@ -122,9 +122,9 @@ impl Contender {
         list.into_future()
     }
 
-    /// Issues a read that checks that this contender's node still exists, with the same czxid. Call this
-    /// after listing the wait queue: if the queue's parent node was deleted and recreated, the listed node
-    /// with this contender's name may belong to another client.
+    /// Issues a read that checks that this client's node in the wait queue still exists, with the same czxid.
+    /// Call this after listing the queue, because finding the node's name in the list is not enough. If the
+    /// parent node was recreated, another client's node may have that name.
     fn check_own_node(&self) -> impl Future<Output = Result<()>> {
         let own = self.client.exists(self.path()).consistency(Consistency::Session).into_future();
         async move {
@@ -239,8 +239,9 @@ impl Contender {
         }
     }
 
-    /// Deletes this contender's node and waits for the response. Succeeds if the node is already deleted, and
-    /// leaves another contender's node with the same name untouched.
+    /// Deletes this client's node from the wait queue, and waits for the response. Succeeds if the node is
+    /// already deleted. If another client has since created a node with the same name, that node is not
+    /// deleted.
     pub(super) async fn leave(mut self) -> Result<()> {
         self.client.delete_own(self.path(), self.token()).await?;
         self.is_deleted = true;

@@ -79,10 +79,11 @@ pub struct DoubleBarrierGuard {
 }
 
 impl DoubleBarrierGuard {
-    /// Leaves the barrier, and waits until all participants of this round have left or lost their sessions.
+    /// Leaves the barrier, and waits until all participants that entered together with this one have left or
+    /// lost their sessions.
     ///
     /// # Errors
-    /// The session has ended.
+    /// Fails if the session has ended.
     ///
     /// # Cancel safety
     /// The request to leave is queued when the future is first polled.

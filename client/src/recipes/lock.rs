@@ -59,10 +59,10 @@ impl Lock {
     /// Acquires the lock if it is free, and returns `None` otherwise.
     ///
     /// # Errors
-    /// The session has ended.
+    /// Fails if the session has ended.
     ///
     /// # Cancel safety
-    /// Dropping the future removes this contender from the wait queue.
+    /// Dropping the future removes this client from the lock's wait queue.
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>> {
         let contender = Contender::join(&self.client, &self.path, self.data.clone()).await?;
         if contender.nearest().await?.is_empty() {

@@ -1,10 +1,11 @@
-//! Finds the nodes just ahead of a contender (a client's sequential node in a lock's wait queue), at a cost
-//! that does not depend on the length of the queue.
+//! Finds the nodes just ahead of a client's own node in a lock's wait queue, without reading the whole queue.
 //!
-//! The server lists children in name order, which is also queue order if this SDK named all of them. One
-//! atomic read then fetches three short pages: the front of the queue, the children just before the
-//! contender, and any child that sorts after all SDK names. Nodes created by other client libraries have
-//! other names, so if the first or the last page reveals one, the whole queue must be read.
+//! The server lists children in name order. For nodes that this SDK created, that is also queue order, so it
+//! is enough to list the few names just before the client's own.
+//!
+//! Other client libraries name their nodes differently. To detect such nodes, the same atomic read also lists
+//! the front of the queue, and any name that sorts after all of this SDK's names. If the read finds a node
+//! from another library, the caller must read the whole queue.
 
 use quorate_core::command::{CONTENDER, queue_number};
 
@@ -18,17 +19,21 @@ const FIRST: u32 = 3;
 /// How far back a client that waits for a lock searches for the two nodes just ahead of its own, counted in
 /// sequence numbers.
 const NEAR: u32 = 32;
-/// A name that sorts after every contender name of this SDK.
+/// A name that sorts after every name that this SDK gives to the nodes in a lock's wait queue (`lock-`
+/// followed by digits).
 const AFTER_ALL: &str = "lock-:";
 
-/// Queues the three list requests for the contender with sequence number `own`.
+/// Queues an atomic read that lists a few short ranges of the lock's wait queue under `parent`.
+/// `predecessors_in` uses the result to find the nodes just ahead of the node with sequence number `own`.
 pub(super) fn list_pages(client: &Client, parent: &str, own: u32) -> Pending<Vec<Children>> {
     lists(client, &pages(own).map(|(after, limit)| client.list(parent).after(after).limit(limit)))
 }
 
-/// Returns the pagination arguments (the name to start after, and the limit) of the three list requests that
-/// find a contender's predecessors. They list the front of the queue, any name that sorts after all of this
-/// SDK's contender names, and the contenders just before sequence number `own`.
+/// Returns the three ranges of a lock's wait queue that must be listed to find the nodes just ahead of
+/// sequence number `own`. Each range is a name to start after, and a limit. The ranges cover:
+/// - the front of the queue;
+/// - names that sort after all of this SDK's names, which reveal nodes from other client libraries;
+/// - the nodes just before `own`.
 fn pages(own: u32) -> [(String, u32); 3] {
     let near = format!("{CONTENDER}{:010}", own.saturating_sub(NEAR + 1));
     [(String::new(), FIRST), (AFTER_ALL.to_owned(), 1), (near, NEAR)]

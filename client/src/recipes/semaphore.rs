@@ -43,13 +43,13 @@ impl Semaphore {
         }
     }
 
-    /// Takes a permit if one is free.
+    /// Takes a permit if one is free, and returns `None` otherwise.
     ///
     /// # Errors
-    /// The session has ended.
+    /// Fails if the session has ended.
     ///
     /// # Cancel safety
-    /// Dropping the future removes this contender from the wait queue.
+    /// Dropping the future removes this client from the semaphore's wait queue.
     pub async fn try_acquire(&self) -> Result<Option<Permit>> {
         let contender = Contender::join(&self.client, &self.path, Bytes::new()).await?;
         if contender.before(false).await?.len() < self.permits {

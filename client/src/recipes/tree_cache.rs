@@ -105,7 +105,7 @@ impl TreeCache {
     /// cache reflects.
     ///
     /// # Errors
-    /// The session has ended, and the cache is no longer updated.
+    /// Fails if the session has ended. The cache is then no longer updated.
     ///
     /// # Cancel safety
     /// This method is cancel safe.

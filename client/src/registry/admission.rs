@@ -11,9 +11,9 @@ use crate::error::Result;
 
 /// The cluster state that is read before an instance is registered, because it affects the stored record.
 pub(super) struct Admission {
-    /// Whether the cluster version supports withholding traffic from a new instance until it first passes its
-    /// health checks. Unlike a merely unhealthy instance, a withheld one gets no traffic even when load
-    /// balancers are in panic mode.
+    /// Whether the cluster version supports withholding all traffic from a new instance until the instance
+    /// first passes its health checks. Marking the instance unhealthy is not enough, because load balancers
+    /// in panic mode also use unhealthy instances.
     may_withhold: bool,
     /// The data of the node that records that the instance is in maintenance mode, or `None` if there is no
     /// such node.

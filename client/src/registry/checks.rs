@@ -83,8 +83,8 @@ impl TtlCheck {
     }
 }
 
-/// Wraps `message` in a gRPC request, and copies its user passwords into `authorization` headers. For unary
-/// calls, the server verifies passwords only from these headers.
+/// Wraps `message` in a gRPC request, and adds an `authorization` header for each user password among the
+/// message's credentials. In a unary call, the server verifies passwords only if they are in such headers.
 fn with_passwords(message: v1::ReportCheckRequest) -> tonic::Request<v1::ReportCheckRequest> {
     let passwords = message.credentials.iter().filter(|credential| credential.scheme == USER);
     let headers =

@@ -65,14 +65,14 @@ impl Registry {
     ///   never replaces another process's registration of the same id, even one with a lower generation
     ///   number.
     /// - The instance keeps its last record, including an operator's changes to its mode and weight. If the
-    ///   expiry had removed the instance and it has a health check, its health is critical until the check
-    ///   passes.
+    ///   cluster had already removed an instance that has a health check, the instance comes back with
+    ///   critical health until the check passes.
     /// - An instance that was deregistered is not registered again, even if that happened while this client
-    ///   was disconnected. To detect this, the session owns a second ephemeral node: an expiry deletes it
-    ///   together with the instance, but a deregistration leaves it in place.
-    /// - That detection fails if the client may not create the second node, or if the cluster's change log
-    ///   (its history of recent changes) no longer covers the outage. An instance that was deregistered
-    ///   during an outage longer than the session timeout is then registered again.
+    ///   was disconnected. To detect a deregistration, the session owns a second ephemeral node. An expiry
+    ///   deletes both that node and the instance, whereas a deregistration deletes only the instance.
+    /// - The client can miss a deregistration during an outage that is longer than the session timeout, and
+    ///   then registers the instance again. This happens if the client may not create the second node, or if
+    ///   the cluster's history of recent changes no longer covers the outage.
     ///
     /// # Errors
     /// Same as [`Registry::register`].

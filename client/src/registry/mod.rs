@@ -356,9 +356,10 @@ impl Registry {
     }
 
     /// Applies `operation`, which registers an instance, and creates an ephemeral node at the path `marker`
-    /// in the same transaction. A session expiry deletes both nodes, but a deregistration deletes only the
-    /// instance's, which lets [`task`] tell the two apart. If an ACL or a quota forbids the marker, only
-    /// `operation` is applied.
+    /// in the same transaction. If an ACL or a quota forbids the marker node, only `operation` is applied.
+    ///
+    /// The marker node lets the background [`task`] tell why the instance was removed. A session expiry
+    /// deletes both nodes, whereas a deregistration leaves the marker node in place.
     async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
         let (mut operations, path) = match (operation.clone(), marker) {
             (Operation::Create(create), Some(path)) => (vec![MultiOperation::Create(create)], path.into()),
@@ -520,8 +521,9 @@ impl ServiceFollower {
     /// Waits until the service has changed since the last call (or since the start).
     ///
     /// # Errors
-    /// The session has ended, and the copy is no longer updated. Call [`Client::ensure_session`] and follow
-    /// the service again. A balanced channel does this automatically.
+    /// Fails if the session has ended. The local copy of the service is then no longer updated: call
+    /// [`Client::ensure_session`] and follow the service again. The load-balanced channels of the `balance`
+    /// module do this automatically.
     ///
     /// # Cancel safety
     /// This method is cancel safe.
@@ -550,9 +552,9 @@ struct Updater {
     /// and the rest of this event's transaction may still be in flight.
     held: Option<NodeEvent>,
     catalog: Catalog,
-    /// Whether a node's data was fetched from the server during the current iteration of the loop in
-    /// `catch_up`. That data may be newer than the watch events applied so far, so the loop must run again to
-    /// apply the events in between.
+    /// Whether a node was read from the server since `catch_up` last reset this flag. The node's data may be
+    /// newer than the watch events applied so far, so `catch_up` must then apply more events before it
+    /// returns.
     has_read: bool,
     /// Whether an event was dropped because a read failed. If so, the whole service must be reloaded.
     needs_reload: bool,
@@ -580,9 +582,9 @@ impl Updater {
     /// Applies the watch events that have arrived, and returns the updated service. The result never reflects
     /// only part of a transaction.
     ///
-    /// This first sends a read, because the server delivers all events up to a response's zxid before that
-    /// response. Transactions up to that zxid have therefore arrived in full. Events with a later zxid are
-    /// left for later.
+    /// To find a transaction boundary, this method sends a read request and notes the zxid of the response.
+    /// The server delivers all events up to that zxid before the response. Events with a later zxid stay
+    /// queued.
     async fn catch_up(&mut self) -> Result<Arc<Service>> {
         loop {
             self.has_read = false;

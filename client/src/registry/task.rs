@@ -1,9 +1,10 @@
-//! The background task that keeps an instance registered across sessions.
+//! The background task that keeps a service instance registered across sessions.
 //!
 //! Invariants:
-//! - the task replaces or deletes only a node that one of its own sessions owns, and guards the write with
-//!   the node's czxid and version;
-//! - it recreates the node only after searching the change log for a deregistration.
+//! - the task replaces or deletes the instance's node only if one of the task's own sessions owns the node.
+//!   The write is conditional on the node's czxid and version;
+//! - before it recreates the node, the task checks the cluster's history of recent changes to see whether the
+//!   instance was deregistered.
 //!
 //! A deletion event does not say whether the instance expired or was deregistered. To distinguish the two,
 //! each registration also creates an ephemeral *marker* node. When the session ends, the instance's node and
@@ -29,9 +30,8 @@ use crate::watch::{NodeEvent, WatchEvent};
 /// The maximum number of sessions that the task remembers as possible owners of the instance's node. A
 /// session is a possible owner if its registration attempt had an unknown outcome.
 const SESSIONS_MAX: usize = 16;
-/// The buffer size, in events, of the watch that reads a node's past events from the cluster's change log. A
-/// watch pauses when its buffer is full, so this is larger than the number of events that the log can hold
-/// for one node.
+/// The buffer size, in events, of the watch that replays a node's past events. The buffer is large enough for
+/// all events that the cluster can retain for one node, because a full buffer would pause the replay.
 const REPLAY_MAX: usize = 1 << 20;
 
 pub(super) struct RegistrationTask {
@@ -229,8 +229,9 @@ impl RegistrationTask {
         Ok(None)
     }
 
-    /// Waits until another process's registration of the same id changes. Returns `Replaced` immediately if
-    /// that registration has a higher generation.
+    /// Handles a conflict with `other`, another process's registration of the same instance id. Returns
+    /// `Replaced` immediately if `other` has a higher generation number than this instance. Otherwise waits
+    /// until `other` is changed or removed, and returns `None` so that the caller tries again.
     async fn wait_until_free(&mut self, other: &Entry) -> Result<Option<RegistrationState>> {
         if other.instance.generation > self.instance.generation {
             return Ok(Some(RegistrationState::Replaced));

@@ -40,8 +40,9 @@ impl fmt::Debug for SessionFactory {
 }
 
 impl Handle {
-    /// Returns this handle unless its session has expired. Otherwise returns the replacement that all callers
-    /// share, and opens it if necessary.
+    /// Returns this handle if its session is still alive, or a handle to a replacement session if it has
+    /// expired. The first caller opens the replacement, and later callers share it. Fails if the client was
+    /// closed.
     pub(crate) async fn ensure_session(self: &Arc<Handle>) -> Result<Arc<Handle>> {
         let mut handle = self.clone();
         loop {

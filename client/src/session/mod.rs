@@ -95,15 +95,15 @@ pub(crate) enum ReadOrder {
     /// such a write has already been applied, the read fails with [`Error::Overtaken`] instead of being
     /// retried.
     Strict,
-    /// The read may see later writes. Its caller awaits it before sending anything else, so those writes are
-    /// concurrent ones from other tasks.
+    /// The read may see writes that the session sent after it. This is safe if the caller awaits the read
+    /// before sending anything else, because any such write then comes from a concurrent task.
     Relaxed,
 }
 
 /// A message from a watch's listener to the session task.
 #[derive(Debug)]
 pub(crate) enum Control {
-    /// The listener was dropped.
+    /// Removes the watch with this key, because the application has dropped the watch's receiver.
     Remove(u64),
     /// Resumes the watch with this key, which was paused because its event queue was full. The listener has
     /// emptied the queue and now needs the events that it missed.

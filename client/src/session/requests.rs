@@ -25,9 +25,9 @@ pub(crate) struct Entry {
     pub(crate) purpose: Purpose,
     /// Whether the request was sent at least once. A write that was sent may have been applied.
     pub(crate) sent: bool,
-    /// The sequence number that the session's first write after this read has, or will have. Once that write
-    /// has been applied, the read must not be resent. `None` unless the request is a read that must not see
-    /// later writes.
+    /// For a read that must not see later writes, the sequence number of the session's next write at the time
+    /// when the read was queued. Once that write has been applied, the read must not be resent. `None` for
+    /// all other requests.
     next_write: Option<WriteNumber>,
 }
 

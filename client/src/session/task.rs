@@ -41,9 +41,9 @@ const FRAME_BYTES_MAX: usize = 256 << 10;
 /// The maximum size of one request, leaving headroom for the rest of its frame. A member closes the
 /// connection on an oversized frame.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// The average delay before reconnecting, to avoid a tight reconnect loop. The delay applies only if the lost
-/// connection received no frames after its handshake, or if the session was resumed on another connection.
-/// Otherwise the client reconnects immediately.
+/// The average delay that prevents a tight reconnect loop. The client normally reconnects immediately. It
+/// waits only if the lost connection received no frames after its handshake, or if another connection took
+/// over the session.
 const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long to try to close the session after the last handle is dropped. After that the session is left to
 /// expire.
@@ -266,14 +266,13 @@ impl Task {
         self.heartbeat_due.get_or_insert_with(Instant::now);
     }
 
-    /// Decides whether to keep waiting for a heartbeat response when only a third of the session timeout is
-    /// left. Returns the time until which to wait, or `None` if the client must fail over to another member
-    /// now.
+    /// Returns the time until which to keep waiting for a heartbeat response, or `None` if the client must
+    /// fail over to another member now. This is called when only a third of the session timeout is left.
     ///
-    /// Only acknowledged heartbeats keep the session alive, so the client must leave even a member that still
-    /// answers other requests. Such a member gets 5/12 of the session timeout to respond, and a member that
-    /// has sent nothing gets 1/6. Both are measured from when this task scheduled the heartbeat, so that an
-    /// earlier pause of this process is not blamed on the member.
+    /// A member that has sent nothing gets 1/6 of the session timeout to respond. A member that still sends
+    /// other responses gets 5/12, but no more, because only heartbeat responses keep the session alive. Both
+    /// periods start when this task scheduled the heartbeat, so that an earlier pause of this process is not
+    /// blamed on the member.
     fn heartbeat_timeout(&mut self) -> Option<Instant> {
         self.schedule_heartbeat();
         let due = self.heartbeats.front().map(|heartbeat| heartbeat.due).or(self.heartbeat_due)?;
@@ -416,8 +415,8 @@ impl Task {
         write_request(self.requests.next_write_number(), close)
     }
 
-    /// Returns whether all handles were dropped and no caller is awaiting a close. The task then closes the
-    /// session on a best-effort basis.
+    /// Returns whether the application has dropped all client handles, and is not waiting for a `close` call
+    /// to finish. The task then closes the session on a best-effort basis.
     fn is_abandoned(&self) -> bool {
         self.closing && !self.requests.is_close_awaited()
     }

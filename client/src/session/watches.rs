@@ -106,7 +106,8 @@ impl Watches {
         self.by_key.get(&key)?.position
     }
 
-    /// Marks the watch as registered. It starts after `zxid`, unless it already has a position.
+    /// Records that the server has confirmed the registration of the watch `key` at `zxid`. The watch reports
+    /// the events after `zxid`, unless it already has a starting position in the event stream.
     pub(crate) fn mark_registered(&mut self, key: u64, zxid: Zxid) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
         watch.was_registered = true;
@@ -124,9 +125,9 @@ impl Watches {
         }
     }
 
-    /// Removes a watch whose listener was dropped, locally and on the member. If the registration is still in
-    /// flight, the removal waits for its response. Otherwise the removal could reach the member before the
-    /// registration.
+    /// Removes a watch whose receiver was dropped, both locally and on the member. If the request that
+    /// registers the watch is still in flight, the removal is deferred until the response arrives. This keeps
+    /// the removal from reaching the member before the registration.
     pub(crate) fn remove(&mut self, key: u64) {
         let Some(watch) = self.by_key.get_mut(&key) else { return };
         if !watch.was_registered {

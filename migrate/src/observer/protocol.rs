@@ -97,7 +97,9 @@ impl<R: Read, W: Write> Connection<R, W> {
         Ok(connection)
     }
 
-    /// Receives the leader's state. Returns it with the text of the ensemble's configuration.
+    /// Receives the leader's snapshot and the transactions that follow it, until the observer is up to date.
+    /// Returns the resulting state, and the text of the ensemble's configuration. Calls `progress`
+    /// periodically with the number of nodes read so far.
     pub fn synchronize(&mut self, progress: &dyn Fn(usize)) -> Result<(Replica, String), Interruption> {
         let first = self.receive()?;
         let mut replica = match first.code {

@@ -36,8 +36,8 @@ impl Ensemble {
         FollowOptions { addresses, timeout: Duration::from_secs(60), ignore_digest: false }
     }
 
-    /// Acts as leader on server 1: accepts the observer's connection, then sends the snapshot at zxid `first`
-    /// and the transactions up to zxid `last`.
+    /// Plays the ZooKeeper leader on server 1, and accepts the migration's connection. Sends the fixture's
+    /// snapshot that was taken at zxid `first`, and then the later transactions up to zxid `last`.
     async fn lead(&self, first: u64, last: u64) -> TcpStream {
         let listener = self.ports[0][0].try_clone().expect("a listener");
         let mut stream = tokio::task::spawn_blocking(move || listener.accept())
@@ -110,8 +110,8 @@ fn disconnect(mut stream: TcpStream) {
     stream.read_to_end(&mut Vec::new()).expect("the observer closes its side");
 }
 
-/// Returns the files of the stopped ZooKeeper server `id`. Its `myid` file is renamed to `myid.retired`, as
-/// the cutover requires, so that the server cannot restart.
+/// Returns the data directory of a stopped ZooKeeper server with the given `id`. The `myid` file is renamed
+/// to `myid.retired`, which keeps the server from restarting. A migration requires this before it can finish.
 fn retired(id: u64) -> Fixture {
     let fixture = Fixture::copy("3.9");
     fixture.write("currentEpoch", "0");

@@ -165,7 +165,8 @@ fn path(service: &Service, method: &Method) -> String {
     format!("/{}/{}", full_name(service), method.proto_name)
 }
 
-/// Returns the Rust path of a message type, relative to a submodule of its package.
+/// Returns the Rust path by which a generated client or server refers to the message type `name`. Clients and
+/// servers are in submodules, so a relative path gets the prefix `super::`.
 fn rust_type(name: &str) -> String {
     if name.starts_with("::") || name == "()" { name.to_owned() } else { format!("super::{name}") }
 }

@@ -32,8 +32,8 @@ fn event_kind(kind: i32) -> Result<EventKind, WireError> {
 }
 
 impl From<&WatchEvent> for v1::WatchEvent {
-    /// Converts a watch event to its protobuf message. The event is borrowed because its contents are shared
-    /// with other connections, so the path is copied. The node data is reference-counted, and is not copied.
+    /// Converts a watch event to its protobuf message. Takes a reference, because several connections share
+    /// the event's contents. The path is copied, but the node's data is reference-counted.
     fn from(event: &WatchEvent) -> v1::WatchEvent {
         let body = &event.body;
         let value = event.with_value.then(|| match &body.value {

@@ -33,8 +33,8 @@ pub struct MemberSummary<'a> {
     pub polled: &'a v1::MemberHealth,
     /// The evaluated state, or `None` if the member has not been polled yet.
     pub state: Option<MemberState>,
-    /// How far the member's wall clock is ahead of the replicated clock that the cluster uses for timestamps,
-    /// if known.
+    /// How many milliseconds the member's wall clock is ahead of the cluster time, if known. The cluster time
+    /// is the clock that the leader uses to timestamp log entries.
     pub clock_ahead_ms: Option<i64>,
 }
 
@@ -49,8 +49,8 @@ pub fn members(response: &v1::HealthResponse) -> impl Iterator<Item = MemberSumm
     })
 }
 
-/// Returns how far member `id`'s wall clock is ahead of the cluster's replicated clock. Uses the value that
-/// the member itself reported, or else one that another member reported for it.
+/// Returns how far the wall clock of member `id` is ahead of the cluster time, which the leader uses to
+/// timestamp log entries. Prefers the member's own report, and falls back to the other members' reports.
 fn clock_ahead_ms(response: &v1::HealthResponse, id: u64) -> Option<i64> {
     let own = statuses(response).filter(|status| status.member_id == id);
     let known =

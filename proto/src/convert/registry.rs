@@ -14,7 +14,8 @@ use quorate_core::ring::size::RING_POINTS_DEFAULT;
 use super::{WireError, required};
 use crate::v1;
 
-/// Returns `default` if a health check field is 0 (unset), and `value` otherwise.
+/// Returns `value`, or `default` if `value` is 0. In the protobuf definition of a health check, 0 means that
+/// a numeric setting is unset.
 pub(super) fn or_default(value: u32, default: u32) -> u32 {
     if value == 0 { default } else { value }
 }

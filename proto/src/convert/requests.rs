@@ -50,8 +50,8 @@ impl SessionRequest {
     /// Converts a wire request that was received on `session`.
     ///
     /// # Errors
-    /// Fails if a field is missing or invalid. `request` is consumed, so the caller must first copy the xid
-    /// and write number that an error reply needs.
+    /// Fails if a field is missing or invalid. The error does not identify the request. To send an error
+    /// reply, save the request's `xid` and `write_number` before calling this function.
     pub fn from_wire(request: v1::Request, session: SessionId) -> Result<SessionRequest, WireError> {
         let v1::Request { xid, write_number, consistency, operation } = request;
         let request: ReadRequest = match required(operation, "requests.operation")? {

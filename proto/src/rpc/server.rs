@@ -45,8 +45,8 @@ pub enum Method<T> {
 pub struct Limits {
     accepted: EnabledCompressionEncodings,
     sent: EnabledCompressionEncodings,
-    /// The compression encodings that are used for a response only if the request was compressed with the
-    /// same encoding.
+    /// The compression encodings that the server mirrors: if a request is compressed with one of them, the
+    /// response is compressed with the same encoding.
     mirrored: EnabledCompressionEncodings,
     decoded_bytes_max: Option<usize>,
     encoded_bytes_max: Option<usize>,

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use md5::{Digest, Md5};
 
-/// The service and host that every ZooKeeper client names in its response.
+/// The `digest-uri` (service and host) that every ZooKeeper client sends in its response to the server's
+/// challenge.
 pub const URI: &str = "zookeeper/zk-sasl-md5";
 /// A token must be smaller than this many bytes (section 2.1.2).
 const TOKEN_BYTES_MAX: usize = 4096;

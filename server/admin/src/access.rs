@@ -129,10 +129,10 @@ impl AccessAdmin {
         self.write(caller, delete).await.map_err(about("user", name))
     }
 
-    /// Returns each user's name, and when its password was set.
+    /// Returns each user's name, and the time at which the user's password was set.
     ///
     /// # Errors
-    /// `Unavailable` without a quorum.
+    /// Fails with `Unavailable` if this member cannot reach a quorum.
     pub async fn users(&self) -> Result<Vec<(String, Timestamp)>, Error> {
         let users = self.list(USERS).await?.into_iter();
         Ok(users.filter_map(|child| Some((child.name, child.stat?.mtime))).collect())
@@ -175,7 +175,7 @@ impl AccessAdmin {
     /// Returns the tokens that have not expired, with their ids.
     ///
     /// # Errors
-    /// `Unavailable` without a quorum.
+    /// Fails with `Unavailable` if this member cannot reach a quorum.
     pub async fn tokens(&self) -> Result<Vec<(String, Token)>, Error> {
         let stored = self.list(TOKENS).await?.into_iter();
         let now = self.coordinator.cluster_time();
@@ -183,9 +183,9 @@ impl AccessAdmin {
         Ok(tokens.filter(|(_, token)| now < token.expiry).collect())
     }
 
-    /// Checks a change before it is proposed to Raft. Waits until this member has applied all committed
-    /// writes, then fails unless the cluster has been upgraded to a version that supports `feature`, and
-    /// `caller` has the admin role.
+    /// Checks that `caller` has the admin role, and that the cluster version supports `feature`. Call this
+    /// before proposing a change to Raft. The check first waits until this member has applied all committed
+    /// writes.
     async fn prepare(&self, caller: &[Identity], feature: &str) -> Result<(), Error> {
         self.coordinator.wait_first_upgrade().await?;
         self.coordinator.wait_fresh(Consistency::Linearizable).await?;

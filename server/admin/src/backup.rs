@@ -47,10 +47,10 @@ pub struct LogPart {
 /// A cluster's ids in hexadecimal. An id that is unknown or does not exist yet is empty.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterIds {
-    /// The cluster id.
+    /// The id that the cluster was given when it was created.
     pub id: String,
-    /// A second, random cluster id. It is needed because clusters that release 0.1.0 created with the same
-    /// name share the same `id`. Empty before cluster version 3.
+    /// A random id that tells apart clusters with the same `id`. Release 0.1.0 derived `id` from the
+    /// cluster's name, so two old clusters may share it. Empty before cluster version 3.
     pub unique_id: String,
 }
 
@@ -123,7 +123,8 @@ impl Backups {
     /// Returns a snapshot of everything that this member has applied.
     ///
     /// # Errors
-    /// `Unavailable` if no checkpoint became durable in time.
+    /// Fails with `Unavailable` if the member cannot write its current state to disk in time, or has no disk
+    /// space for the snapshot file.
     pub async fn snapshot(&self) -> Result<quorate_consensus::snapshots::Export, Error> {
         self.coordinator.replica().snapshot().await
     }
@@ -156,7 +157,9 @@ impl Backups {
     /// Records the progress of the backup `name`.
     ///
     /// # Errors
-    /// `BadArguments` if the name is not a valid label or the location is too long.
+    /// Fails with `BadArguments` if `name` is not a valid DNS label, or if `progress.place` is too long.
+    /// Fails with `TooLarge` if `name` is too long, or if the cluster already tracks the maximum number of
+    /// backups.
     pub async fn report_backup(&self, name: &str, progress: &BackupProgress) -> Result<(), Error> {
         check_label("backup.name", name)?;
         if progress.place.len() > LOCATION_BYTES_MAX {

@@ -105,8 +105,8 @@ impl Comparison {
 
 /// How often the leader compares digests.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(60);
-/// How long to wait for a member's state digest if the member may first have to recompute it or to catch up
-/// with the log.
+/// A long timeout for requesting the members' state digests. It gives a member time to recompute its digest,
+/// or to catch up with the log.
 pub const RECOMPUTE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout of an operator's request for the members' stored digests, which need no recomputation.
 pub const INTERACTIVE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -41,8 +41,8 @@ impl ClusterAdmin {
         }
     }
 
-    /// Returns a copy of this handle whose writes take effect only in the current leader term. `leader` is
-    /// the term-fenced coordinator that `Coordinator::as_leader` returns.
+    /// Returns a copy of this handle whose writes take effect only while this member leads in the current
+    /// Raft term. `leader` must come from `Coordinator::as_leader`, which ties its writes to that term.
     fn fenced(&self, leader: Coordinator) -> ClusterAdmin {
         ClusterAdmin { coordinator: leader, comparisons: self.comparisons.clone() }
     }

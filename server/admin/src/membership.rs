@@ -60,7 +60,7 @@ impl ClusterAdmin {
         self.coordinator.replica().replace_healthy(old, new, address).await
     }
 
-    /// Waits until the ids of the committed membership satisfy `condition`.
+    /// Waits until `condition` returns true for the set of member ids in the committed membership.
     pub async fn wait_for_members(&self, condition: impl Fn(&BTreeSet<u64>) -> bool) {
         let ids =
             || self.coordinator.replica().committed_members().0.iter().map(|member| member.id.0).collect();

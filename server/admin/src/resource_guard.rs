@@ -1,12 +1,12 @@
-//! Keeps a reserve of disk space and memory. If either falls below its reserve on the leader, the leader
-//! tries to transfer leadership. While it remains leader, it rejects writes that grow the tree.
+//! Protects the cluster from running out of disk space or memory. If the leader is low on either, it tries to
+//! transfer leadership. While it remains leader, it rejects writes that grow the tree. Reads, deletes and
+//! session closes continue.
 //!
-//! If the tree outgrew the available memory, every member would be OOM-killed, and again after each restart.
+//! Both limits matter. If the tree outgrew the available memory, every member would be OOM-killed, and again
+//! after each restart. On a full disk a log append fails, which stops the member.
 //!
-//! On a full disk a log append fails, which stops the member. Writes that grow the tree are therefore
-//! rejected before the disk is full. Reads, deletes and session closes continue. A rejected write still takes
-//! a few dozen bytes of log, which are purged after a checkpoint. If free space still falls to a quarter of
-//! the reserve, all writes are rejected.
+//! A rejected write still takes a few dozen bytes of log, which are purged after a checkpoint. The leader
+//! therefore rejects all writes if its free disk space falls to a quarter of the configured reserve.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -14,9 +14,9 @@ use tokio::time::sleep;
 
 use crate::ClusterAdmin;
 
-/// The cluster version that a member of a new cluster is assumed to support if it has not reported its
-/// version. The assumption is safe: only release 0.1.0 lacks this version, and that release cannot join a
-/// cluster that was bootstrapped entirely by later releases.
+/// The cluster version that every member of a new cluster is assumed to support, unless the member has
+/// reported its own version. Every release after 0.1.0 supports this version, and release 0.1.0 cannot join a
+/// cluster that only later releases bootstrapped.
 const OWN_ID_SINCE: ClusterVersion = ClusterVersion(2);
 /// How long the leader of a newly bootstrapped cluster waits between attempts to raise the cluster version
 /// from its initial value.
@@ -71,8 +71,8 @@ impl ClusterAdmin {
     /// Raises a new cluster's version to the newest one that all members support, and retries until that
     /// succeeds. An unreachable member is assumed to support the version that it reported during bootstrap.
     ///
-    /// The leader does not wait for such members, because the cluster cannot detect that a data directory was
-    /// replaced with an older copy until the version has been raised.
+    /// The leader does not wait for unreachable members, because the upgrade is urgent. At its initial
+    /// version, the cluster cannot detect that a member's data directory was replaced with an older copy.
     async fn upgrade_new_cluster(self, at_bootstrap: &[MemberVersion]) {
         let supported = |member: &MemberVersion| {
             let earlier = || at_bootstrap.iter().find(|earlier| earlier.member == member.member)?.newest;

@@ -80,9 +80,9 @@ async fn every_admin_call_requires_its_role() {
     }
 }
 
-/// Checks that no call lets a client use a restricted path or another client's lease. This holds even for the
-/// `admin` role, which may only read and change the path's ACL. Guards against authorization flaws like
-/// CVE-2021-28235 and CVE-2026-33413.
+/// Checks that no call lets a client use a restricted path or another client's lease. This applies even to
+/// the `admin` role, except that an admin may read and change the path's ACL. Guards against authorization
+/// flaws like CVE-2021-28235 and CVE-2026-33413.
 #[tokio::test]
 async fn every_call_checks_permissions() {
     let (member, holder) = start_shop().await;
@@ -202,7 +202,9 @@ async fn start_shop() -> (Member, Channel) {
     (member, holder)
 }
 
-/// Returns whether `response` is what a caller without any rights must get.
+/// Returns whether `response` is correct for an unauthorized caller, given that the call requires the
+/// permission `needs`. Depending on `needs`, the call must fail, or must succeed without revealing restricted
+/// data.
 pub fn is_denied(needs: Needs, response: &Result<Bytes, Status>) -> bool {
     match (needs, response) {
         (Needs::Nothing | Needs::PathRoleToSee, Ok(response)) => !shows_secret(response),

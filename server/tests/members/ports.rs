@@ -34,9 +34,11 @@ pub fn free_port() -> u16 {
     free_ports(1)
 }
 
-/// Returns whether `port` can be bound. The probe socket binds but does not listen. A child process that
-/// another test spawns holds a copy of the socket until it calls exec. If that copy were listening, the
-/// member could not bind the port (see `SO_REUSEADDR` in socket(7)).
+/// Returns whether `port` can be bound.
+///
+/// The probe socket does not listen, because a child process that another test spawns may briefly inherit it.
+/// An inherited socket that is listening would keep the member from binding the port (see `SO_REUSEADDR` in
+/// socket(7)).
 fn is_free(port: u16) -> bool {
     let probe = TcpSocket::new_v4().expect("a socket");
     probe.set_reuseaddr(true).expect("every socket supports SO_REUSEADDR");

@@ -205,9 +205,10 @@ async fn filtered_out_instances_produce_no_updates() {
     assert_eq!(shown(&next(&mut stream).await), (false, vec!["later"], vec![]));
 }
 
-/// Checks that a response's zxid is at least as high as the version of every service in it. A service's
-/// version is the zxid of its last change. Clients pass the response's zxid to their next read as a lower
-/// bound, so a zxid that is too low would let that read return an older version.
+/// Checks that a response's zxid is at least as high as the version of every service in the response. A
+/// service's version is the zxid of its last change. A client requires its next read to be at least as new as
+/// the response's zxid. If that zxid were too low, the next read could return an older version of the
+/// service.
 #[tokio::test]
 #[ignore = "slow; CI runs it"]
 async fn the_zxid_of_a_response_covers_its_versions_during_concurrent_writes() {

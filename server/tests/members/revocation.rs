@@ -114,7 +114,9 @@ async fn end_of(name: &str, ended: JoinHandle<Status>) -> Status {
     timeout(WAIT_TIMEOUT, ended).await.unwrap_or_else(|_| panic!("{name} stays open")).expect("no panic")
 }
 
-/// Opens one stream of every kind, with the certificate of `client` and a credential.
+/// Opens one stream of every kind, presenting the certificate of `client`. `credential` is an optional scheme
+/// and secret (a token or a password) to authenticate with. `name` is the id of the service instance that one
+/// of the streams registers.
 async fn open(
     cluster: &SharedCluster,
     name: &str,

@@ -32,9 +32,9 @@ pub fn setup_script() -> &'static str {
     rest.split_once("```").expect("the block ends").0
 }
 
-/// Replaces the path `/closed` with `/retail` in a protobuf-encoded request from `permission_table`. In this
-/// cluster, `/retail` is the subtree that the team `shop` may access. Both paths have the same length, so the
-/// encoding stays valid.
+/// Adapts an encoded sample request from `permission_table` to this cluster, by replacing the path `/closed`
+/// with `/retail`, the subtree of the team `shop`. Both paths have the same length, so the protobuf encoding
+/// stays valid.
 pub fn in_subtree(request: &[u8]) -> Vec<u8> {
     let mut request = request.to_vec();
     while let Some(start) = request.windows(7).position(|window| window == b"/closed") {

@@ -82,8 +82,8 @@ impl Member {
         Member::initial_member_of_two(2, self.client_port(), &[])
     }
 
-    /// Starts a joining member as ZooKeeper's manual describes: its configuration lists the running members
-    /// and itself.
+    /// Starts a new member that is to join the cluster of the `running` members. Its configuration lists
+    /// those members and itself, as ZooKeeper's manual prescribes for adding a server.
     pub fn start_joining(id: u16, running: &[&Member]) -> Member {
         let first = free_ports(PORTS);
         let client_ports = running.iter().map(|member| member.client_port()).chain([first]);
@@ -243,9 +243,9 @@ impl Drop for Member {
     }
 }
 
-/// Returns true if this process is already isolated, with its own network namespace, mount namespace and
-/// temporary directory. Otherwise runs `test` in an isolated child process and returns false. The caller must
-/// then return without running the test again.
+/// Reruns the test named `test` in an isolated child process, which has its own network namespace, mount
+/// namespace and temporary directory. In the child process, returns true, and the caller runs the test's
+/// body. In the parent process, returns false once the child has finished, and the caller must skip the body.
 ///
 /// # Panics
 /// Panics if the namespaces cannot be created, or if the test fails in the child process.

@@ -48,7 +48,7 @@ const DENIED_COMMANDS: [&str; 16] = [
 /// The expected result when one team requests another team's data through a route of the web console.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Outcome {
-    /// It responds with 403.
+    /// The route responds with HTTP status 403.
     Denied,
     /// The route succeeds, but its response contains none of the other team's data.
     Filtered,
@@ -100,8 +100,8 @@ const CONSOLE_ROUTES: [(&str, &str, Outcome); 36] = [
     ("POST /api/rollback", "", Denied),
 ];
 
-/// The JSON body with which the team `shop` registers a service through Consul's API. The service is on the
-/// same Consul node as the other team's services, because both teams connect from the same IP address.
+/// The JSON body with which the team `shop` registers a service through Consul's API. All teams in this test
+/// connect from one IP address, so Consul's catalog shows their services on the same node.
 const CONSUL_SERVICE: &str =
     r#"{"Name": "secret", "ID": "known", "Check": {"TTL": "1h", "Status": "passing"}}"#;
 

@@ -97,8 +97,8 @@ pub fn is_no_auth(response: &Frame) -> bool {
     response.error == NO_AUTH || has(&response.body, &NO_AUTH.to_be_bytes())
 }
 
-/// A running member with a znode `/closed`, whose ACL allows everyone but whose access is restricted to
-/// clients with the role `web`.
+/// A running member with a znode `/closed` that only clients with the role `web` may access. The znode's ACL
+/// is open, so the role alone protects it.
 struct Guarded {
     member: Member,
     authority: CertificateAuthority,

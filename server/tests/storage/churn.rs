@@ -1,5 +1,6 @@
-//! Tests that checkpoints which replace all records finish while all CPUs are busy. Such changes make sled
-//! free and truncate its file, which can deadlock its thread pool.
+//! Tests that writing checkpoints does not deadlock when all CPUs are busy. Each checkpoint in the test
+//! replaces all records. That makes sled, the embedded database, free space and truncate its file, which can
+//! deadlock sled's thread pool.
 
 use std::hint::spin_loop;
 use std::sync::Arc;
@@ -20,7 +21,8 @@ const CHECKPOINTS: u32 = 15;
 /// checkpoint under heavy write load, when the state machine stores a large history of recent changes.
 const RECORDS: u32 = 2000;
 const RECORD: usize = 16_000;
-/// A checkpoint takes at most a second, so exceeding this timeout indicates a deadlock.
+/// How long the test waits for one checkpoint before it assumes a deadlock. A checkpoint normally takes at
+/// most a second.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]

@@ -113,10 +113,12 @@ fn a_tail_that_contradicts_an_installed_snapshot_is_removed() {
     assert_eq!(read_all(&mut log), [entry(3, 13, 10)]);
 }
 
-/// Checks that the log is purged if it conflicts with a snapshot and its last entry has a later term than the
-/// snapshot. Otherwise Raft, which compares terms first, would consider the log more up to date than the
-/// snapshot. The test covers a snapshot that ends after the log's last entry, and one that ends among the
-/// log's uncommitted entries.
+/// Checks that the log is purged if it conflicts with a snapshot, even if the log's last entry has a later
+/// term than the snapshot. If the log were kept, Raft would consider it more up to date than the snapshot,
+/// because Raft compares terms first.
+///
+/// The test covers a snapshot that ends after the log's last entry, and one that ends among the log's
+/// uncommitted entries.
 #[test]
 fn a_later_term_log_that_conflicts_with_a_snapshot_is_purged() {
     for end in [10, 8] {
@@ -230,10 +232,12 @@ fn acknowledged_writes_survive_power_loss_at_any_point() {
     }
 }
 
-/// If a member is killed before a sync, or a sync fails, the next startup reads the unsynced entries from the
-/// page cache. Raft then relies on those entries, so recovery must make them survive a later power loss. The
-/// test injects faults into the syncs that occur while appending entries, creating a segment, marking a
-/// segment complete, and recovering.
+/// Checks that the log entries found at startup survive a later power loss. After a process kill or a failed
+/// sync, some of those entries may be only in the page cache. Recovery must make them durable, because Raft
+/// relies on them from then on.
+///
+/// The test injects faults into the syncs for appending entries, creating a segment, marking a segment
+/// complete, and recovering.
 #[test]
 fn recovered_entries_survive_a_later_power_loss() {
     let mut rng = Rng(2);
@@ -409,8 +413,8 @@ fn only_the_torn_batch_is_truncated_at_any_length() {
     }
 }
 
-/// Returns bytes that look like a batch of records in the log's on-disk format. A client that knows the
-/// segment and sequence numbers could store such bytes as a value. The body's checksum is valid only if
+/// Forges a batch of records in the log's on-disk format, with the given segment and sequence numbers. Tests
+/// embed the result in an entry's payload, as a malicious client could. The body's checksum is valid only if
 /// `is_whole` is true.
 fn forged_batch(segment: u64, sequence: u64, body: &[u8], is_whole: bool) -> Vec<u8> {
     let crc = |parts: &[&[u8]]| crc32fast::hash(&parts.concat()).to_le_bytes();
@@ -443,10 +447,11 @@ fn log_with_forged_value(forged: &[u8]) -> (MemoryFiles, Vec<Entry>) {
     (files, entries)
 }
 
-/// Checks that recovery truncates a torn write, and does not report corruption, even if the write contains
-/// client data forged to look like a later batch of log records. If the header of the torn write survives,
-/// recovery always ignores the forged data. If the header is lost, recovery ignores the data unless both its
-/// sequence number and its checksum are valid.
+/// Checks that recovery truncates a torn write even if its payload contains a forged batch of log records.
+/// Recovery must not mistake the forgery for a later write and report corruption.
+///
+/// If the torn write's header is intact, recovery ignores any forgery. If the header is lost, recovery
+/// ignores a forgery whose sequence number or checksum is invalid.
 #[test]
 fn a_torn_batch_is_truncated_despite_forged_batches_in_its_payload() {
     // The torn batch is the fifth, after the state record and three entries.

@@ -1,6 +1,6 @@
-//! Tests that the server's panic hook aborts the process. The exception is a panic in sled that is caused by
-//! a corrupt checkpoint: that panic unwinds, as release builds allow, and the member rebuilds the checkpoint.
-//! Each case runs in a child process, because the panic hook is global.
+//! Tests that the server's panic hook aborts the process. The exception is a panic in sled, the embedded
+//! database, while it reads a corrupt checkpoint. That panic unwinds, even in release builds, and the member
+//! rebuilds the checkpoint. Each case runs in a child process, because the panic hook is global.
 
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};

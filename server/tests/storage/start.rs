@@ -53,8 +53,8 @@ fn start(disk: &Disk, directory: &Path, is_new: bool) -> Result<Opened, StorageE
 struct KillableFiles {
     files: MemoryFiles,
     left: Arc<AtomicU64>,
-    /// Whether the parent directory is synced automatically when a file is created, renamed or removed. This
-    /// simulates a file system on which a file's name can become durable before its contents.
+    /// Whether to simulate a file system on which a file's name can become durable before its contents. If
+    /// set, creating, renaming or removing a file automatically syncs the parent directory.
     are_names_first: bool,
 }
 

@@ -43,14 +43,15 @@ pub struct ConnectionLimits {
     pub dns: usize,
     /// The number of descriptors that are set aside for the probes of health checks.
     pub health_checks: usize,
-    /// The maximum number of calls that the threads serving clients may have in flight to one peer. It limits
-    /// connections too, because each call in flight needs its own connection.
+    /// The maximum number of concurrent calls that this member makes to one peer on behalf of clients. Each
+    /// such call needs its own connection, and therefore a file descriptor.
     pub calls_per_peer: usize,
 }
 
 impl ConnectionLimits {
-    /// Derives the limits from `RLIMIT_NOFILE`. `clients` and `per_address` are the configured limits on client
-    /// connections, which apply if they are lower.
+    /// Derives the connection limits from the process's file descriptor limit (`RLIMIT_NOFILE`). `clients`
+    /// and `per_address` are the configured limits on client connections, in total and per IP address. Both
+    /// are lowered if there are too few descriptors.
     pub fn new(clients: Option<usize>, per_address: usize) -> ConnectionLimits {
         let files = getrlimit(Resource::Nofile).current.and_then(|files| usize::try_from(files).ok());
         ConnectionLimits::for_file_limit(files.unwrap_or(usize::MAX), clients, per_address)
@@ -98,7 +99,8 @@ struct Pool {
     max: usize,
     per_address_max: usize,
     replaces: Replaces,
-    /// Limits the connections that were rejected or replaced, but are not closed yet.
+    /// Limits how many connections may be waiting to close after they were rejected or evicted by a newer
+    /// connection. Each of them still holds a file descriptor.
     closing: Arc<Semaphore>,
     table: Mutex<Table>,
 }

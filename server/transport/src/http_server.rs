@@ -21,8 +21,8 @@ use crate::security::socket::Socket;
 /// How long a client may take to send a request's headers. The time starts when the connection opens or the
 /// previous response ends, so this also closes idle connections.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(20);
-/// The timeouts that end a connection that stalls during a request. The idle timeout is long enough for long
-/// polling.
+/// The handshake and idle timeouts of an HTTP connection. They close the connection if it stalls in the
+/// middle of a request. The idle timeout is generous, so that it does not interrupt long polling.
 const TIMEOUTS: Timeouts = Timeouts { handshake_bytes: 1, idle: Duration::from_secs(15 * 60) };
 /// The maximum size of a connection's buffers, and therefore of a request's headers.
 const BUFFER_BYTES_MAX: usize = 64 << 10;

@@ -23,8 +23,8 @@ use crate::security::socket::Socket;
 
 /// The maximum number of accepted connections that are queued until the server takes them.
 const BACKLOG: usize = 16;
-/// How long the accept loop waits before it retries passing a connection on, when no server is receiving
-/// connections yet or the last one has stopped.
+/// The delay between attempts to hand an accepted connection to the port's server, while that server has not
+/// started yet or has stopped.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
 /// A TCP listener that yields connections once their TLS handshake, if any, is complete.

@@ -33,8 +33,8 @@ pub enum PeerError {
 }
 
 impl PeerError {
-    /// Creates a `Rejected` error from a message. The message's prefix selects the [`Rejection`] variant,
-    /// just as when the message arrives from a peer.
+    /// Creates a `Rejected` error from the text of a rejection. The text is parsed as if it came from a peer:
+    /// its first words determine the [`Rejection`] variant.
     pub fn rejected(text: impl Into<String>) -> PeerError {
         PeerError::Rejected(Rejection::from(text.into()))
     }

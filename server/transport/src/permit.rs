@@ -36,11 +36,11 @@ pub struct Permit {
     id: u64,
     /// Signals that a newer connection has replaced this one.
     replaced: Option<oneshot::Receiver<OwnedSemaphorePermit>>,
-    /// The connection's slot among the limited number that may be waiting to close. It is set once the
-    /// connection has been rejected or replaced by a newer one. The connection then ends when `timer` fires.
+    /// Set once the connection has been rejected, or evicted by a newer one. The connection then closes when
+    /// `timer` fires. The semaphore permit limits how many connections can be waiting to close at once.
     closing: Option<OwnedSemaphorePermit>,
-    /// The connection's handshake and idle timeouts, once they have been started. In this copy,
-    /// `handshake_bytes` is the number of handshake bytes that the client has yet to send.
+    /// The connection's handshake and idle timeouts, or `None` until they are started. `handshake_bytes`
+    /// counts down as the client's bytes arrive, and the handshake is complete when it reaches 0.
     timeouts: Option<Timeouts>,
     timer: Option<Pin<Box<Sleep>>>,
     last_active: Instant,

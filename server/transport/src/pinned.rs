@@ -21,8 +21,9 @@ pub struct PinnedTransport {
     inner: Arc<dyn PeerTransport>,
     threads: Threads,
     calls_per_peer: usize,
-    /// One semaphore per peer address, which limits concurrent calls from worker threads. Without it, clients
-    /// could cause any number of calls, each of which takes a connection on both members.
+    /// One semaphore per peer address, which limits the concurrent calls to that peer from the threads that
+    /// serve clients. Each call needs its own connection, so without this limit clients could exhaust both
+    /// members' connections.
     worker_calls: WeakTable<String, Semaphore>,
 }
 
@@ -61,8 +62,8 @@ impl PeerTransport for PinnedTransport {
         })
     }
 
-    /// Opens the stream directly on the calling thread. Unlike a call, it need not be moved to the consensus
-    /// thread, because only that thread opens streams and their connections are not pooled.
+    /// Opens a stream to a peer, directly on the calling thread. No switch to the consensus thread is needed,
+    /// because only that thread opens streams, and streams do not use pooled connections.
     fn stream(
         &self,
         address: &str,

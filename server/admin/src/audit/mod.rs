@@ -33,8 +33,8 @@ use serde::Serialize;
 use self::files::{LogPosition, Writer};
 use self::names::{AccessChanges, Who};
 
-/// The length in bytes to which a path is truncated in the audit entry of a request that may not have passed
-/// the size checks. This keeps an oversized request from producing an oversized entry.
+/// The maximum length in bytes of a path in the audit entry of a read, or of a write that was rejected before
+/// it reached the Raft log. Such requests may contain oversized paths, which are truncated to this length.
 const UNCHECKED_PATH_BYTES_MAX: usize = 4096;
 /// The maximum number of operations recorded for a transaction that was rejected before it reached the Raft
 /// log.
@@ -85,12 +85,13 @@ pub struct Audit {
     environment: Environment,
     /// The last Raft log position that was already recorded when the audit files were opened.
     written: LogPosition,
-    /// How many audited commands of the Raft log entry at `written.index` have been applied again since the
-    /// restart. The first `written.lines` of them are already in the audit files, and are skipped.
+    /// Counts the audited commands in the Raft log entry at `written.index` while a restarted member replays
+    /// that entry. The first `written.lines` commands are already in the audit files, and are not recorded
+    /// again.
     repeated: Arc<AtomicU64>,
     has_reads: bool,
-    /// The access control roles and policy as of the last applied command. Callers' passwords are checked
-    /// against the hashes in these roles.
+    /// The access control roles and policy as of the last applied command. Roles can store users' password
+    /// hashes, which the audit log uses to check that a caller is the user it claims to be.
     access: Arc<Mutex<Arc<Access>>>,
 }
 
@@ -130,16 +131,18 @@ impl Audit {
         })
     }
 
-    /// Returns whether the command being applied, which is in Raft log entry `index`, was already audited
-    /// before a restart. Call it once per audited command, because it counts the commands of the entry.
+    /// Returns whether the command being applied was already audited before a restart. `index` is the
+    /// command's Raft log index. Call this exactly once per audited command: a log entry can hold several
+    /// commands, and this method tells them apart by counting calls.
     fn is_already_written(&self, index: u64) -> bool {
         index < self.written.index
             || index == self.written.index
                 && self.repeated.fetch_add(1, Ordering::Relaxed) < self.written.lines
     }
 
-    /// Replaces the audit log's copy of the access control roles, and returns the previous copy. The password
-    /// hashes in the roles determine whether an entry shows a caller's user name as verified.
+    /// Replaces the audit log's copy of the access control roles, and returns the previous copy. The audit
+    /// log checks callers' passwords against the hashes stored in the roles, so that it can flag unverified
+    /// user names.
     pub fn set_access(&self, access: &Arc<Access>) -> Arc<Access> {
         std::mem::replace(&mut self.access.lock().unwrap_or_else(PoisonError::into_inner), access.clone())
     }

@@ -20,14 +20,17 @@ pub(super) struct Who {
 }
 
 impl Who {
-    /// Returns the caller `cluster`, which is recorded for commands that the cluster issues itself.
+    /// Returns the caller to record for commands that the cluster issues itself. The audit log shows this
+    /// caller as `cluster`.
     pub(super) fn cluster() -> Who {
         Who { who: vec!["cluster".into()], unverified: Vec::new() }
     }
 
-    /// Formats a caller's identities, and checks each `digest` (user and password) identity against the
-    /// password hashes in the roles. A user with a wrong password is shown as `unverified:USER`. A user
-    /// without a stored hash is shown normally, and is also listed in the `unverified` field.
+    /// Formats a caller's identities for the audit log. Each `digest` (user and password) identity is checked
+    /// against the password hashes stored in the roles:
+    /// - if the password is wrong, the user is shown as `unverified:USER`;
+    /// - if no role stores a hash for the user, the user is shown normally, and is also listed in the
+    ///   `unverified` field.
     pub(super) fn of(identities: &[Identity], access: &Access) -> Who {
         let mut caller = Who::default();
         for identity in identities {
@@ -82,7 +85,8 @@ impl AccessChanges {
     }
 }
 
-/// Returns the holders and access rules that `role` has in `present` but not in `absent`.
+/// Compares two versions of `role`, and describes each holder (identity) and access rule that is in the
+/// version `present` but not in the version `absent`.
 fn missing(role: &str, present: &Access, absent: &Access) -> Vec<String> {
     let known: BTreeSet<String> = absent.lines_of(role).iter().map(Line::to_string).collect();
     let lines = present.lines_of(role).iter().filter(|line| !known.contains(&line.to_string()));

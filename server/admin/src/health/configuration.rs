@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 use super::Monitor;
 
-/// How often this member contacts the servers that its configuration lists but that never joined this
-/// cluster, to find out whether they belong to another cluster.
+/// How often this member checks whether its configuration lists servers of another cluster. The check
+/// contacts each configured server that has never joined this cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How often a conflict is logged again while it lasts.
 const LOG_INTERVAL: Duration = Duration::from_secs(60);

@@ -1,13 +1,16 @@
-//! The cluster monitor: measures this member, collects the other members' reports, and evaluates them with
-//! [`quorate_core::health`]. The result feeds the `Health` RPC, the console and the metrics.
+//! The cluster monitor: builds this member's health report, collects the other members' reports, and
+//! evaluates them with [`quorate_core::health`]. The result feeds the `Health` RPC, the web console and the
+//! metrics.
 //!
-//! - `status`: this member's report; `progress`: how long commits, replication and writes have stalled;
-//! - `probes`: test writes and messages, which find faults that an idle cluster does not show;
+//! - `status`: this member's report;
+//! - `progress`: how long commits, replication and writes have stalled;
+//! - `probes`: test writes and test messages, which find faults that an idle cluster does not show;
 //! - `configuration`: whether this member's configuration contradicts its stored membership;
-//! - `metrics`: cluster health and peer metrics for Prometheus; `gauges`: sizes, set at each scrape.
+//! - `metrics`: cluster health and peer metrics for Prometheus;
+//! - `gauges`: the gauges that are updated at each scrape.
 //!
-//! Every wait in this module has a timeout, and the monitor does not access the disk. Between health checks,
-//! it writes nothing to an idle cluster's log.
+//! Every wait in this module has a timeout, and the monitor does not access the disk. The monitor writes to
+//! an idle cluster's log only when a client requests a health check.
 
 mod configuration;
 mod gauges;
@@ -74,8 +77,8 @@ struct Observed {
     /// The members that were removed from the cluster but are still running, each with the time at which it
     /// last requested this member's health report.
     removed_running: BTreeMap<u64, Instant>,
-    /// For each remote cluster that this cluster imports services from, how far the import lags behind, in
-    /// milliseconds. The leader measures these values.
+    /// The replication lag, in milliseconds, of the services that this cluster imports from each remote
+    /// cluster. The leader measures these values.
     link_lags: BTreeMap<String, u64>,
     progress: ProgressTracker,
     /// The ids of the servers that the `initial_cluster` setting lists, but that turned out to be members of
@@ -152,8 +155,8 @@ impl Monitor {
         self.evaluate_with(digests).0
     }
 
-    /// Returns, for each remote cluster that this cluster imports services from, how far the import lagged
-    /// behind at the last poll, in milliseconds.
+    /// Returns the replication lag, in milliseconds, of the services that this cluster imports from each
+    /// remote cluster. The values come from the monitor's last poll of the members.
     pub fn last_link_lags(&self) -> BTreeMap<String, u64> {
         self.observed().link_lags.clone()
     }
@@ -221,8 +224,9 @@ impl Monitor {
         }
     }
 
-    /// Completes a poll of the other members: stores `link_lags`, the lag of the import from each remote
-    /// cluster, and drops the observations and metrics of removed members.
+    /// Completes a poll of the other members, by storing `link_lags` and dropping the observations and
+    /// metrics of removed members. `link_lags` holds the replication lag of the services imported from each
+    /// remote cluster.
     fn finish_poll(&self, link_lags: BTreeMap<String, u64>, metrics: &PeerMetrics) {
         let members = self.other_members();
         let mut observed = self.observed();
@@ -241,7 +245,7 @@ impl Monitor {
     }
 
     /// Asks `member` to probe its disk and network with test traffic, and waits until it finishes or the
-    /// request times out. Returns `None` if the member is unreachable, and otherwise its id.
+    /// request times out. Returns `Some(member)` in both cases, and `None` if the member is unreachable.
     async fn probe_member(&self, member: MemberId) -> Option<MemberId> {
         let probed = async {
             self.collect_report(member).await?;

@@ -22,9 +22,11 @@ const BACKGROUND_INTERVAL: Duration = Duration::from_secs(10);
 /// The minimum pause between two rounds of probes. Every health check can request a round, so this limits the
 /// load caused by clients that check health frequently.
 const ROUND_PAUSE: Duration = Duration::from_millis(100);
-/// The size in bytes of the probe that detects dropped large packets. It needs at least two Ethernet frames.
+/// The size in bytes of the probe message that detects whether the network drops large packets. The message
+/// exceeds the Ethernet MTU, so it is sent in full-size packets.
 const PACKETS_BYTES: usize = 4 << 10;
-/// Size of the bandwidth probe. Below about 1 Mbit/s, echoing it takes longer than [`TRANSFER_TIMEOUT`].
+/// The size in bytes of the probe message that detects a slow network. The peer echoes the message, which
+/// takes longer than [`TRANSFER_TIMEOUT`] if the bandwidth is below about 1 Mbit/s.
 const BULK_BYTES: usize = 128 << 10;
 /// The timeout of a large probe message, before the allowance for network latency is added.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -32,8 +34,8 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 const SLOW_START_ROUND_TRIPS: u32 = 8;
 /// Upper bound on the time added to [`TRANSFER_TIMEOUT`] to allow for latency.
 const SLOW_START_MAX: Duration = Duration::from_secs(1);
-/// How long to wait for a test write. It exceeds [`STALL_MS`], the time after which a stall counts as a
-/// fault.
+/// How long to wait for a test write. It is slightly longer than [`STALL_MS`], so that a stuck write is
+/// pending long enough to be reported as stalled.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(STALL_MS + 200);
 /// How often the progress of a test write is sampled.
 const WRITE_SAMPLE_INTERVAL: Duration = Duration::from_millis(20);

@@ -16,11 +16,12 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Once this member's writes have stalled for this long, the monitor periodically sends a test write, so that
 /// it notices a recovery even if the clients have stopped writing.
 const RETEST_AFTER: Duration = Duration::from_millis(900);
-/// This member's health report shows a backlog once the proposal queue has been non-empty for this long, or
-/// once uncommitted entries have waited this long without the commit index advancing.
+/// The threshold for reporting a write backlog in this member's health report. There is a backlog if the
+/// proposal queue has been non-empty for this long. There is also one if entries are uncommitted and the
+/// commit index has not advanced for this long.
 const BACKLOG: Duration = Duration::from_millis(1_500);
-/// The minimum interval at which the leader records its last log index with the current time. Replication lag
-/// is computed from these records, so this is also its resolution.
+/// The minimum interval between two timestamped samples of the leader's last log index. The leader computes
+/// replication lag from these samples, so the lag is accurate only to within this interval.
 const HISTORY_STEP: Duration = Duration::from_millis(500);
 /// Maximum number of log positions kept for measuring replication lag. If a member is behind the oldest of
 /// them, its lag is underestimated.
@@ -100,8 +101,8 @@ impl Monitor {
     }
 
     /// Samples the progress counters right after a test write was proposed, and returns how long each kind of
-    /// work has stalled. The test write is counted as pending explicitly, because only writes that have a
-    /// waiting caller are tracked.
+    /// work has stalled. The sample always shows a pending write, because the normal count of pending writes
+    /// omits test writes.
     pub(super) fn sample_after_test_write(&self) -> Stalls {
         self.sample_with(true)
     }
@@ -207,7 +208,8 @@ mod tests {
         stalls
     }
 
-    /// Builds the sample of a leader whose commit index equals the matched index of member 2.
+    /// Builds a progress sample of a leader with one follower, whose id is 2. The leader has committed every
+    /// entry up to the follower's `matched_index`.
     fn leading(last_index: u64, matched_index: u64, bytes_acknowledged: u64) -> Sample {
         let members = [(2, MemberProgress { is_voter: true, matched_index, bytes_acknowledged })].into();
         let leader = LeaderProgress { term: 1, last_index, committed_index: matched_index, members };

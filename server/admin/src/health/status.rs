@@ -136,7 +136,9 @@ impl Monitor {
         }
     }
 
-    /// Records the sender of a report request if it has been removed from the cluster but is still running.
+    /// Records member `sender` as removed but still running, if it is no longer in the cluster. Call this
+    /// when `sender` requests this member's health report. `sender_membership_index` is the log index of the
+    /// membership that `sender` knows.
     fn record_if_removed(&self, sender: u64, sender_membership_index: u64) {
         // A sender whose membership is newer than this member's may have just been added, so it does not
         // count as removed.
@@ -187,7 +189,8 @@ pub(super) fn into_report(mut status: v1::StatusResponse) -> v1::StatusResponse 
     status
 }
 
-/// Converts the basic peer status, which every release supports, to a partial status response.
+/// Converts a peer's `MemberStatus` to a status response, in which the remaining fields are unset. A peer
+/// sends this short status instead of a full health report if it runs an old release or is still starting.
 pub(super) fn from_partial(status: MemberStatus) -> v1::StatusResponse {
     v1::StatusResponse {
         member_id: status.member,

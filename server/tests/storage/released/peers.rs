@@ -1,7 +1,7 @@
 //! Tests that peer messages recorded from released builds decode to the same values and re-encode unchanged.
 //!
-//! The expected value is stored as JSON with field names. The ignored test `record_decoded_messages`
-//! generates it once, on the release's own commit.
+//! Each recorded message is stored with its expected decoded value, as JSON. To generate these values for a
+//! release, run the ignored test `record_decoded_messages` once on that release's commit.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;

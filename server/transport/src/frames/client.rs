@@ -25,8 +25,8 @@ use crate::security::dialer::Dialer;
 
 /// A stream fails when nothing arrives for this long, not even a keepalive.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for connecting to a peer. The same timeout then applies to the protocol handshake, in which
-/// the peer echoes the first bytes that it receives.
+/// The timeout for each of the two steps of connecting to a peer: opening the connection, and exchanging the
+/// frame protocol's handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A pooled connection that has been idle for this long is closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
@@ -245,8 +245,8 @@ impl Shared {
         pools.entry(address.to_owned()).or_default().idle.push((Instant::now(), connection));
     }
 
-    /// Drops a peer's connection pool after a failure. The other connections to that peer are probably broken
-    /// too. Whether it needs the gRPC fallback is also forgotten, because it may restart with a different
+    /// Drops a peer's connection pool after a failure, because the other connections to that peer are
+    /// probably broken too. This also resets any fallback to gRPC, because the peer may restart with a newer
     /// release.
     fn forget(&self, address: &str) {
         self.pools().remove(address);

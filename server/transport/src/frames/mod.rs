@@ -29,8 +29,8 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 const MAGIC: &[u8; 7] = b"quorate";
 /// The length of the magic bytes plus the purpose byte.
 const OPENING_BYTES: usize = MAGIC.len() + 1;
-/// This constant and the next three are the values of the byte that identifies a [`Frame`] variant on the
-/// wire.
+/// The byte that identifies the `Message` variant of [`Frame`] on the wire. The constants below identify the
+/// other variants.
 const MESSAGE: u8 = 0;
 const END: u8 = 1;
 const FAILED: u8 = 2;

@@ -23,8 +23,9 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The accepting side fails a stream when nothing arrives for this long.
 ///
-/// The dialing side has a shorter timeout, because it must notice a failure in order to reconnect. The
-/// accepting side waits longer because most data flows towards it, so congestion delays its input first.
+/// This is longer than the dialing side's timeout, because most data flows towards the accepting side, so
+/// that direction is the first to become congested. The dialing side must notice failures sooner, because it
+/// is the one that reconnects.
 const STREAM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Serves a peer connection until it ends. If the connection does not use the frame protocol, returns the

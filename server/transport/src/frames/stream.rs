@@ -235,7 +235,8 @@ mod tests {
 
     const TIMEOUT: Duration = Duration::from_secs(2);
 
-    /// Sends the messages and keeps the stream open.
+    /// Starts one side of a stream on `socket`, which sends `messages` and then stays open. Returns the
+    /// stream's receiving half, its byte counters, and a guard for the sending task.
     fn open(
         socket: DuplexStream,
         messages: Vec<Bytes>,

@@ -28,8 +28,9 @@ use super::verifier::Verifier;
 
 /// How often the files are checked for changes. A revocation takes effect within this time.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(3);
-/// If the wall clock jumps ahead by more than this many milliseconds, open connections are verified again,
-/// because their timers follow the monotonic clock.
+/// If the wall clock jumps ahead by more than this many milliseconds, the certificates of open connections
+/// are verified again. The timers that detect a certificate's expiry use the monotonic clock, and would miss
+/// the jump.
 const CLOCK_JUMP_MS: i64 = 2_000;
 /// A certificate that expires within this many seconds is reported as a problem, because its renewal is
 /// overdue.
@@ -88,8 +89,8 @@ pub struct ActiveConfig {
     pub provider: Arc<CryptoProvider>,
     /// When this member's certificate expires, in seconds since the Unix epoch.
     pub ends: i64,
-    /// When the next CA certificate expires, in seconds since the Unix epoch. If all have expired, this is
-    /// the most recent expiry.
+    /// The earliest upcoming expiry of any CA certificate, in seconds since the Unix epoch. If all CA
+    /// certificates have expired, this is the most recent expiry.
     ca_expiry: Option<i64>,
 }
 

@@ -109,7 +109,8 @@ fn jks(contents: &[u8], password: &str) -> Result<KeyStore, String> {
 }
 
 /// The entry point for fuzzing the JKS parser. Returns whether `body` parses as a JKS file with the password
-/// "p". `body` omits the file's trailing hash, because fuzzed inputs would never pass that check.
+/// "p". `body` is the file without its trailing integrity hash, because a fuzzer could never produce a valid
+/// hash.
 pub fn is_jks_body(body: &[u8]) -> bool {
     jks_entries(body, b"\0p").is_ok()
 }

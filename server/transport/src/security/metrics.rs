@@ -63,7 +63,7 @@ impl RejectedConnections {
 pub struct CertificateMetrics {
     /// When the member's certificate expires, in seconds since the Unix epoch.
     ends: IntGauge,
-    /// When the next CA certificate expires, in seconds since the Unix epoch.
+    /// The earliest upcoming expiry of any CA certificate, in seconds since the Unix epoch.
     ca_expiry: IntGauge,
     /// 1 while the certificate files cannot be reloaded.
     pub reload_failed: IntGauge,

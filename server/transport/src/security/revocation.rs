@@ -1,8 +1,9 @@
-//! Certificate revocation lists (RFC 5280, section 5).
+//! Checks certificates against certificate revocation lists (RFC 5280, section 5).
 //!
-//! rustls can check such lists too, but it consults only the first list with a matching issuer name, and
-//! rejects the certificate if another CA signed that list. Two CAs often share a name: during a rotation, and
-//! when linked clusters both use the default name. So lists are matched by key identifier here.
+//! This module matches lists to CAs by key identifier as well as by name. Two CAs often share a name, for
+//! example during a CA rotation, or when two clusters both use the default name. rustls's own check would
+//! fail in that case: it consults only the first list with a matching issuer name, and rejects the
+//! certificate if another CA signed that list.
 //!
 //! A certificate whose CA has no list is not revoked. A list that is overdue for an update stays in force.
 
@@ -36,9 +37,11 @@ struct List {
 }
 
 impl Revocations {
-    /// Parses one revocation list in DER format, or any number in PEM format. If a list's issuer is among
-    /// `authorities`, its signature is verified, unless the signature algorithm is unsupported. Other lists
-    /// may come from intermediate CAs, and are accepted without verification.
+    /// Parses one revocation list in DER format, or any number in PEM format.
+    ///
+    /// A list's signature is verified only if the list was issued by one of `authorities` and uses a
+    /// supported algorithm. Lists from other issuers are accepted without verification, because they may come
+    /// from intermediate CAs.
     ///
     /// # Errors
     /// Fails if the contents are not revocation lists, or if a signature is wrong.

@@ -74,9 +74,9 @@ impl Socket {
         }
     }
 
-    /// Wraps a TLS connection whose handshake has verified the remote end as `remote`, and extracts the
-    /// identities from its certificate. If the remote end is another cluster that imports data from this one,
-    /// the names in its certificate are ignored, and it is identified only by the name of its cluster link.
+    /// Wraps a TLS connection after its handshake, and extracts the caller's identities from its certificate.
+    /// `remote` says what kind of party the caller is. If the caller is another cluster that imports data
+    /// from this one, its only identity is the name of the link between the two clusters.
     pub(super) fn tls(
         stream: TlsStream<TcpStream>,
         address: Option<SocketAddr>,

@@ -158,9 +158,9 @@ impl Trust {
         }
     }
 
-    /// Determines whether a certificate chain on the gRPC port belongs to another cluster that imports data
-    /// over a link, or to an ordinary client. A chain that is valid for both is treated as the other
-    /// cluster's, because that grants fewer rights.
+    /// Determines from a certificate chain whether a caller on the gRPC port is an ordinary client, or
+    /// another cluster that imports data from this one. If the chain is valid for both, the caller counts as
+    /// another cluster, because importing clusters have fewer rights than clients.
     pub(super) fn classify(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Remote {
         let Some((own, others)) = chain.split_first() else { return Remote::Client };
         let has_issued = |cas: &Authorities| cas.of_clients.verify_client_cert(own, others, now).is_ok();
@@ -168,9 +168,10 @@ impl Trust {
         link.map_or(Remote::Client, |(link, _)| Remote::Importer(link.clone()))
     }
 
-    /// Returns the default CAs for verifying the remote cluster from which `link` imports data. They apply if
-    /// the link was created without CAs. They are the CAs in the file `LINK.pem`, named after the link, or
-    /// this cluster's client and member CAs if there is no such file.
+    /// Returns the default CAs for verifying a remote cluster from which this cluster imports data. `link` is
+    /// the name of the link to that cluster. The result is the CAs in the link's file, `LINK.pem`, or this
+    /// cluster's own client and member CAs if there is no such file. A link that was created with its own CAs
+    /// does not use this default.
     pub(super) fn exporter_authorities(&self, link: &str) -> Option<Arc<RootCertStore>> {
         if let Some(authorities) = self.links.get(link) {
             return Some(authorities.roots.clone());

@@ -26,7 +26,8 @@ pub(super) struct Validity {
     remote: Remote,
     chain: Vec<CertificateDer<'static>>,
     trust: watch::Receiver<Arc<Trust>>,
-    /// When the next certificate of the chain expires.
+    /// When the chain must be verified again: at the earliest upcoming expiry of one of its certificates, or
+    /// after `INTERVAL_MAX` if that is sooner.
     due: Instant,
     /// Why the chain is no longer trusted. Once set, it stays set.
     failure: Option<rustls::Error>,
@@ -35,9 +36,9 @@ pub(super) struct Validity {
 }
 
 impl Validity {
-    /// Starts tracking a certificate chain that the TLS handshake has verified. The caller must create the
-    /// receiver `trust` before it reads the TLS configuration for the handshake. Otherwise a change to the
-    /// CAs or revocation lists between those two steps would be missed.
+    /// Starts tracking a certificate chain that the TLS handshake has verified. `trust` reports changes to
+    /// the CAs and revocation lists. To avoid missing a change, the caller must subscribe to `trust` before
+    /// it reads the TLS configuration for the handshake.
     pub fn new(
         remote: Remote,
         chain: &[CertificateDer<'static>],
@@ -95,8 +96,9 @@ async fn until_due(mut trust: watch::Receiver<Arc<Trust>>, due: Instant) {
     }
 }
 
-/// Returns the time of the next certificate expiry in `chain`. Ignores certificates that expired before
-/// `since` (Unix seconds), because a chain may contain expired certificates that verification does not need.
+/// Returns the earliest expiry among the certificates in `chain`, at most `INTERVAL_MAX` from now. Ignores
+/// certificates that expired before `since` (Unix seconds), because a valid chain may include extra
+/// certificates that have long expired.
 fn next_expiry(chain: &[CertificateDer<'_>], since: u64) -> Instant {
     let ends = chain.iter().filter_map(|certificate| u64::try_from(Names::of(certificate)?.valid.1).ok());
     // A certificate is valid through the whole second of its expiry.
