@@ -114,7 +114,7 @@ impl v1::ring_server::Ring for RingService {
         let discovery = self.context.discovery.clone();
         let state = (following, None::<SentRing>);
         let rings = futures_util::stream::unfold(Some(state), move |state| {
-            let (discovery, name, identities) = (discovery.clone(), name.clone(), identities.clone());
+            let (discovery, identities) = (discovery.clone(), identities.clone());
             async move {
                 let (mut following, mut last) = state?;
                 loop {
