@@ -43,8 +43,8 @@ impl Context {
         &self.global.tls
     }
 
-    /// Returns the environment variables to set for a child process: those in `own`, plus the variables that
-    /// point the child at the cluster that this process uses.
+    /// Returns the environment variables for a child process. The result holds the variables in `own`,
+    /// followed by those that tell the child how to connect to the same cluster.
     pub fn child_environment(&self, own: &[(&'static str, String)]) -> Vec<(&'static str, String)> {
         [own, self.global.child_environment.as_slice()].concat()
     }
@@ -54,7 +54,8 @@ impl Context {
         self.global.timeout
     }
 
-    /// Adds a credential to the open session, and to all later calls and sessions of the shell.
+    /// Authenticates the open session, if any, with an additional credential. All later requests and sessions
+    /// of this context use the credential too.
     pub async fn add_credential(&mut self, auth: AuthArgument) -> Outcome {
         // Authenticate first, so that a rejected credential is not sent with every later call.
         if let Some(client) = &self.session {

@@ -22,8 +22,9 @@ use crate::supervisor::Supervisor;
 /// The longest time between SIGTERM and SIGKILL.
 pub const GRACE: Duration = Duration::from_secs(5);
 
-/// Configures a session's heartbeat and keep-alive, so that the client fails over from an unresponsive member
-/// well before the command would have to be terminated.
+/// Configures the timeout, heartbeat and keep-alive of a session that holds a lock or leadership for a child
+/// process. The settings make the client leave an unresponsive member well before the child would have to be
+/// terminated.
 pub fn session_options(builder: ClientBuilder, timeout: Duration) -> ClientBuilder {
     builder
         .session_timeout(timeout)
@@ -63,8 +64,8 @@ impl Fence {
         fence
     }
 
-    /// Returns whether the session is so close to expiry that the child process should already get SIGTERM. A
-    /// child that has not been started yet must then not be started.
+    /// Returns whether it is time to send SIGTERM to the child process, because the session is close to
+    /// expiry. If this returns true before the child has started, the caller must not start the child.
     pub fn is_due(&self) -> bool {
         self.terminate_at() <= Instant::now()
     }
@@ -97,7 +98,8 @@ impl Fence {
         }
     }
 
-    /// Records that this process has sent SIGTERM, and returns the time until SIGKILL.
+    /// Records that this process has sent SIGTERM to the child process. Returns how long to wait before
+    /// sending SIGKILL.
     pub fn terminated(&mut self) -> Duration {
         if let Some(supervisor) = &mut self.supervisor {
             supervisor.terminated();
@@ -105,7 +107,8 @@ impl Fence {
         GRACE.min(self.kill_at().saturating_duration_since(Instant::now()))
     }
 
-    /// Stops the supervisor after the command has exited.
+    /// Stops the supervisor, the helper process that would terminate the child process if this process died.
+    /// Call this after the child has exited.
     pub fn release(self) {
         if let Some(supervisor) = self.supervisor {
             supervisor.release();

@@ -1,11 +1,12 @@
 //! Shell-style job control for a child command: process group, signal forwarding and terminal ownership.
 //!
-//! A separate process group lets `quorate` terminate everything that the command has started. A terminal
-//! sends input and Ctrl-C only to its foreground process group. If `quorate` is in the foreground, it hands
-//! the terminal to the command and reclaims it at the end. If the output is piped, the reader (such as a
-//! pager) may need the terminal too, so the command only gets it when it tries to use it.
+//! The command runs in its own process group, so that `quorate` can terminate everything that the command has
+//! started. Processes that leave the group, such as daemons, are not tracked.
 //!
-//! Processes that leave the group, such as daemons, are not tracked.
+//! A terminal sends input and Ctrl-C only to its foreground process group. If `quorate` is in the foreground,
+//! it therefore hands the terminal to the command until the command exits. In a pipeline, another process
+//! such as a pager may need the terminal too. The handover is then delayed until the command tries to use the
+//! terminal.
 
 pub use platform::{Job, Signal, Signals};
 
@@ -115,8 +116,9 @@ mod platform {
         }
     }
 
-    /// Returns whether SIGHUP is ignored, as under `nohup`. Installing a handler would undo that for this
-    /// process and its children. Without unsafe code, this can only be detected on Linux.
+    /// Returns whether this process ignores SIGHUP, as under `nohup`. If so, no SIGHUP handler should be
+    /// installed, because this process and its children would stop ignoring the signal. The check reads
+    /// `/proc`, so it returns false on systems other than Linux.
     fn is_hangup_ignored() -> bool {
         let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
         let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -204,8 +206,8 @@ mod platform {
             self.terminal.as_mut().is_some_and(|terminal| terminal.lend(group))
         }
 
-        /// Continues the job after this process was stopped. The shell may have changed the foreground group
-        /// meanwhile.
+        /// Sends SIGCONT to the job after this process has been resumed. First rechecks which process group
+        /// owns the terminal, because the parent shell may have changed that while this process was stopped.
         fn resume(&mut self) {
             if let Some(terminal) = &mut self.terminal {
                 terminal.is_lent = terminal.foreground() == Some(self.group);
@@ -251,8 +253,8 @@ mod platform {
         }
     }
 
-    /// Returns whether this process's group is the session leader's group. In that case no job control shell
-    /// exists that could resume this process after a stop.
+    /// Returns whether this process runs without a job control shell, which could resume it after a stop.
+    /// That is the case if this process is in the session leader's process group.
     fn has_no_shell() -> bool {
         getsid(None) == Ok(getpgrp())
     }

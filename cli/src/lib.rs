@@ -1,8 +1,9 @@
 //! `quorate`: the command-line client for a Quorate cluster.
 //!
 //! [`arguments`] defines the command line, and each command is a module of [`commands`]. Most commands use
-//! [`api`], which sends individual RPCs without opening a session. Opening one needs a quorum, and
-//! administration must also work without a quorum. Ephemeral nodes, locks and elections use an SDK session.
+//! [`api`], which sends individual RPCs without a session. They avoid sessions because opening a session
+//! needs a quorum, and administration must work even when the quorum is lost. Commands for ephemeral nodes,
+//! locks and elections open a session through the SDK.
 
 mod api;
 mod arguments;

@@ -15,8 +15,8 @@ pub struct Outage {
 }
 
 impl Outage {
-    /// Records that a stream or connection attempt has failed. Prints a warning unless the command was
-    /// already disconnected.
+    /// Records that a stream or connection attempt has failed. Prints a warning with `reason` only for the
+    /// first failure of an outage.
     pub fn begin(&mut self, output: &Output, reason: &dyn Display) {
         if !std::mem::replace(&mut self.is_disconnected, true) {
             output.warn(&format!("disconnected: {reason}; reconnecting"));

@@ -11,7 +11,8 @@ pub fn is_transaction(text: &str) -> bool {
     transaction_file::parse(text).is_ok()
 }
 
-/// Returns whether `text` is a valid restore point.
+/// Returns whether `text` is a valid restore point: the point in a backup's history that `quorate backup
+/// restore` restores.
 pub fn is_restore_point(text: &str) -> bool {
     text.parse::<RestorePoint>().is_ok()
 }

@@ -3,8 +3,9 @@
 //! backup.
 //!
 //! [`quorate_core::record_file`] defines the file format, and docs/formats.md describes the metadata in the
-//! header. This module reads only three fields of the metadata. The first two, at its start, are the cluster
-//! version and the Raft log id. The third is the 16-byte state hash, just before the final 4-byte checksum.
+//! header. This module reads only three fields of that metadata:
+//! - the cluster version and the Raft log id, which come first;
+//! - the 16-byte state hash, which comes just before the final 4-byte checksum.
 
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Read, Write};
@@ -105,8 +106,8 @@ pub fn write_at(state: &State, applied_index: u64, partial: &mut PartialFile) ->
     written.map_err(|error| partial.failed(&error))
 }
 
-/// Encodes the header metadata. The leader and membership are placeholders, because a restored cluster gets
-/// its own.
+/// Encodes the metadata for the header of a snapshot file of `state`. The Raft term, leader and membership
+/// are placeholders, because a cluster that is restored from the file does not use them.
 fn meta_of(state: &State, applied_index: u64) -> Vec<u8> {
     let mut meta = Vec::new();
     cluster_version::encode_version_prefix(state.cluster_version(), &mut meta);

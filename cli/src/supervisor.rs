@@ -1,6 +1,6 @@
-//! A helper process that terminates a command run by `quorate lock`, `quorate elect` or `quorate service
-//! register` if `quorate` itself is killed. For `lock` and `elect`, it also does so if `quorate` stays
-//! suspended past a deadline.
+//! The supervisor: a helper process that terminates a child command if `quorate` itself is killed. It is used
+//! by `quorate lock`, `quorate elect` and `quorate service register`. For `lock` and `elect`, the supervisor
+//! also terminates the command if `quorate` stays suspended past a deadline.
 //!
 //! The supervisor is the `quorate` binary itself, started with [`ARGUMENT`] in its own process group. It
 //! reads these lines from a pipe that `quorate` writes to:

@@ -136,8 +136,9 @@ impl FromStr for AclArgument {
     }
 }
 
-/// Returns the position of the first comma that follows an entry's permissions. Other commas are part of an
-/// id, such as a certificate's subject.
+/// Returns the position of the comma that ends the first entry in a list of `scheme:id:permissions` ACL
+/// entries. A comma counts only if it follows the permissions, because an id such as a certificate's subject
+/// may contain commas too.
 fn acl_separator(text: &str) -> Option<usize> {
     text.match_indices(',').map(|(end, _)| end).find(|end| {
         let entry = text[..*end].rsplit_once(':');

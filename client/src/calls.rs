@@ -79,16 +79,19 @@ macro_rules! write_call {
     };
 }
 
-/// Implements `send` and `IntoFuture` for the builder of a read request. A read queued with `send` never sees
-/// writes that were queued after it. A read that is awaited directly lacks this guarantee: if it is retried
-/// after a reconnect, it may see writes that other tasks have queued in the meantime.
+/// Implements `send` and `IntoFuture` for the builder of a read request.
+///
+/// The two differ in ordering. A read queued with `send` never sees writes that were queued after it. A
+/// directly awaited read may see such writes if the read is retried after a reconnect.
 macro_rules! read_call {
     ($call:ident -> $output:ty) => {
         impl $call<'_> {
-            /// Queues the read. The read does not see writes that are sent after it.
+            /// Queues the read immediately, and returns a future for its result. The read does not see writes
+            /// that this session sends later.
             ///
             /// # Errors
-            /// The errors of the read itself, and [`Error::Overtaken`].
+            /// In addition to the read's usual errors, fails with [`Error::Overtaken`] if the connection was
+            /// lost and a retry would see such later writes.
             pub fn send(self) -> Pending<$output> {
                 self.queue(ReadOrder::Strict)
             }

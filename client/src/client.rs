@@ -218,7 +218,8 @@ impl Client {
         self.ensure_nodes(path, ends.map(|end| (&path[..end], CreateMode::Persistent))).await
     }
 
-    /// Creates the missing nodes among `nodes`, which must list ancestors first and end with `path`.
+    /// Ensures that the node at `path` exists, creating it and its ancestors where necessary. `nodes` lists
+    /// the path and create mode of each node, from the topmost ancestor down to `path`.
     pub(crate) async fn ensure_nodes<'a>(
         &self,
         path: &str,

@@ -1,5 +1,5 @@
-//! Connects a session to a cluster member: opens a gRPC stream to the member that [`Failover`] chooses, and
-//! performs the session handshake.
+//! Connects a session to a cluster member: opens a gRPC stream and performs the session handshake.
+//! [`Failover`] tracks the cluster's endpoints and chooses which member to try next.
 
 use std::time::Duration;
 
@@ -124,9 +124,10 @@ async fn handshake(
     }
 }
 
-/// Converts the gRPC status that ended a session's stream into an error. A transport error becomes
-/// `Unavailable` rather than `OutcomeUnknown`, because the client learns whether its writes were applied when
-/// it resumes the session.
+/// Converts the gRPC status that ended a session's stream into an error.
+///
+/// A transport error becomes `Unavailable`, not `OutcomeUnknown`. Writes in flight are not left in doubt,
+/// because the client learns their outcome when it resumes the session.
 pub(crate) fn stream_error(status: &tonic::Status) -> Rejection {
     if let Some(why) = tls::explain(status) {
         return Rejection::new(ErrorKind::Unavailable, why);

@@ -1,4 +1,4 @@
-//! `quorate sync`: waits for a quorum.
+//! `quorate sync`: waits until the connected member has caught up with the leader.
 
 use clap::Args;
 use quorate_proto::v1;
@@ -8,7 +8,9 @@ use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::json::DoneJson;
 
-/// Wait for a quorum, so that later reads see all previously committed writes.
+/// Wait for the member to catch up with the leader, so that later reads see all previously committed writes.
+///
+/// Requires a quorum.
 #[derive(Args, Debug)]
 pub struct SyncArguments {
     /// A node path. It has no effect on the sync and is only echoed in the response.

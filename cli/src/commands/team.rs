@@ -16,8 +16,8 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
 
-/// The path under which reports of waiting requests (`quorate service demand`) are stored, with one child per
-/// service namespace.
+/// The parent znode of the reports that `quorate service demand` writes, with one child per service
+/// namespace. Each report says how many requests are waiting for a service.
 const DEMAND: &str = "/quorate/demand";
 
 /// Set up the teams of a shared cluster.
@@ -29,11 +29,11 @@ pub struct TeamArguments {
 
 #[derive(Debug, Subcommand)]
 enum TeamCommand {
-    /// Give a team a role, a subtree, a service namespace, a name prefix for `quorate config` values, and
-    /// quotas.
+    /// Give a team its own role, subtree, service namespace and quotas.
     ///
-    /// Running the command again grants the team's role to the given identities and overwrites all of its
-    /// quotas. Use `quorate role` and `quorate quota` for other changes.
+    /// The team also gets a name prefix for its `quorate config` values. If the team already exists, the
+    /// command adds the given identities to the team's role and overwrites all of the team's quotas. Use
+    /// `quorate role` and `quorate quota` for other changes.
     Create(CreateArguments),
 }
 

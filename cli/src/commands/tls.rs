@@ -63,7 +63,7 @@ struct CreateCertArguments {
 struct RevokeArguments {
     /// Certificates to revoke (PEM files).
     certificates: Vec<PathBuf>,
-    /// Days until the list is due for an update.
+    /// Days until the revocation list should be renewed. An overdue list stays in force.
     #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     /// Directory that contains ca.pem and ca-key.pem.

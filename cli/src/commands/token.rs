@@ -42,7 +42,8 @@ enum TokenCommand {
     },
     /// Revoke tokens, and disconnect their clients.
     Revoke {
-        /// The token to revoke, or its id. A token name revokes all tokens with that name.
+        /// The token to revoke: its secret value, its id, or its name. A name revokes all tokens with that
+        /// name.
         #[arg(value_name = "ID|NAME")]
         token: String,
     },

@@ -49,7 +49,7 @@ pub struct WatchArguments {
 }
 
 impl WatchArguments {
-    /// Returns the arguments for watching only one node's data.
+    /// Returns the arguments for watching the node at `path`, ignoring changes to its children.
     pub fn of(path: String) -> WatchArguments {
         WatchArguments { path, recursive: false, since: None, count: None, without_children: true }
     }

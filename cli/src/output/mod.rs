@@ -34,7 +34,8 @@ impl Output {
         Output { format, style: Style::of_stdout() }
     }
 
-    /// Prints a result: `document` as JSON, or the text that `table` returns.
+    /// Prints a command's result in the selected output format. For JSON, prints `document`. Otherwise calls
+    /// `table` and prints the text that it returns.
     pub fn show<D: Serialize>(&self, document: &D, table: impl FnOnce(&Style) -> String) -> Outcome {
         match self.format {
             Format::Json => self.json_line(document),

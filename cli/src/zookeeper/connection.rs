@@ -36,7 +36,8 @@ pub struct Connection {
     writer: WriteHalf<Box<dyn Stream>>,
     input: BytesMut,
     output: BytesMut,
-    /// Whether the TLS layer may still hold bytes that were taken from `output`.
+    /// Whether `writer` must be flushed, because the TLS layer may still buffer bytes that were written to
+    /// it.
     needs_flush: bool,
     last_xid: i32,
     /// When data was last received.

@@ -22,7 +22,7 @@ pub enum Error {
     /// The TLS handshake failed, or the server rejected this client's certificate.
     #[error("TLS: {0}")]
     Tls(String),
-    /// The session has expired, or will expire before the ensemble can be reached.
+    /// The session has expired, or the client gave up reconnecting because the session timeout ran out.
     #[error("session expired")]
     Expired,
     /// The server rejected a credential.
@@ -61,7 +61,7 @@ const ERROR_MESSAGES: [(ErrorKind, &str); 15] = [
     (ErrorKind::BadArguments, "the server rejected the arguments"),
 ];
 
-/// The error code of a server that requires SASL from a client that has not used it.
+/// The error code that ZooKeeper returns if it requires SASL and the client has not authenticated with SASL.
 const SASL_REQUIRED: i32 = -124;
 
 impl Error {

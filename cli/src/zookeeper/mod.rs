@@ -73,9 +73,10 @@ impl Client {
         Ok(Client { requests, ended, last_zxid, root, task })
     }
 
-    /// Returns the handle of the session's background task, or `None` if it was already taken. The task
-    /// closes the session once the client is dropped. Await it before the process exits, or the session may
-    /// stay open until it expires.
+    /// Takes the handle of the session's background task, or returns `None` if the handle was already taken.
+    ///
+    /// The task closes the session once the client is dropped. Await the handle before the process exits.
+    /// Otherwise the session may stay open until it expires.
     pub fn take_task(&mut self) -> Option<JoinHandle<()>> {
         self.task.take()
     }

@@ -115,7 +115,8 @@ impl http_body::Body for ReplayBody {
     }
 }
 
-/// A response body that marks its request as complete when the body ends.
+/// A wrapper around a response body. When the body ends, the wrapper records that the request to the service
+/// instance is no longer in flight.
 #[derive(Debug)]
 pub(super) struct TrackedBody {
     inner: Body,

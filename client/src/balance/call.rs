@@ -66,7 +66,7 @@ impl Budgets {
     }
 
     /// Counts a request as waiting for an available instance, until the returned guard is dropped. Fails if
-    /// as many requests as the circuit breaker allows are already waiting.
+    /// the number of waiting requests has already reached the limit in `breaker`.
     fn wait(&self, breaker: Option<CircuitBreaker>) -> Result<Waiting<'_>, Status> {
         let before = self.waiting.fetch_add(1, Ordering::Relaxed);
         let waiting = Waiting(self);

@@ -1,6 +1,7 @@
-//! A selection: the instances of a service that are currently eligible for requests. An instance is eligible
-//! if it is healthy and connected, ranks best by cluster, zone and priority, and runs a version that the
-//! service's policy sends traffic to.
+//! A selection: the instances of a service that are currently eligible for requests.
+//!
+//! An eligible instance is healthy and connected, and runs a version that the service's policy sends traffic
+//! to. Among such instances, only those in the most preferred cluster, zone and priority level are eligible.
 //!
 //! A selection is immutable. The load-balanced channel builds a new one after each change.
 
@@ -22,7 +23,7 @@ use crate::registry::{Entry, Route, Service};
 pub struct Candidate {
     /// The instance's registry entry.
     pub entry: Arc<Entry>,
-    /// The instance's effective weight, in thousandths. It is reduced during slow start.
+    /// The instance's effective weight: its registered weight times 1000, scaled down during slow start.
     pub weight: u64,
     pub(super) target: Arc<Target>,
 }
@@ -59,8 +60,9 @@ pub(super) type WeightedTarget = (Arc<Entry>, Arc<Target>, f64);
 /// An immutable view of the instances that are currently eligible.
 pub struct Selection {
     policy: Policy,
-    /// One weighted pool per version if the policy splits traffic, otherwise a single pool. Empty if no
-    /// instance is available.
+    /// The groups of eligible instances, each with its relative share of the traffic. If the policy splits
+    /// traffic between versions of the service, each version has a group. Otherwise there is one group. Empty
+    /// if no instance is available.
     pools: Vec<(u32, Pool)>,
     picker: Arc<dyn Picker>,
     /// The service's routing rules, which match requests by path and headers. Each rule is paired with the
@@ -78,9 +80,10 @@ pub struct Pool {
     ring: Option<KeyedPlacement>,
 }
 
-/// A consistent hash ring or Maglev table that maps request keys to instances. It may contain instances that
-/// this client cannot currently pick. `candidates` holds, for each instance, its index in the pool of
-/// eligible instances, or `None` if it is not in the pool.
+/// A consistent hash ring or Maglev table that maps request keys to instances.
+///
+/// The ring or table may contain instances that this client cannot currently pick. `candidates` maps each
+/// instance to its index in `Pool::candidates`, or to `None` if the instance cannot be picked.
 struct KeyedPlacement {
     placement: Arc<dyn Placement>,
     candidates: Vec<Option<usize>>,

@@ -36,8 +36,8 @@ const PING: Duration = Duration::from_secs(310);
 /// How often an instance's weight is recomputed during slow start.
 const SLOW_START_TICK: Duration = Duration::from_millis(250);
 /// The maximum time for which outlier detection ejects an instance, as a multiple of the base ejection time.
-/// The multiplier grows by one with each ejection. It is reset once the instance has gone this maximum time
-/// without being ejected.
+/// An instance's nth ejection lasts n times the base time, up to this limit. The count restarts if the
+/// instance then goes this many base times without an ejection.
 const EJECTION_FACTOR_MAX: u32 = 10;
 /// The shortest request timeout that counts as evidence of a broken connection. Shorter timeouts are ignored.
 const COUNTED_TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -71,8 +71,8 @@ pub(super) struct Target {
 struct Times {
     ejections: u32,
     ejected_until: Option<Instant>,
-    /// When the instance's past ejections stop counting, so that its next ejection lasts only the base
-    /// ejection time. Each ejection postpones this time.
+    /// When the instance's count of ejections is reset to zero, unless another ejection happens first. The
+    /// count determines how long the next ejection lasts.
     ejections_reset_at: Option<Instant>,
     slow_start_since: Option<Instant>,
     /// The peak EWMA of the latency, in seconds, as of `measured`.

@@ -29,8 +29,8 @@ pub struct WatchArguments {
 /// One event in JSON output.
 #[derive(Debug, Serialize)]
 struct EventJson {
-    /// The kind of event: `present` (the instance existed when the watch began), `put`, `removed`, or
-    /// `policy`.
+    /// The kind of event: `present` (the instance existed when the watch began), `put` (an instance was added
+    /// or changed), `removed`, or `policy` (the service's traffic policy was set or removed).
     event: &'static str,
     version: u64,
     id: String,

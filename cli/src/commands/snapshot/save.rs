@@ -29,8 +29,9 @@ const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
 
 /// Save a consistent snapshot of the whole state.
 ///
-/// The snapshot comes from a member that has a quorum. If no member confirms a quorum within --timeout, the
-/// snapshot comes from the member with the newest data, and a warning shows how old that data is.
+/// The snapshot normally comes from a member that has just confirmed a quorum, and is then up to date. If no
+/// member confirms a quorum within --timeout, the command falls back to the member with the newest data. A
+/// warning then shows how old that data is.
 #[derive(Args, Debug)]
 pub struct SaveArguments {
     /// Path of the snapshot file to write.

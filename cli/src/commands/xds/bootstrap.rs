@@ -1,9 +1,11 @@
 //! `quorate xds bootstrap`: prints an xDS bootstrap file for gRPC or Envoy.
 //!
-//! gRPC clients work best with one DNS name that resolves to all cluster members. Both alternatives have
-//! drawbacks. If the file lists several xDS servers, gRPC falls back to the next one only for resources that
-//! it has not cached. If one target lists several addresses (`ipv4:a:1,b:2`), gRPC sends the whole list as
-//! the HTTP/2 authority, which members reject.
+//! gRPC clients work best if the file has one DNS name that resolves to all cluster members. The members
+//! could also be listed individually in two ways, but each has a drawback:
+//! - As separate xDS servers. gRPC then falls back to the next server only for resources that it has not
+//!   cached.
+//! - As one target with several addresses (`ipv4:a:1,b:2`). gRPC then sends the whole list as the HTTP/2
+//!   authority, which members reject.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -25,7 +27,7 @@ use crate::failure::{DENIED, Failure, Outcome};
 #[derive(Args, Debug)]
 pub struct BootstrapArguments {
     /// Print a complete Envoy configuration instead (envoy -c FILE). Envoy routes each request to the service
-    /// named by its host.
+    /// named in the request's Host header.
     #[arg(long)]
     envoy: bool,
     /// Address on which Envoy listens for requests.
@@ -87,7 +89,7 @@ pub(super) async fn run(arguments: BootstrapArguments, context: &mut Context) ->
     context.output.text(&text)
 }
 
-/// How the client describes itself to the members.
+/// The identity and options that an xDS client (gRPC or Envoy) sends to the server in its `node` message.
 pub(super) struct Node {
     pub id: String,
     pub zone: String,
