@@ -27,17 +27,17 @@ pub trait Cluster {
     /// the cluster can store it.
     fn rejection(&self, node: &NodeImage) -> Option<String>;
 
-    /// Makes `guard` a precondition of all later write requests: it is sent as the first operation of each,
-    /// and the whole request fails if it does. Also discards the operations that `push` has queued but not
-    /// yet sent.
+    /// Makes `guard` a precondition of all later write requests. The guard is sent as the first operation of
+    /// each request, and if the guard fails, the whole request fails. Also discards the operations that
+    /// `push` has queued but not yet sent.
     fn set_guard(&mut self, guard: BulkOperation);
 
     /// Adds a write operation to the batch for the next request. If that batch is already full, sends it
     /// first and starts a new one.
     async fn push(&mut self, operation: BulkOperation) -> Result<(), Self::Error>;
 
-    /// Sends the operations that `push` has queued in one request, which must commit with a zxid above
-    /// `zxid_floor`.
+    /// Sends the operations that `push` has queued, as one request. The cluster assigns this write a zxid
+    /// greater than `zxid_floor`.
     ///
     /// The cluster skips an operation that conflicts with its tree, such as a create under a missing parent.
     /// Returns the paths of the operations skipped since the previous flush.

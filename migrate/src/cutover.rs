@@ -2,11 +2,13 @@
 //! ensemble, copies the writes that the Quorate cluster still lacks, and then opens the cluster to clients.
 //!
 //! Before the cutover, the migration replicates the ensemble's writes as a ZooKeeper observer. ZooKeeper's
-//! leader does not wait for observers, so the cluster may lack the last committed writes. A ZooKeeper
-//! server's files are known to contain all of those writes in two cases:
-//! - the server is the most up-to-date of a set of servers that intersects every quorum, as in an election;
-//! - the server was the last leader, and was stopped after its followers. The observer must have seen no
-//!   later leader, and the operator must confirm the shutdown order.
+//! leader does not wait for observers, so the cluster may lack the last committed writes. The cutover
+//! therefore needs the files of a server that has all committed writes. There are two ways to identify such a
+//! server:
+//! - The operator supplies the files of enough servers to overlap every quorum. The cutover picks the most
+//!   up-to-date of these servers, as an election would.
+//! - The operator supplies the last leader's files, and confirms that the leader was stopped after its
+//!   followers. The observer must have seen no later leader.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -156,9 +158,9 @@ fn most_recent<'a>(servers: &BTreeMap<u64, &'a ServerFiles>) -> Result<&'a Serve
     Ok(ranked.into_iter().max_by_key(|(rank, _)| *rank).expect("an ensemble has a voter").1)
 }
 
-/// Returns the data files of the ZooKeeper server that was the ensemble's last leader. Fails if that server
-/// is not in `servers`, or if it cannot be established that it was the last leader and stopped after its
-/// followers.
+/// Returns the data files of the ZooKeeper server that was the ensemble's last leader. Fails if the last
+/// leader is uncertain, or is not in `servers`. Also fails unless the operator has confirmed that the leader
+/// was stopped after its followers.
 fn last_leader<'a>(
     servers: &BTreeMap<u64, &'a ServerFiles>,
     record: &Record,

@@ -54,7 +54,8 @@ impl Ensemble {
         (!voters.is_empty()).then_some(Ensemble { voters, is_hierarchical })
     }
 
-    /// Returns how many voters a set must have to be certain to intersect every quorum.
+    /// Returns the smallest number N such that any N voters include at least one voter from every quorum.
+    /// With hierarchical quorums, conservatively returns the number of all voters.
     pub fn blocking_count(&self) -> usize {
         if self.is_hierarchical { self.voters.len() } else { self.voters.len().div_ceil(2) }
     }

@@ -1,8 +1,8 @@
-//! Continuously replicates a running ZooKeeper ensemble into the Quorate cluster, until another `quorate
-//! migrate` command takes over the migration.
+//! Continuously replicates a running ZooKeeper ensemble into the Quorate cluster. Replication runs until
+//! another command, normally `quorate migrate cutover`, takes over.
 //!
-//! Transactions are applied to a replica in memory. The nodes that they changed are then written in batches,
-//! so a node that changes often is written once per batch.
+//! ZooKeeper's transactions are first applied to a replica in memory. The changed nodes are then written to
+//! the cluster in batches, so a node that changes often is written once per batch.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -147,8 +147,8 @@ impl<C: Cluster> Follower<'_, C> {
         Ok(())
     }
 
-    /// Copies the nodes and sessions that have changed since the previous call to the Quorate cluster, and
-    /// records there how far the migration has progressed.
+    /// Updates the Quorate cluster with the nodes and sessions that have changed since the previous call.
+    /// Also stores the migration's progress in the cluster.
     async fn write_changes(&mut self) -> Result<(), C::Error> {
         let seen = self.target.record.seen;
         let Some(replica) = self.replica.as_mut().filter(|replica| replica.zxid > seen) else {

@@ -1,4 +1,5 @@
-//! Imports a stopped server's files, and reports on or aborts an unfinished migration.
+//! Imports the data files of a stopped ZooKeeper server. Also reports the status of an unfinished migration,
+//! or aborts that migration.
 
 use quorate_core::id::Zxid;
 use serde::Serialize;

@@ -128,15 +128,16 @@ pub async fn prepare(handle: &ClientHandle) {
     }
 }
 
-/// Writes the probe node through one member without a session, retrying until the write succeeds.
+/// Checks that a member is serving by writing to the `PROBE` znode, and retries until the write succeeds.
+/// `coordinator` is the member's request handler, so no session is needed.
 pub async fn probe(coordinator: Coordinator) {
     while coordinator.write(Vec::new(), set(PROBE, "", -1), None).await.is_err() {
         sleep(Duration::from_millis(100)).await;
     }
 }
 
-/// Performs a linearizable read of each register node on the member that owns `coordinator`, without opening
-/// a session. Records the reads in the history, and stops at the first failure.
+/// Performs a linearizable read of each register node on one member. `coordinator` is that member's request
+/// handler, so no session is needed. Records the reads in the history, and stops at the first failure.
 pub async fn read_through(coordinator: Coordinator, recorder: Recorder, process: Process) {
     for key in 0..REGISTERS {
         let invocation = Operation::Read { key, value: None };
@@ -193,9 +194,9 @@ impl Worker {
         }
     }
 
+    /// Performs each kind of write once, to show that the cluster has recovered from the injected faults.
     /// Writes a register, creates a sequential node, adds a set element, changes a watched node and acquires
-    /// the lock. This shows that each kind of write succeeds again after the cluster has recovered from
-    /// faults.
+    /// the lock.
     pub async fn touch(&mut self) {
         self.write_register().await;
         self.sequence().await;

@@ -1,6 +1,6 @@
-//! The linked workload tests a link, through which the cluster under test imports a service's instances from
-//! a remote cluster. One worker registers and deregisters instances in the remote cluster. The other workers
-//! read the imported instances from the cluster under test.
+//! The linked workload: tests that the cluster under test imports a service's instances from a remote
+//! cluster. One worker registers and deregisters instances in the remote cluster. The other workers read the
+//! imported instances from the cluster under test.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -77,13 +77,14 @@ pub trait Workload {
     fn needs_guest(&self) -> bool {
         false
     }
-    /// Returns whether to check what this workload's clients observe while a fault is active, using the
-    /// checkers in [`crate::checkers::during_fault`].
+    /// Returns whether the checkers in [`crate::checkers::during_fault`] apply to this workload. They verify
+    /// what clients observe while a fault is active.
     fn checks_during_faults(&self) -> bool {
         false
     }
-    /// Waits until the workload's clients are connected and working normally. Called before and after each
-    /// fault that lasts longer than a session timeout.
+    /// Waits until the workload's clients are connected and working normally. The harness calls this before
+    /// and after each long fault (one that outlasts a session timeout), because such a fault can end the
+    /// clients' sessions.
     fn settle(&self) -> LocalBoxFuture<'_, quorate::Result<()>> {
         Box::pin(async { Ok(()) })
     }

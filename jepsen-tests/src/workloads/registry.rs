@@ -104,9 +104,9 @@ impl Workload for Registry {
 }
 
 impl Registry {
-    /// Waits until all workers have stopped making changes, and then until the instance list of the
-    /// subscription `follower` matches the cluster's list or a timeout expires. Records both lists in the
-    /// history.
+    /// Waits for the subscription `follower` to converge on the cluster's list of service instances, or for a
+    /// timeout. The wait starts once all workers have stopped making changes. Records both the subscription's
+    /// list and the cluster's list in the history.
     async fn converge(
         &self,
         context: &WorkloadContext,

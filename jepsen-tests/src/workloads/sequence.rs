@@ -1,5 +1,5 @@
-//! The sequence workload: many clients create sequential nodes, and the SDK retries through faults. Numbers
-//! must be unique, and no create may be lost or applied twice.
+//! The sequence workload: many clients create sequential nodes, and the SDK retries requests that a fault
+//! interrupts. The nodes' sequence numbers must be unique, and no create may be lost or applied twice.
 
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;

@@ -83,7 +83,8 @@ impl Client {
         self.get_data(path, true).await
     }
 
-    /// Returns how many watch events have arrived before the latest response.
+    /// Returns the number of watch events received so far. The client reads events only while it waits for a
+    /// response, so the count omits events that followed the latest response.
     pub async fn events(&self) -> u64 {
         self.connection.lock().await.events
     }

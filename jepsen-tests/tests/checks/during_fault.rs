@@ -39,7 +39,8 @@ fn during(impairment: Impairment, observed: impl IntoIterator<Item = Entry>) -> 
 }
 
 /// Returns the history entries of one acknowledged write at each time in `seconds`. The write at second N
-/// gets the sequence number N.
+/// gets the sequence number N. `is_pinned` means that the writing client uses only `member` and cannot fail
+/// over.
 fn writes(member: u64, is_pinned: bool, seconds: impl IntoIterator<Item = u64>) -> Vec<Entry> {
     let write = |number| {
         let write = Operation::Probe(Observation::Write { member, is_pinned, number });

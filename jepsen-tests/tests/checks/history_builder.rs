@@ -42,7 +42,8 @@ impl HistoryBuilder {
         self.entry(process, Kind::Fail, operation, None)
     }
 
-    /// Appends a `Stop` entry and advances the clock by `time`.
+    /// Appends a `Stop` entry, which marks when the clients are told to stop, and advances the clock by
+    /// `time`.
     pub fn stop_and_wait(self, time: Duration) -> HistoryBuilder {
         let mut history = self.entry(NEMESIS, Kind::Info, Operation::Stop, None);
         history.0.entries.last_mut().expect("an entry was just appended").time_us += time.as_micros() as u64;

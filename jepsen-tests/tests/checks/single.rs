@@ -632,8 +632,8 @@ fn a_cluster_that_does_not_recover_is_rejected() {
     HistoryBuilder::default().is_rejected(checker, "no operation succeeded");
 }
 
-/// A client can abandon a session without contacting the cluster, so doing so does not show that the cluster
-/// is available.
+/// The availability checker must not count an abandoned session as a successful operation. A client can
+/// abandon a session without contacting the cluster.
 #[test]
 fn abandoning_a_session_does_not_count_as_a_success() {
     let checker = Availability { recovery_max: Duration::from_millis(5) };

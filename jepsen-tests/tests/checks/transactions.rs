@@ -362,8 +362,9 @@ fn pipeline_in(session: u64, sent: &[Option<u64>], responses: Option<&[(u64, Opt
     Operation::Pipeline { session, sent: sent.to_vec(), responses }
 }
 
-/// A partitioned client can continue in a new session before the cluster has expired its old one. The checker
-/// must therefore allow the old session's unacknowledged writes to take effect late, but only once.
+/// The checker must allow unacknowledged writes from a client's old session to take effect after writes from
+/// its new session. This can happen if a partitioned client opens the new session before the old one has
+/// expired. Each write may still take effect only once.
 #[test]
 fn a_write_of_unknown_outcome_may_take_effect_late_but_only_once() {
     let history = |reads: &[(u64, Option<u64>)]| {

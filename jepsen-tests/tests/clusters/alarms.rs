@@ -1,6 +1,6 @@
-//! Injects real faults and checks that the operator learns of them: `quorate cluster check` reports each
-//! fault, and its alert in deploy/monitoring fires and resolves. The alert checks need `prometheus` in the
-//! PATH. Without it they are skipped with a message.
+//! Injects real faults and checks that the operator learns of them. `quorate cluster check` must report each
+//! fault. The matching Prometheus alert in deploy/monitoring must fire, and later resolve. If `prometheus` is
+//! not in the PATH, the tests skip the alerts and print a message.
 
 use std::fs::File;
 use std::io::Write;

@@ -1,6 +1,6 @@
-//! Continuous backup under load, while the backup process and the leader are killed. Every sampled point in
-//! time must be restorable and match the cluster's state at that point. Invalid backups and restores must
-//! fail without overwriting anything.
+//! Tests continuous backup under load, while the backup process and the leader are killed. The tests note the
+//! cluster's state at several points in time, and restoring to each point must reproduce that state. Invalid
+//! backups and restores must fail without overwriting anything.
 
 use std::path::Path;
 use std::process::{Child, Command, Output, Stdio};
@@ -84,7 +84,8 @@ async fn restore_point(cluster: &Cluster) -> Result<RestorePoint, Failure> {
     }
 }
 
-/// Waits for the backup's first snapshot. Every later point in time must be restorable.
+/// Waits until the backup in `location` contains its first snapshot. A backup can restore only points in time
+/// from that snapshot on.
 pub async fn wait_for_snapshot(location: &Path) {
     let began = Instant::now();
     let exists = || {

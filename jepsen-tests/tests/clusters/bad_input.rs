@@ -1,4 +1,4 @@
-//! No client input crashes a member, and the member frees the memory afterwards.
+//! Tests that a member rejects invalid client requests without crashing or leaking memory.
 
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, bad_input};

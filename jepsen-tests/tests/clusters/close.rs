@@ -7,7 +7,7 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::{Client, CreateMode, Error};
 
-/// How long the members are paused while a close waits.
+/// How long the tests pause the members while a client is trying to close its session.
 const PAUSE: Duration = Duration::from_secs(2);
 /// A session timeout long enough for the session to survive while all members are paused for `PAUSE` and then
 /// elect a leader.

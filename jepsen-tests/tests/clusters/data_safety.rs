@@ -30,8 +30,8 @@ fn copy(from: &Path, to: &Path) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Waits until member `id` has counted `starts` process starts in its on-disk boot counter, and has committed
-/// that count to the Raft log.
+/// Waits until the boot counter of member `id` has reached `starts`, both on disk and in the committed Raft
+/// log. The boot counter counts how often the member's process has started.
 async fn wait_for_boot_count(cluster: &Cluster, id: u64, starts: u64) -> Result<(), Failure> {
     let file = cluster.member(id).data_dir.join("starts");
     let counted = async {

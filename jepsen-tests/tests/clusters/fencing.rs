@@ -53,8 +53,8 @@ async fn roles(cluster: &Cluster) -> Result<(u64, [u64; 2]), Failure> {
     Ok((leader, [leader % 3 + 1, (leader + 1) % 3 + 1]))
 }
 
-/// Sends a write to member `id` and waits until it commits. By then, the proposals that the member queued
-/// earlier have been processed too.
+/// Sends a write to member `id` and waits until it commits. This acts as a barrier: afterwards, all of that
+/// member's earlier Raft proposals have been processed too.
 async fn write_through(cluster: &Cluster, id: u64) {
     let mut znodes = ZnodesClient::new(channel(cluster, id).await);
     let mode = v1::CreateMode::PersistentSequential.into();
@@ -168,8 +168,8 @@ async fn copy_with(cluster: &mut Cluster, id: u64, file: &str) -> Result<PathBuf
     Ok(copy)
 }
 
-/// Kills a member, copies its data directory, and returns the copy's path. In the copy, the file that counts
-/// the member's boots is overwritten with the line `starts`.
+/// Kills a member, copies its data directory, and returns the copy's path. Replaces the copy's boot counter,
+/// which counts the member's process starts, with the text in `starts`.
 ///
 /// This simulates a copy taken after the member's first boot but before the cluster recorded that boot. That
 /// interval normally lasts only milliseconds.

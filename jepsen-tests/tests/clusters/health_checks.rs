@@ -33,7 +33,8 @@ pub async fn cli(cluster: &Cluster, arguments: &str) -> Value {
     serde_json::from_slice(&output.stdout).expect("the output is JSON")
 }
 
-/// Waits until the values at `pointer` in the instances of the service `web` are as expected.
+/// Polls `service show web` until one field of the service's instances has the expected values. `pointer` is
+/// the JSON pointer to the field within an instance, and `expected` is an array with one value per instance.
 async fn expect(cluster: &Cluster, pointer: &str, expected: Value) {
     let began = Instant::now();
     loop {
@@ -360,11 +361,11 @@ fn a_registered_command_drains_before_it_is_stopped() -> Result<(), Failure> {
     })
 }
 
-/// Checks that after a cluster is upgraded, the SDK of release 0.2.0 still maps each key to the same service
-/// instance on the consistent hash ring.
+/// Checks that the SDK of release 0.2.0 agrees with an upgraded cluster on which service instance owns each
+/// key of the consistent hash ring.
 ///
-/// The test does not run that SDK. It copies the registry's records to a 0.2.0 server instead, which uses the
-/// same code to decode them and build the ring.
+/// A 0.2.0 server stands in for that SDK, because both use the same code to decode instances and build the
+/// ring. The test copies the upgraded cluster's instance records to that server.
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn release_0_2_0_finds_the_same_owners_after_the_upgrade() -> Result<(), Failure> {

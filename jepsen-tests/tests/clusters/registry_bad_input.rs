@@ -92,8 +92,9 @@ fn bad_registrations_are_rejected_and_flapping_is_throttled() -> Result<(), Fail
     })
 }
 
-/// Reports alternating health 100 times per second, ending with critical, and checks that the writes are
-/// rate-limited. Returns a summary.
+/// Flips an instance's reported health between passing and critical about 100 times per second, ending with
+/// critical. Checks that the member rate-limits the resulting writes to the registry. Returns a summary for
+/// printing.
 async fn flap_health(client: &Client, frontend: &RegistryClient<Channel>) -> Result<String, Failure> {
     let before =
         client.registry().service(FLAPPING).await?.entry("a").expect("the instance is registered").version;

@@ -83,8 +83,9 @@ impl Cluster {
         MemberId(leader)
     }
 
-    /// Spawns a task that creates the znode `/{number}` on the member that owns `coordinator`. The write
-    /// carries a request id for deduplication, so the member can safely retry it after a leader change.
+    /// Spawns a task that creates the znode `/{number}` through `coordinator`, a member's request handler.
+    /// The write carries a request id for deduplication, so the member can safely retry it after a leader
+    /// change.
     fn write(&self, writes: &mut JoinSet<()>, coordinator: &Coordinator, number: u128) {
         let (coordinator, issued) = (coordinator.clone(), self.clock.wall_clock());
         let request = RequestId { issued, nonce: number.to_be_bytes() };

@@ -1,5 +1,6 @@
-//! A seeded property test: for random instances, health, zones, links and policies, the SDK's balancer, xDS, DNS
-//! and `service show` send the same share of a caller's traffic to each instance.
+//! A seeded property test of traffic routing. It generates services with random instances, health states,
+//! zones, linked clusters and policies. The SDK's balancer, xDS, DNS and `service show` must agree on each
+//! instance's share of a caller's traffic.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -31,8 +32,8 @@ const INSTANCES_MAX: usize = 10;
 const ZONES: [&str; 3] = ["a", "b", "c"];
 const LINKS: [&str; 2] = ["west", "north"];
 const VERSIONS: [&str; 3] = ["v1", "v2", "v3"];
-/// The number of instances picked from the SDK's balancer to measure each instance's share of the traffic.
-/// The comparison tolerates a sampling error of six standard deviations.
+/// How many times the test asks the SDK's balancer to pick an instance, to measure each instance's share of
+/// the traffic. With this sample size, `TOLERANCE` is about six standard deviations.
 const PICKS: u32 = 4000;
 const TOLERANCE: f64 = 0.05;
 /// How long the SDK, xDS, DNS and the CLI may take to agree. This includes the time that the SDK needs to
@@ -216,9 +217,9 @@ pub async fn from_dns(port: u16, service: &str, zone: usize) -> Result<Shares, F
     })))
 }
 
-/// Returns the share of traffic that xDS assigns to each instance of `service`, for a client in `zone`. Like
-/// a gRPC client, it resolves the route to its weighted clusters and uses only their highest-priority
-/// endpoints.
+/// Returns the share of traffic that xDS assigns to each instance of `service`, for a client in `zone`. The
+/// shares are computed as a gRPC client would: traffic is split between the route's xDS clusters by weight.
+/// Within each xDS cluster, only the endpoints with the highest priority receive traffic.
 pub async fn from_xds(channel: &Channel, service: &str, zone: &str) -> Shares {
     let routes: xds::RouteConfiguration = fetch(channel, "route.v3.RouteConfiguration", service, zone).await;
     let action =

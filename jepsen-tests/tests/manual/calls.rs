@@ -1,5 +1,6 @@
-//! Validates documented invocations of `quorate` and `quorated` that cannot be run here. Each is run with
-//! `--help` appended: it then does nothing, but an unknown subcommand or flag is still rejected.
+//! Validates the manual's `quorate` and `quorated` commands that the tests cannot execute for real. Each
+//! command is run with `--help` appended. The program then does no work, but still rejects an unknown
+//! subcommand or flag.
 
 use std::process::Command;
 

@@ -21,8 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval for polling whether a page has finished.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The port ranges that appear in the manual, each with an offset. A test reserves a block of 128 free ports,
-/// and moves each range to its offset in that block.
+/// Maps the ports in the manual to free ports. Each test reserves a block of 128 free ports. Each entry here
+/// holds a range of the manual's ports, and the offset in the block at which their replacements start.
 ///
 /// The first range is for `quorated dev` and other members that the manual starts, the second for the
 /// ZooKeeper protocol, and the third for Consul's API.

@@ -199,8 +199,8 @@ fn assert_metrics_compatible(release: &str, page: &str) {
     assert_compatible(release, "metrics", &broken.collect::<Vec<_>>());
 }
 
-/// Starts a one-member cluster with the release's default configuration file, and waits until it has
-/// published its address.
+/// Starts a one-member cluster with the default configuration file of `release`. Waits until the member's
+/// address appears in the znode `/zookeeper/config`.
 async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
     let file = released(release, "quorate.default.toml").display().to_string();
     // The responses were recorded without a configuration file. The default file of release 0.2.0 restricts
@@ -223,8 +223,8 @@ async fn fresh(release: &str, quorate: &Path) -> Result<Cluster, RunError> {
 }
 
 /// Starts the current server, and uses the CLI binary `quorate` to replay the commands that were recorded
-/// with `release`. Asserts that their output is compatible with the recording. Returns the server's metrics
-/// page.
+/// with `release`. Asserts that the output matches the recording, apart from the differences that
+/// exceptions.txt allows under `topic`. Returns the server's metrics page.
 async fn replay_commands(release: &str, topic: &str, quorate: &Path) -> Result<String, RunError> {
     let mut cluster = fresh(release, quorate).await?;
     std::fs::write(cluster.base_dir().join("keys"), "one\ntwo\nthree\n")?;

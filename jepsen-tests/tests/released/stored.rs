@@ -18,7 +18,8 @@ fn succeed(command: &mut Command) {
 }
 
 /// For each earlier release, starts the current server on a data directory that `fill` has prepared. Then
-/// replays that release's recording of CLI commands named `topic`, and asserts that the output is compatible.
+/// replays CLI commands that were recorded with that release, and asserts that the output is compatible.
+/// `topic` is the name of the recording.
 fn check(topic: &str, fill: impl Fn(&str, &Cluster)) -> Result<(), RunError> {
     for release in RELEASES {
         run_local::<_, RunError>(async {

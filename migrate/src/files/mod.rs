@@ -93,8 +93,9 @@ impl ServerFiles {
         self.snapshots.last().map_or(0, |snapshot| snapshot.zxid)
     }
 
-    /// Returns whether a log file starts after the newest snapshot. ZooKeeper opens a new log file at the
-    /// first write after a snapshot, so `false` means that the server was idle or a log file is missing.
+    /// Returns whether any transaction log file starts after the newest snapshot. ZooKeeper starts a new log
+    /// file at the first write after a snapshot. If no such file exists, either nothing was written since the
+    /// snapshot or the file is missing.
     pub(crate) fn has_newer_log(&self) -> bool {
         self.logs.last().is_some_and(|log| log.zxid > self.snapshot_zxid())
     }
@@ -132,10 +133,10 @@ impl ServerFiles {
 
     /// Loads the newest readable snapshot, replays the logs, and returns the resulting state.
     ///
-    /// `since` is a zxid up to which the caller has already copied the data. If the replay passes through it,
-    /// this also returns the tree's position (zxid and digest) there, and the returned tree records which
-    /// nodes and sessions changed later. No position is returned if the snapshot may contain changes made
-    /// after `since`.
+    /// To resume an earlier copy, pass the last copied zxid as `since`. The second result is then the tree's
+    /// zxid and digest at that point. The returned tree also tracks which nodes and sessions changed after
+    /// that point. The second result is `None` if the replay does not pass through `since`, for example
+    /// because the snapshot is newer.
     pub(crate) fn load(
         &self,
         since: Option<u64>,
@@ -222,8 +223,9 @@ impl ServerFiles {
         }
     }
 
-    /// Returns whether the logs reach back far enough to be replayed on a snapshot taken at `zxid`: the
-    /// oldest log starts no later than `zxid + 1`, or with the first transaction of an epoch.
+    /// Returns whether the logs reach back far enough to be replayed on a snapshot taken at `zxid`. The
+    /// oldest log must start no later than `zxid + 1`. A log that starts with an epoch's first transaction is
+    /// accepted too, because zxids are not consecutive across epochs.
     fn has_log_after(&self, zxid: u64) -> bool {
         self.logs.first().is_some_and(|log| log.zxid <= zxid.saturating_add(1) || log.zxid as u32 == 1)
     }

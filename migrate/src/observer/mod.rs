@@ -55,10 +55,11 @@ pub enum Event {
 
 /// The handle of the observer's thread. The thread ends at its next event after the handle is dropped.
 pub struct Observer {
-    /// Receives the events from the observer's thread. The channel is unbounded, but each queued transaction
-    /// holds semaphore permits for its size, which limits the total memory. Events such as disconnects need
-    /// no permits: few can be queued, because the thread reconnects only after all transactions have been
-    /// consumed.
+    /// Receives the events from the observer's thread.
+    ///
+    /// The channel is unbounded, so a semaphore limits its memory: each queued transaction holds one permit
+    /// per byte. Connection events, such as disconnects, hold no permits. They cannot pile up, because the
+    /// thread does not reconnect until all queued transactions have been consumed.
     events: mpsc::UnboundedReceiver<(Event, Option<OwnedSemaphorePermit>)>,
 }
 
@@ -147,8 +148,9 @@ impl ObserverThread {
         Ok(failures)
     }
 
-    /// Receives the leader's state over `stream`, then queues its transactions until the connection ends.
-    /// Returns the reason for the disconnect. A disconnect before the whole state has arrived is an error.
+    /// Receives the ZooKeeper leader's state over `stream`, then queues the leader's transactions until the
+    /// connection ends or the queue is full. Returns `Ok` with a message that says why it stopped. Fails if
+    /// the connection ends before the whole state has arrived, or on a fatal error.
     fn follow(&mut self, stream: &TcpStream) -> Result<String, Interruption> {
         let configured = stream.set_read_timeout(Some(READ_TIMEOUT)).and(stream.set_nodelay(true));
         let address = configured

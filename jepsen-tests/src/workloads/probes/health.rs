@@ -1,4 +1,5 @@
-//! Samples the health reports that operators and orchestrators read.
+//! Probes that periodically record what the cluster reports about its own health: `/readyz`, the metrics,
+//! ZooKeeper's `srvr` command and `quorate cluster check`.
 
 use std::rc::Rc;
 use std::time::Duration;

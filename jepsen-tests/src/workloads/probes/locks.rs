@@ -2,9 +2,11 @@
 //! intervals of the same lock must never overlap.
 //!
 //! There is one lock for each member and protocol, with two clients. The *holder* connects only to that
-//! member and never releases the lock. The *contender* connects to the other members, and holds the lock
-//! briefly whenever it gets it. An interval ends when the client last confirmed that it held the lock, so a
-//! slow test harness can only shorten an interval and cannot cause a false overlap.
+//! member and never releases the lock. The *contender* connects to the other members, and releases the lock
+//! shortly after acquiring it.
+//!
+//! A recorded interval ends at the client's last confirmation that it held the lock. A slow test harness can
+//! therefore only shorten an interval, and cannot cause a false overlap.
 
 use std::process::Stdio;
 use std::rc::Rc;
@@ -69,8 +71,8 @@ struct HoldInterval<'a> {
 }
 
 impl HoldInterval<'_> {
-    /// Extends this interval to `until_us`. Returns false once the client should release the lock. A
-    /// long-term holder never does, and a contending client does after `CONTENDER_HOLD_US`.
+    /// Extends this interval to `until_us`, and returns whether the client should keep the lock. A client
+    /// with `is_holder` set always keeps the lock. Any other client keeps it for `CONTENDER_HOLD_US`.
     fn extend(&mut self, until_us: u64) -> bool {
         self.until_us = self.until_us.max(until_us);
         self.client.is_holder || self.until_us - self.from_us < CONTENDER_HOLD_US

@@ -59,7 +59,7 @@ pub struct Topology {
 }
 
 impl Topology {
-    /// Records the members of a cluster that has no active fault.
+    /// Stores the addresses of `cluster`'s current members, and records that no fault is active.
     pub fn update(&self, cluster: &Cluster) {
         let target = |id| {
             let member = cluster.member(id);
@@ -85,9 +85,8 @@ impl Topology {
 pub enum Scope {
     /// Runs every probe.
     All,
-    /// Runs only the probe clients that write through SDK sessions or read from streams, and no lock or
-    /// health probes. Also omits the stream of Raft log entries, because its volume depends on what other
-    /// clients write.
+    /// Runs only the probes that write through SDK sessions or read from streams. The probe that streams Raft
+    /// log entries is left out, because its traffic depends on what other clients write.
     Connections,
 }
 

@@ -2,9 +2,10 @@
 //! number in a znode and in a service instance's address. Other probe clients check that their streams
 //! deliver the changes.
 //!
-//! Each member has two writing clients. One connects only to that member. The other starts on that member but
-//! can fail over, and has a watch and a service subscription that the SDK must move with its session. Between
-//! faults, that client reconnects to its original member.
+//! Each member has two writing clients:
+//! - The first connects only to that member.
+//! - The second starts on that member but can fail over, and returns to the member between faults. It also
+//!   holds a watch and a service subscription, which must survive each failover.
 
 use std::net::Ipv4Addr;
 use std::rc::Rc;
@@ -21,9 +22,9 @@ use crate::history::Operation;
 use crate::observation::Observation;
 
 const WRITE_INTERVAL: Duration = Duration::from_millis(400);
-/// The znode that receives padding in every write of a probe client. The padding makes the write larger than
-/// one network packet, so a fault that drops large packets affects every write. No probe watches this znode,
-/// so watch events stay small.
+/// The znode to which probe clients write filler data, as part of each transaction. The filler makes the
+/// request larger than one network packet, so a fault that drops large packets affects every transaction. No
+/// probe watches this znode, so watch events stay small.
 const PADDED: &str = "/probes";
 const PADDING: &[u8] = &[b' '; 2000];
 /// The text that precedes a write's sequence number in the znode data that a probe client writes.
@@ -128,7 +129,8 @@ impl Drop for InFlight<'_> {
 }
 
 /// Repeatedly writes a new sequence number to a service instance's address and to a znode, until the session
-/// ends. Records each write in the history.
+/// ends. Records each write in the history. `is_pinned` means that `client` uses only one member and cannot
+/// fail over.
 async fn write(probe: &Probe, client: &Client, is_pinned: bool) {
     let context = &probe.context;
     while !client.state().borrow().is_over() {

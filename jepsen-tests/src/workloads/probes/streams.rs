@@ -73,9 +73,9 @@ impl<'a> OpenStream<'a> {
         OpenStream { probe, delivered: 0, error: None }
     }
 
-    /// Records in the history that the stream delivered the highest of `numbers`, which are the sequence
-    /// numbers of the writes seen in one message. Does nothing if the stream has already delivered that write
-    /// or a later one.
+    /// Records in the history that the stream delivered a write. `numbers` holds the sequence numbers of the
+    /// writes in one message, and only the highest is recorded. Does nothing if the stream has already
+    /// delivered that write or a later one.
     pub(super) fn deliver(&mut self, numbers: impl IntoIterator<Item = u64>) {
         if let Some(number) = numbers.into_iter().max().filter(|number| *number > self.delivered) {
             self.delivered = number;
