@@ -1,5 +1,5 @@
-//! Tests a member's first start. A member that has lost its disk is rejected, but its data directory can then
-//! join under a new member id. A new cluster reaches the latest cluster version.
+//! Tests a member's first start. A member that has lost its disk must be rejected under its old id, but may
+//! join again under a new id. A new cluster must reach the latest cluster version.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -84,8 +84,9 @@ impl PeerTransport for LocalPeers {
     }
 }
 
-/// Returns fake peers of a running cluster with voters 1 to 3 and learner 4. They remember member 1 with
-/// another data directory (a different incarnation id), as if it had lost its disk.
+/// Returns fake peers that report a running cluster with voters 1 to 3 and learner 4. The peers have a
+/// different incarnation id (the id of a data directory) on record for member 1. Member 1 therefore appears
+/// to have lost its disk.
 fn members() -> FakePeers {
     let incarnation_ids = BTreeMap::from([(1, 11), (2, 22), (3, 33)]);
     let members = BTreeMap::from([(1, true), (2, true), (3, true), (4, false)]);

@@ -1,6 +1,7 @@
-//! Tests that access ends when a client's certificate is no longer trusted. Also tests that a certificate
-//! from the CA of a linked cluster (a remote cluster that imports services) only allows importing services
-//! under that cluster's name.
+//! Tests that access ends when a client's certificate is no longer trusted.
+//!
+//! Also tests the certificates of a linked cluster, which is a remote cluster that imports services from this
+//! one. A certificate from that cluster's CA must allow only importing, and only as that cluster.
 
 use std::net::TcpStream;
 use std::sync::Arc;
@@ -36,7 +37,7 @@ impl Ca {
 }
 
 /// A member and three CAs. The member trusts `own` and `other` for client certificates. It trusts `east` only
-/// to authenticate a remote cluster named "east" that imports its services.
+/// to authenticate a remote cluster named "east", which imports services from the member.
 struct Fixture {
     member: Member,
     own: Ca,
@@ -78,7 +79,8 @@ impl Fixture {
         std::fs::write(&partial, text).and_then(|()| std::fs::rename(&partial, path)).expect("a file");
     }
 
-    /// Returns a client configuration, which resumes its earlier TLS sessions where the member allows that.
+    /// Returns a TLS client configuration that authenticates with the certificate and key in `pair`.
+    /// Connections that share the configuration resume earlier TLS sessions if the member allows resumption.
     fn config(&self, pair: &Pair) -> Arc<ClientConfig> {
         let der = |pair: &Pair| CertificateDer::from_pem_slice(pair.certificate.as_bytes()).expect("PEM");
         let mut roots = RootCertStore::empty();

@@ -459,7 +459,8 @@ async fn building_a_ring_does_not_block_other_requests() {
     }
 }
 
-/// Requests `path`, and returns whether ten later requests, sent one after another, complete before it.
+/// Starts a request for `path`, then sends ten quick requests one after another. Returns true if all ten
+/// complete before the request for `path` does.
 async fn is_overtaken(member: &Member, path: &str) -> bool {
     let mut slow = pin!(member.get(path));
     let others = async {

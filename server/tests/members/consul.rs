@@ -17,8 +17,9 @@ const LISTEN: (&str, &str) = ("--consul-listen", "127.0.0.1:TLS_PORT");
 const REGISTER: &str = "PUT /v1/agent/service/register";
 const WEB: &str = r#"{"Name": "web", "Check": {"TTL": "1h", "Status": "passing"}}"#;
 
-/// One request with a valid body for each write endpoint. Sent in this order, all succeed: the first
-/// registers the instance [`WEB`], and the others act on it.
+/// A valid request, as (method and path, body), for each of the Consul API's write endpoints. All requests
+/// succeed if they are sent in this order. The first registers the instance [`WEB`], and the others act on
+/// that instance.
 const WRITES: [(&str, &str); 9] = [
     (REGISTER, WEB),
     ("PUT /v1/agent/check/register", r#"{"Name": "extra", "ServiceID": "web", "TTL": "1h"}"#),

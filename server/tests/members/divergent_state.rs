@@ -1,5 +1,5 @@
-//! Tests that a member whose state differs from the majority's stops and reports why, while the others keep
-//! serving.
+//! Tests a member whose state has diverged from that of the majority. The member must stop and report why,
+//! while the other members keep serving.
 
 use std::sync::Arc;
 use std::time::Duration;

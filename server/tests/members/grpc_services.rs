@@ -1,5 +1,5 @@
-//! Tests what the gRPC services of real member processes share: health checks, bootstrap, cancellation and
-//! compression. Also tests the `Znodes` service's streams.
+//! Tests features common to all gRPC services, against real member processes: health checks, behaviour during
+//! bootstrap, cancellation and compression. Also tests the `Znodes` service's streams.
 
 use std::cell::Cell;
 use std::future::Future;
@@ -65,7 +65,8 @@ fn unread_bytes(member: &Member) -> u64 {
     sockets.lines().filter_map(unread).sum()
 }
 
-/// Waits until a paused member's unread bytes exceed `before` and have stopped growing, and returns their number.
+/// Waits until new requests have reached a paused member's sockets, and returns the number of bytes waiting
+/// there unread. The wait ends once that number exceeds `before` and has stopped growing.
 async fn until_unread_bytes_settle(member: &Member, before: u64) -> u64 {
     let previous = Cell::new(before);
     until("the client's frames have arrived", || async {
@@ -128,7 +129,8 @@ async fn a_member_reports_not_serving_before_it_stops() {
     );
 }
 
-/// Creates a node unless `path` is the root, and grants `permissions` on it to `world:anyone`.
+/// Creates a node at `path`, and sets its ACL to grant `permissions` to `world:anyone`. For the root, which
+/// always exists, only sets the ACL.
 pub async fn node(nodes: &ZnodesClient<Channel>, path: &str, permissions: u32) {
     let create = v1::CreateRequest { path: path.into(), ..Default::default() };
     if path != "/" {

@@ -344,7 +344,8 @@ async fn an_idle_stream_retains_no_memory_from_a_large_request() {
     wait_until_below(&member, before + 40, clients).await;
 }
 
-/// Waits until the member uses less than `mib` MiB, then checks that `clients` are still connected.
+/// Waits until the member's resident memory is below `mib` MiB. Then checks that the member did not free the
+/// memory by disconnecting any of `clients`.
 async fn wait_until_below(member: &Member, mib: usize, clients: Vec<Stream>) {
     let freed = async {
         while member.resident_mib() >= mib {

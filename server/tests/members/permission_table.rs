@@ -2,8 +2,8 @@
 //! [`crate::permissions`] makes the calls.
 //!
 //! The requests refer to the znode `/closed` and the registry namespace `shop`, which only the role `shop`
-//! may access. When a client with that role sends them in the listed order, all but the administrative ones
-//! must succeed.
+//! may access. If a client with that role sends the requests in the listed order, every non-administrative
+//! request must succeed.
 
 use bytes::Bytes;
 use linkerd2_proxy_api::destination::GetDestination;
@@ -95,8 +95,8 @@ fn row(call: &str, needs: Needs, request: impl Message) -> Row {
     Row { call, needs, request: request.encode_to_vec().into() }
 }
 
-/// Returns the table rows for the administrative methods. Their sample requests are empty messages, so even
-/// an authorized call does not change the cluster.
+/// Returns the table rows for the administrative methods. Their sample requests are empty messages that name
+/// nothing to change, so even an authorized caller can send them safely.
 fn administration() -> Vec<Row> {
     vec![
         row("Cluster/Time", Nothing, ()),

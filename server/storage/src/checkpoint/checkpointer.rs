@@ -1,6 +1,6 @@
-//! The worker that writes checkpoints, builds snapshots from them, and replaces them with received snapshots.
-//! It has a dedicated thread, because these jobs take from milliseconds to seconds and must not run
-//! concurrently.
+//! The worker that runs checkpoint jobs: writing a checkpoint, building a snapshot from the checkpoint, and
+//! installing a received snapshot. The worker has a dedicated thread, because these jobs take from
+//! milliseconds to seconds and must not run concurrently.
 
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
@@ -19,9 +19,9 @@ const QUEUE: usize = 16;
 
 /// A frozen view of the state that is read in chunks.
 pub trait FrozenSource: Send + Sync + 'static {
-    /// Freezes a point-in-time view of the state for a checkpoint, unless that has already been done, and
-    /// returns the view's metadata. The view is the exact state after the log entry
-    /// [`CheckpointMeta::applied`]. Returns `None` if there is nothing to write.
+    /// Begins a checkpoint, and returns the metadata of the frozen view that the checkpoint will store. The
+    /// view is the exact state after the log entry [`CheckpointMeta::applied`]. An implementation may freeze
+    /// the view in this call or beforehand. Returns `None` if there is nothing to write.
     fn begin(&self) -> Option<CheckpointMeta>;
 
     /// Returns the next chunk of the records that have changed since the previous checkpoint, limited to
@@ -38,9 +38,9 @@ pub trait FrozenSource: Send + Sync + 'static {
 pub struct CheckpointDone {
     /// The metadata of the new checkpoint.
     pub meta: CheckpointMeta,
-    /// The metadata of the previous checkpoint. The log may be purged only up to that checkpoint's `applied`
-    /// entry. If the new checkpoint is unreadable, the state can then still be rebuilt from a snapshot and
-    /// the log.
+    /// The metadata of the previous checkpoint. The log may be purged only up to the previous checkpoint's
+    /// `applied` entry. Keeping the later entries helps to rebuild the state from an older snapshot if the
+    /// new checkpoint turns out to be corrupt.
     pub previous: Option<CheckpointMeta>,
 }
 
@@ -103,11 +103,12 @@ impl Checkpointer {
     ///
     /// # Errors
     ///
-    /// If the error is `Io` or `Damaged`, the member must stop, because the contents of the disk are unknown.
-    /// The in-memory state may also have marked the changed records as written, so a later checkpoint would
-    /// omit them.
+    /// After an `Io` or `Damaged` error, the member must stop, because the contents of the disk are unknown.
+    /// A retry would not be safe either: the in-memory state may no longer track which records the failed
+    /// checkpoint had to write.
     ///
-    /// `Superseded` is harmless. It means that a snapshot has replaced both the checkpoint and the state.
+    /// A `Superseded` error is harmless. It means that a snapshot has replaced both the checkpoint and the
+    /// state.
     ///
     /// # Cancel safety
     ///

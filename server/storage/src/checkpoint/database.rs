@@ -1,4 +1,5 @@
-//! A sled database that stores blocks of records. This is the only module that calls sled.
+//! A sled database that stores the state's records, packed into sled values called *blocks*. This is the only
+//! module that calls sled.
 //!
 //! ```text
 //! key 0x00 'm'     the checkpoint's metadata
@@ -12,19 +13,23 @@
 //! values are small and our segments large, so sled should never create a blob file. If one does exist, it is
 //! synced too.
 //!
-//! **Segments are reused too early.** sled overwrites a segment once its contents have been rewritten and
-//! flushed, although that flush is not durable. Data that must survive a power loss is therefore changed one
-//! batch at a time, with a sync after each: sled does not rely on a batch until it is completely written. The
-//! file is also synced before opening, because sled trusts data that a killed process left in the page cache.
+//! **Segments are reused too early.** sled overwrites an old segment of its file once the live data has been
+//! copied elsewhere and flushed. The flush is not durable, so a power loss could destroy both copies. This
+//! module therefore changes durable data one batch at a time, and syncs after each batch. That is safe
+//! because sled does not rely on a batch until the batch is completely written. The file is also synced
+//! before opening, because sled trusts unsynced data that a killed process left in the page cache.
 //!
-//! **The thread pool can deadlock.** sled's seven threads write buffers and then take the segment list's
-//! lock. The lock's holder may be waiting for a file truncation, which needs a thread from the same pool.
-//! With seven buffers in flight no thread is free, and sled deadlocks. The background flusher can produce any
-//! number of buffers during garbage collection, so it is disabled. Replacing a page also triggers some
-//! garbage collection, so writers flush after every [`UNDRAINED_MAX`] bytes.
+//! **The thread pool can deadlock.** sled has a pool of seven threads. Each thread writes a buffer and then
+//! locks sled's list of segments. The holder of that lock may be waiting for a file truncation, which needs a
+//! thread from the same pool. With seven buffers in flight no thread is free, and sled deadlocks. Two
+//! measures limit the number of buffers:
+//! - sled's background flusher is disabled, because its garbage collection can fill any number of buffers.
+//! - Writers flush after every [`UNDRAINED_MAX`] bytes, because ordinary writes also trigger some garbage
+//!   collection.
 //!
-//! Smaller workarounds are explained where they are implemented: [`remove_half_written`], [`open_on_new_thread`],
-//! [`guarded`], [`collect_garbage`], [`sled_error`], [`Database::block_above`] and `Database::drop`.
+//! Smaller workarounds are explained where they are implemented: [`remove_half_written`],
+//! [`open_on_new_thread`], [`guarded`], [`collect_garbage`], [`sled_error`], [`Database::block_above`] and
+//! `Database::drop`.
 
 use std::fs::File;
 use std::io;
@@ -44,15 +49,15 @@ use crate::files::{DiskFiles, Files};
 const CACHE: u64 = 16 << 20;
 /// The size in bytes of a segment of sled's log. sled keeps up to three segments in memory.
 ///
-/// sled requires each of its pages to fit in a quarter of a segment. In the worst case, a page briefly holds
-/// 17 values of about 52 KiB, each consisting of one large record and 4 KiB of other records.
+/// sled requires each of its pages to fit in a quarter of a segment. A page holds up to 17 values just before
+/// it splits. Our largest values take about 52 KiB, so the largest page stays below 1 MiB.
 const SEGMENT: usize = 4 << 20;
 
 /// The number of bytes that may be written to sled before it is flushed. The limit is needed because sled's
 /// thread pool can deadlock if too many of its write buffers are in flight.
 ///
-/// With page rewrites and garbage collection, this much data fills one or two segment-sized buffers. A batch
-/// can fill as many by itself, so sled is also flushed after every batch.
+/// This much data fills one or two buffers, including sled's own page rewrites and garbage collection. A
+/// single sled batch can also fill two buffers, so every batch is followed by a flush.
 const UNDRAINED_MAX: usize = 2 << 20;
 
 /// The number of attempts to acquire sled's file lock. The threads of a recently closed sled instance may
@@ -82,14 +87,15 @@ pub struct Database {
 }
 
 impl Drop for Database {
-    /// Closes sled, or leaks it if closing could panic.
+    /// Closes sled, or leaks the database if closing could panic.
     ///
-    /// sled syncs its file on drop and panics if that fails, which would hide the member's own report of the
-    /// disk failure. This method therefore syncs the file first, and leaks the database if that fails or if
-    /// sled has already panicked.
+    /// sled syncs its file on drop, and panics if the sync fails. That panic would hide the member's own
+    /// report of the disk failure. This method therefore flushes and syncs first, and leaks the database if
+    /// the sync fails or sled has already panicked.
     ///
-    /// After a failed write, sled skips its sync and cannot panic. In that case the database is closed
-    /// normally, because a leaked file would keep occupying disk space even after it is removed.
+    /// If the flush fails, the database is closed normally, because sled then skips its sync and cannot
+    /// panic. Closing is preferable, because a leaked file keeps occupying disk space even after it is
+    /// removed.
     fn drop(&mut self) {
         let is_broken = self.is_broken.load(Ordering::Relaxed);
         if is_broken || (self.drain().is_ok() && self.sync_files().is_err()) {

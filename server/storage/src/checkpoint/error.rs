@@ -32,7 +32,7 @@ pub enum CheckpointError {
         /// A description of the corruption.
         what: String,
     },
-    /// A snapshot, run or other checkpoint file is corrupt.
+    /// A checkpoint file outside sled is corrupt, such as a snapshot or a file of sorted changes.
     #[error("{} is damaged at offset {offset}: {what}. The file was not loaded", path.display())]
     DamagedFile {
         /// The file's path, or a label for a snapshot that is being received from a peer.

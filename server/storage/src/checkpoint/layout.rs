@@ -48,9 +48,9 @@ pub(super) fn make_directory(directory: &Path) -> Result<(), CheckpointError> {
     directory.parent().map_or(Ok(()), sync_directory)
 }
 
-/// Creates an empty first checkpoint database in a directory that has no CURRENT file, points CURRENT to it,
-/// and returns its number. Fails if the directory holds a committed checkpoint, because the CURRENT file must
-/// then have been lost.
+/// Initializes a directory that has no CURRENT file, the file that names the checkpoint database in use.
+/// Creates an empty database, writes its name to CURRENT, and returns the database's number. Fails if the
+/// directory already holds a committed checkpoint, which means that its CURRENT file was lost.
 pub(super) fn begin_first(directory: &Path) -> Result<u64, CheckpointError> {
     for path in checkpoints_in(directory)?.values() {
         // A database without metadata holds no checkpoint and is safe to remove. It is left over from a first

@@ -59,8 +59,9 @@ pub(crate) fn check_state(state: &State, meta: &CheckpointMeta) -> Result<(), St
     Ok(())
 }
 
-/// Fails if the log was purged beyond the checkpoint. Starting from that checkpoint, or from an empty state,
-/// would silently skip entries.
+/// Checks that the checkpoint described by `meta` includes all entries that were purged from the log. Fails
+/// if the checkpoint is missing or older than `log_purged`, because a member that started anyway would
+/// silently skip entries.
 pub fn check_covers_purged(
     meta: Option<&CheckpointMeta>,
     log_purged: Option<LogId>,

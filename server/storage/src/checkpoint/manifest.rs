@@ -1,8 +1,9 @@
-//! The MANIFEST file, which lists the sorted runs that overlay a checkpoint's blocks.
+//! The MANIFEST file, which lists a checkpoint's sorted run files. A run file holds changes that override the
+//! records in the checkpoint's sled database; see [`super::runs`].
 //!
-//! Replacing this file commits a large checkpoint. The file also names the checkpoint directory that its runs
-//! belong to. If a crash leaves the manifest of an older directory behind, that manifest is ignored. See
-//! [`super::runs`] for the runs themselves.
+//! A large checkpoint is committed by atomically replacing the manifest. The manifest also names the sled
+//! directory that its run files belong to. If a crash leaves behind a manifest for an older sled directory,
+//! that manifest is ignored.
 
 use std::io;
 use std::ops::Range;

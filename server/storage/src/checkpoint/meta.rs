@@ -27,8 +27,8 @@ impl CheckpointMeta {
         SnapshotMeta { last_log_id: Some(self.applied), last_membership: self.membership.clone() }
     }
 
-    /// Encodes a version prefix, the fields and a checksum. The digest is the last field in every cluster
-    /// version.
+    /// Encodes the metadata as a version prefix, the fields and a checksum. The digest must remain the last
+    /// field in future formats, because the CLI locates it by counting from the end.
     pub fn encode(&self) -> Vec<u8> {
         let fields = (&self.applied, &self.membership, self.zxid.0, self.digest.0.to_le_bytes());
         let content = postcard::to_allocvec(&fields).expect("plain data encodes");

@@ -1,9 +1,10 @@
 //! Sorted run files, which hold the changes of checkpoints that are too large for one sled batch.
 //!
-//! The state yields changed records in arbitrary order. Applying them unsorted would rewrite each block many
-//! times, so they are buffered, sorted and spilled to run files, which are merged on read. Runs with higher
-//! numbers are newer. The [`super::manifest`] lists the live runs. If a crash interrupts the compaction of
-//! runs into blocks, the compaction is repeated later.
+//! The state machine yields its changed records in arbitrary order. Each sled value holds a *block* of
+//! adjacent records, so unsorted writes would rewrite each block many times. The changes are therefore
+//! buffered, sorted and spilled to run files, which are merged on read. Runs with higher numbers are newer,
+//! and the [`super::manifest`] lists the live runs. The runs are eventually compacted into sled, and a
+//! compaction that a crash interrupts is repeated later.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

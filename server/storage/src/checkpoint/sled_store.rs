@@ -1,17 +1,20 @@
 //! The checkpoint store on sled. [`super::layout`] names its files.
 //!
-//! A *block* is a sled value that holds consecutive records. Each checkpoint writes only the records that have
-//! changed since the previous one.
+//! A *block* is a sled value that holds consecutive records. Each checkpoint writes only the records that
+//! have changed since the previous one.
 //!
-//! A small checkpoint is committed as one sled batch of blocks and metadata. A large one would rewrite nearly
-//! every block, so it is written as sorted runs and committed by replacing the manifest. A change in a run
-//! overrides the blocks and all older runs. When there are many runs, they are merged into one. When the runs
-//! are as large as the blocks, runs and blocks are compacted into new blocks. This is a log-structured merge
-//! (O'Neil et al. 1996). Runs are merged before they are compacted, because rewriting data in sled costs ten
-//! times as much as merging files.
+//! A small checkpoint is committed as one sled batch of blocks and metadata. A large checkpoint would rewrite
+//! nearly every block, so its changes are written to sorted files called *runs* instead. It is committed by
+//! replacing the manifest, the file that lists the runs. A change in a run overrides the blocks and all older
+//! runs.
 //!
-//! A compaction interrupted by a crash is repeated. A complete new checkpoint, from compaction
-//! or from a peer's snapshot, is built next to the current one and activated by replacing CURRENT.
+//! As in a log-structured merge tree (O'Neil et al. 1996), two operations keep the runs from piling up:
+//! - *Merging* combines the runs into one run when there are many.
+//! - *Compaction* rewrites the runs and blocks as new blocks when the runs have outgrown the blocks. Writing
+//!   to sled costs ten times as much as merging files, so merging is tried first.
+//!
+//! A compaction interrupted by a crash is repeated. Compactions and snapshots from peers both build a new
+//! sled database next to the current one. Replacing the CURRENT file then activates the new database.
 //!
 //! An open sled database keeps about 80 MB of buffers and pages for a large tree, yet is used for only a few
 //! seconds per minute. It is therefore closed while idle.
@@ -44,8 +47,8 @@ const BATCH_BYTES: usize = 2 << 20;
 /// The maximum number of sorted run files. Beyond this, they are merged into one, because startup must read
 /// every run file.
 const RUNS_MAX: usize = 12;
-/// When the sorted run files are more than this many times the size of the data in sled, they are compacted
-/// into sled at once, without first being merged into one file.
+/// The limit on the total size of the sorted run files, as a multiple of the size of the data in sled. Above
+/// this limit, the run files are compacted into sled immediately, without first being merged into one file.
 const RUNS_SHARE: u64 = 2;
 /// During a scan, the thread that reads from sled may be this many blocks ahead of the thread that processes
 /// the records.
@@ -211,9 +214,10 @@ impl SledCheckpoints {
         Ok(())
     }
 
-    /// Compacts the sled database and the sorted run files into a new sled database. `runs_bytes` is the
-    /// total size of the run files. Returns false if disk space is low. The old files are never overwritten,
-    /// so they stay intact after a power loss or a full disk.
+    /// Compacts the sled database and the sorted run files into a new sled database, which becomes the
+    /// current checkpoint. `runs_bytes` is the total size of the run files. Returns true on success, and
+    /// false if disk space is too low. The existing files are never overwritten, so a power loss or a full
+    /// disk cannot damage them.
     fn apply_runs(&self, runs_bytes: u64, meta: &CheckpointMeta) -> Result<bool, CheckpointError> {
         let bytes = runs_bytes.saturating_add(self.current().blocks_bytes);
         let Some(applied) = self.0.if_space_available(bytes, || self.applied(meta))? else {
@@ -527,8 +531,8 @@ mod tests {
         all
     }
 
-    /// Returns changes that set every `step`th key, starting at `first`, to the value `round`. If `round` is
-    /// odd, the even keys are deleted instead.
+    /// Returns test changes for every `step`th key from `first` on. Each change sets its key's value to the
+    /// number `round`. If `round` is odd, the changes to even keys are deletions instead.
     fn changes(round: u8, first: u8, step: usize) -> Vec<RecordWrite> {
         let keys = (first..=250).step_by(step);
         keys.map(|key| change(key, (round.is_multiple_of(2) || !key.is_multiple_of(2)).then_some(round)))

@@ -70,9 +70,11 @@ pub fn read_exactly(file: &dyn File, offset: u64, length: usize) -> io::Result<V
     Ok(buffer)
 }
 
-/// Reads a small file written by [`replace_whole`]. Syncs the directory first, because the writing process
-/// may have been killed before its rename was durable. Without that sync, a later power loss could undo what
-/// this function returned, whether that is the contents or `NotFound`.
+/// Reads a small file written by [`replace_whole`].
+///
+/// Syncs the directory first, because the writing process may have been killed before its rename was durable.
+/// Otherwise the caller could act on a version of the file that a later power loss reverts. The same applies
+/// to a `NotFound` result.
 pub fn read_whole(files: &dyn Files, path: &Path) -> io::Result<Vec<u8>> {
     files.sync_directory(&parent(path)?)?;
     let file = files.open(path)?;

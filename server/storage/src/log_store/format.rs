@@ -29,7 +29,7 @@ pub const BATCH_HEADER: usize = 24;
 /// Batches start at offsets that are multiples of this many bytes.
 pub const ALIGNMENT: usize = 8;
 /// The byte that follows a batch's body. It is non-zero, whereas the unwritten part of a segment is all
-/// zeros. A zero in its place therefore tells recovery that the write was torn, rather than corrupted later.
+/// zeros. If recovery finds a zero instead of this byte, it knows that a crash interrupted the batch's write.
 pub const END_MARK: u8 = 0xa5;
 /// The size in bytes of a record's header: its tag and its length.
 pub const RECORD_HEADER: usize = 5;

@@ -215,11 +215,11 @@ impl LogStore {
     /// entries remain if the member crashed after installing a snapshot but before purging the log. Call this
     /// before Raft starts.
     ///
-    /// If the log has a different entry at `applied.index`, that entry and all later ones are removed.
-    ///
-    /// If the log ends before `applied.index` but its last entry has a later term than `applied`, the whole
-    /// log is purged. openraft would not purge it, because it compares log ids by term first, and would then
-    /// append at the wrong index.
+    /// There are two kinds of conflict:
+    /// - The log has a different entry at `applied.index`. That entry and all later ones are removed.
+    /// - The log ends before `applied.index`, but with a later term than `applied`. The whole log is purged.
+    ///   openraft compares log ids by term first, so it would consider this log ahead of the checkpoint and
+    ///   append at the wrong index.
     pub async fn reconcile_with_checkpoint(&mut self, applied: LogId) -> io::Result<()> {
         let state = lock(&self.view).state.clone();
         if applied.index < state.first_index() {
@@ -279,8 +279,10 @@ impl LogStore {
     }
 
     /// Applies `change` to the in-memory view of the log that readers use. Fails if an earlier write has
-    /// failed. The view's lock is released on return, before the caller wakes the log writer, which needs the
-    /// same lock.
+    /// failed.
+    ///
+    /// The view is locked only during this call. The log writer needs the same lock, so the caller wakes the
+    /// writer afterwards.
     fn accept(&self, change: impl FnOnce(&mut View) -> io::Result<()>) -> io::Result<()> {
         let mut view = lock(&self.view);
         view.check()?;

@@ -13,11 +13,15 @@
 //!
 //! Recovered data may exist only in the page cache, if the previous process was killed before a sync or its
 //! sync failed. Raft will rely on that data, so [`recover`] makes it durable before returning. The writer
-//! syncs each batch before the next and stops after a failure, so only these parts can be unsynced: the last
-//! batch (with the segment header, if it is the first batch), the zeros after it, the previous segment's
-//! seal, and directory entries. Syncing is not enough, because the kernel marks pages clean after a failed
-//! write-back. Recovery therefore rewrites these bytes, and then syncs the last two segments and the
-//! directory.
+//! syncs each batch before the next and stops after a failure, so only these parts can be unsynced:
+//!
+//! - the last batch and the zeros after it;
+//! - the last segment's header, if that segment has only one batch;
+//! - the previous segment's seal;
+//! - directory entries.
+//!
+//! Another sync alone might skip these bytes, because the kernel marks pages clean after a failed write-back.
+//! Recovery therefore rewrites the bytes, and then syncs the last two segments and the directory.
 
 use std::collections::VecDeque;
 use std::io;

@@ -1,9 +1,12 @@
 //! Classifies the tail of the log's last segment as clean, torn by a crash, or corrupt.
 //!
-//! The log is written in batches of records. Two facts distinguish a torn batch from a corrupt one. First,
-//! each batch is synced before the next is written, so an invalid batch followed by another batch was once
-//! durable and is corrupt. Second, unwritten parts of a segment are zero, so a torn batch has a zeroed sector
-//! or a zero in place of the non-zero byte that ends every batch. An invalid batch with neither is corrupt.
+//! The log is written in batches of records. An invalid batch counts as torn only if both of these conditions
+//! hold, and as corrupt otherwise:
+//!
+//! - No other batch follows it. Each batch is synced before the next is written, so only the last can be
+//!   torn.
+//! - It has an all-zero sector, or its final marker byte is zero. Unwritten parts of a segment are zero, so
+//!   an interrupted write leaves such zeros behind.
 //!
 //! The body of a torn batch contains client data, which may look like further batches. If the torn batch's
 //! header is intact, the search for a later batch therefore starts after its body. Otherwise, a later batch
@@ -97,8 +100,9 @@ pub fn clear(segment: &Segment, end: u64) -> Result<(), LogError> {
     Ok(())
 }
 
-/// Rewrites `range` with its current contents, so that the next sync persists it even if an earlier sync
-/// failed. A power loss during the rewrite cannot change data that was already durable.
+/// Rewrites `range` with its current contents, so that the next sync persists it. The rewrite is needed
+/// because a failed sync leaves unwritten pages marked as clean. The bytes do not change, so a power loss
+/// during the rewrite cannot damage durable data.
 pub fn rewrite(segment: &Segment, range: Range<u64>) -> Result<(), LogError> {
     let mut offset = range.start;
     while offset < range.end {
@@ -127,8 +131,8 @@ pub fn batch_headers(segment: &Segment, from: u64, limit: usize) -> Result<Vec<u
 }
 
 /// Searches for a valid batch after the invalid one at offset `end`, and returns its offset. `sequence` is
-/// the invalid batch's sequence number. A match must have a higher sequence number, and the difference must
-/// not exceed the number of batches that fit between the two offsets.
+/// the invalid batch's sequence number. A batch with sequence number `sequence + n` counts only if `n` is at
+/// least 1, and `n` batches could fit between `end` and its offset.
 fn valid_batch_after(segment: &Segment, end: u64, sequence: u64) -> Result<Option<u64>, LogError> {
     let read_error = |error| LogError::io("read", &segment.path)(error);
     let mut headers = Window::new(segment.file.as_ref(), segment.length);

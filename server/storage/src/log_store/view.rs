@@ -4,9 +4,9 @@
 //! - An entry that is not on disk yet is in the view's cache, so reads never wait for a write.
 //! - The cache is a contiguous tail of the log. When it exceeds its size limit, the oldest entries that are
 //!   already on disk are evicted.
-//! - A truncation changes the view's `state` at once, but its `locations` (where each entry is on disk) only
-//!   once the truncation is written. The stale locations are never looked up: each such index is either past
-//!   the end of the log or belongs to a newer entry in the cache.
+//! - A truncation updates the view's `state` immediately. The disk locations of the truncated entries stay in
+//!   `locations` until the truncation is written. Readers never use these stale locations, because each
+//!   truncated index is either past the end of the log or served from the cache.
 
 use std::collections::VecDeque;
 use std::io;

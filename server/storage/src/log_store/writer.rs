@@ -294,11 +294,11 @@ impl Writer {
         Ok(())
     }
 
-    /// Switches to a new segment. The new segment is first made durable with a copy of the log's state, then
-    /// a `Sealed` record is appended to the old segment, and only then may entries be written to the new one.
+    /// Switches to a new segment. The new segment is first made durable with a copy of the log's state. Next,
+    /// a `Sealed` record is appended to the old segment. Only then may entries be written to the new segment.
     ///
-    /// Recovery relies on this order. If a segment ends with `Sealed`, the next segment must exist. If it
-    /// does not, the next segment holds no acknowledged data.
+    /// Recovery relies on this order. If a segment ends with `Sealed`, the next segment must exist. If a
+    /// segment lacks `Sealed`, any segment after it holds no acknowledged data.
     fn rotate(&mut self) -> Result<(), LogError> {
         let header =
             SegmentHeader { number: self.active.segment.number + 1, first_sequence: self.next_sequence + 1 };

@@ -69,8 +69,9 @@ impl SnapshotStore {
     /// snapshot files once the new one is verified. Call this only on the thread that writes checkpoints,
     /// because the checkpoint must not change during the call.
     ///
-    /// Leaves at least `free_min` bytes of the disk free. Free space is measured again before each chunk is
-    /// written, which accounts for the growing log and for deleted files that transfers still hold open.
+    /// Leaves at least `free_min` bytes of the disk free. Free space is measured again before each chunk,
+    /// because it is hard to predict: the log keeps growing, and a deleted snapshot occupies space while it
+    /// is still being sent.
     ///
     /// # Errors
     /// Fails with [`CheckpointError::LowDisk`] if the file does not fit, even after older snapshot files are
