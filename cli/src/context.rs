@@ -44,7 +44,7 @@ impl Context {
     }
 
     /// Returns the environment variables for a child process. The result holds the variables in `own`,
-    /// followed by those that tell the child how to connect to the same cluster.
+    /// followed by those that connect the child to the same cluster.
     pub fn child_environment(&self, own: &[(&'static str, String)]) -> Vec<(&'static str, String)> {
         [own, self.global.child_environment.as_slice()].concat()
     }

@@ -192,7 +192,7 @@ pub struct OneShot {
 
 impl Future for OneShot {
     /// The event that fired the watch, or an error if the session ends first. The error is `WatchGap` if the
-    /// cluster no longer retains the changes made while the client was disconnected, and so cannot tell
+    /// cluster no longer retains the changes made while the client was disconnected, and so cannot determine
     /// whether the watch should have fired.
     type Output = Result<NodeEvent>;
 

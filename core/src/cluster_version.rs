@@ -174,8 +174,8 @@ pub struct UnsupportedClusterVersion {
 /// Appends the header of a stored state, which records the cluster version at which the state was written.
 ///
 /// At cluster version 1, the header holds only a format number. At later versions, it also holds the cluster
-/// version and the name of the release that introduced that version. An older build can then tell the
-/// operator which release is needed to read the state.
+/// version and the name of the release that introduced that version. An older build can then report which
+/// release is needed to read the state.
 pub fn encode_version_prefix(cluster_version: ClusterVersion, out: &mut Vec<u8>) {
     if cluster_version == ClusterVersion::FIRST {
         out.extend(1_u32.to_le_bytes());

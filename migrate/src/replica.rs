@@ -22,8 +22,8 @@ pub fn is_transaction(zxid: u64) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
     pub zxid: u64,
-    /// ZooKeeper's checksum of the tree as of `zxid`. It tells apart two ensembles that have reached the same
-    /// zxid.
+    /// ZooKeeper's checksum of the tree as of `zxid`. It distinguishes two ensembles that have reached the
+    /// same zxid.
     pub digest: u64,
 }
 

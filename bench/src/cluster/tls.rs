@@ -1,7 +1,7 @@
 //! Certificates for a cluster whose ports all require TLS, and for its clients.
 //!
-//! The benchmark configures its clients with nothing but a list of endpoints. To tell them where their
-//! certificates are, each endpoint has the directory as its URL fragment: `https://127.0.0.1:7400#/tmp/…`.
+//! The benchmark configures its clients with nothing but a list of endpoints. To locate the clients'
+//! certificates, each endpoint has the directory as its URL fragment: `https://127.0.0.1:7400#/tmp/…`.
 
 use std::path::Path;
 

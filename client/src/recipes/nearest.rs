@@ -41,7 +41,7 @@ fn pages(own: u32) -> [(String, u32); 3] {
 
 /// Returns the names of the two nodes just ahead of sequence number `own` in a lock's wait queue, or fewer if
 /// fewer are ahead. `lists` holds the responses to `list_pages`. Returns `None` if they are not enough to
-/// tell, in which case the caller must read the whole queue.
+/// find them, in which case the caller must read the whole queue.
 pub(super) fn predecessors_in(lists: &[Children], own: u32) -> Option<Vec<String>> {
     let [first, foreign, near] = lists else { return None };
     if !first.children.first().is_some_and(|child| is_sdk_name(&child.name)) || !foreign.children.is_empty() {

@@ -358,7 +358,7 @@ impl Registry {
     /// Applies `operation`, which registers an instance, and creates an ephemeral node at the path `marker`
     /// in the same transaction. If an ACL or a quota forbids the marker node, only `operation` is applied.
     ///
-    /// The marker node lets the background [`task`] tell why the instance was removed. A session expiry
+    /// The marker node lets the background [`task`] determine why the instance was removed. A session expiry
     /// deletes both nodes, whereas a deregistration leaves the marker node in place.
     async fn write_marked(&self, operation: Operation, marker: Option<&str>) -> Result<Zxid> {
         let (mut operations, path) = match (operation.clone(), marker) {

@@ -143,7 +143,7 @@ async fn reads_are_retried_after_a_lost_connection() {
     assert_eq!(read.await.expect("read should succeed").data.as_deref(), Some(&b"value"[..]));
 }
 
-/// Waits until the fake server has received `writes` writes in total. Then tells the server to stop
+/// Waits until the fake server has received `writes` writes in total. Then makes the server stop
 /// discarding its responses, and drops all connections.
 async fn cut_after_writes(fake: &Fake, writes: usize) {
     while fake.member.received_writes().len() < writes {

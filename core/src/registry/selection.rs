@@ -46,7 +46,7 @@ pub struct Pool<'a> {
     pub entries: Vec<&'a Arc<Entry>>,
 }
 
-/// A group of instances that are equally near to the caller, judged by their cluster, failover priority and
+/// A group of instances that are equally near to the caller, based on their cluster, failover priority and
 /// zone.
 #[derive(Default)]
 struct Group<'a> {

@@ -22,8 +22,8 @@ pub(crate) const NODE_HEAD_BYTES: usize = 2 * 4 + 6 * 8 + 3 * 4 + 2 + 2;
 /// Whether a storage record is dirty, which means that a checkpoint must write it to disk.
 ///
 /// Modified records are marked `Even` until the next checkpoint starts, then `Odd` until the following one
-/// starts, and so on. A running checkpoint can therefore tell the records that it must write from those that
-/// were modified after it started.
+/// starts, and so on. A running checkpoint can therefore distinguish the records that it must write from
+/// those that were modified after it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Mark {
     /// Unchanged since a checkpoint wrote it.

@@ -19,7 +19,7 @@ impl World {
     /// - `leader expire /a` expires a TTL or container node;
     /// - `leader set name=value` changes a setting;
     /// - `leader publish text` stores `text` as the member list in `/zookeeper/config`;
-    /// - `leader mark` applies the no-op that tells all members to hash their state for comparison;
+    /// - `leader mark` applies the no-op that makes all members hash their state for comparison;
     /// - `leader upgrade version=2 cluster=7` raises the cluster version;
     /// - `leader started member=1 number=3` records a member's boot counter.
     pub fn leader(&mut self, words: &mut Words) {

@@ -242,7 +242,7 @@ pub fn identities(caller: u8) -> Vec<Identity> {
 }
 
 /// Converts a randomly generated test step into a state machine command and its log entry header, and
-/// advances `clock`. `count` must differ for each step, because it stands in for the header's random bytes.
+/// advances `clock`. `count` must differ for each step, because it substitutes for the header's random bytes.
 ///
 /// A step refers to sessions and nodes by index, and these are looked up in the reference model `model`.
 /// Returns `None` if the model has no suitable session or node.

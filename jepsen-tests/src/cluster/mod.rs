@@ -230,7 +230,8 @@ impl Cluster {
     }
 
     /// Assigns new loopback ports to the stopped members in `ids`. Every member that starts afterwards gets
-    /// the new addresses on its command line. Members that are already running are not told about the change.
+    /// the new addresses on its command line. Members that are already running are not notified of the
+    /// change.
     ///
     /// # Panics
     /// If a member in `ids` is running.

@@ -1,4 +1,4 @@
-//! Deletes a member's data directory. The member must then fail to start, and tell the operator to run
+//! Deletes a member's data directory. The member must then fail to start, and advise the operator to run
 //! `quorate cluster replace`. That command adds the host under a new member id, and the old id can no longer
 //! vote.
 

@@ -123,7 +123,7 @@ async fn change(
 }
 
 /// Checks that `cluster upgrade --dry-run` fails while member `old` still runs the old release. The output
-/// must name that member and its release, and tell the operator to install a newer one.
+/// must name that member and its release, and advise the operator to install a newer one.
 async fn check_dry_run(cluster: &Cluster, release: Release, old: u64) -> Result<(), Failure> {
     let Release { version, cluster_version, .. } = release;
     let output = cluster.quorate(&["cluster", "upgrade", "--dry-run"]).await?;

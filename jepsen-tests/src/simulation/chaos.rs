@@ -293,7 +293,7 @@ impl Chaos {
     ///
     /// - An earlier replacement is pending, so some committed entries may have only one copy.
     /// - A member is down or still starting, or the chosen member has already lost its disk.
-    /// - The chosen member is the last initial member with an intact disk. Only initial members can tell
+    /// - The chosen member is the last initial member with an intact disk. Only initial members can determine
     ///   whether a peer with an empty disk has lost its data or has never started.
     fn lose_disk(&mut self) {
         let lost = self.random_host();

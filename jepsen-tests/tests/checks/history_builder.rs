@@ -42,7 +42,7 @@ impl HistoryBuilder {
         self.entry(process, Kind::Fail, operation, None)
     }
 
-    /// Appends a `Stop` entry, which marks when the clients are told to stop, and advances the clock by
+    /// Appends a `Stop` entry, which marks when the clients are signalled to stop, and advances the clock by
     /// `time`.
     pub fn stop_and_wait(self, time: Duration) -> HistoryBuilder {
         let mut history = self.entry(NEMESIS, Kind::Info, Operation::Stop, None);

@@ -364,7 +364,7 @@ fn a_registered_command_drains_before_it_is_stopped() -> Result<(), Failure> {
 /// Checks that the SDK of release 0.2.0 agrees with an upgraded cluster on which service instance owns each
 /// key of the consistent hash ring.
 ///
-/// A 0.2.0 server stands in for that SDK, because both use the same code to decode instances and build the
+/// A 0.2.0 server substitutes for that SDK, because both use the same code to decode instances and build the
 /// ring. The test copies the upgraded cluster's instance records to that server.
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]

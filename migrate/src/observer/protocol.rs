@@ -90,7 +90,7 @@ impl<R: Read, W: Write> Connection<R, W> {
         let info = [&SERVER_ID.to_be_bytes()[..], &PROTOCOL_VERSION.to_be_bytes(), &configuration_version];
         connection.send(OBSERVER_INFO, 0, Some(&info.concat()))?;
         if !connection.input.peek(4)?.starts_with(&LEADER_INFO.to_be_bytes()) {
-            return Err(Interruption::Disconnected("the server refused an observer connection".into()));
+            return Err(Interruption::Disconnected("the server rejected an observer connection".into()));
         }
         connection.epoch = epoch_of(connection.receive()?.zxid);
         connection.send(ACK_EPOCH, 0, Some(&0_i32.to_be_bytes()))?;

@@ -49,7 +49,7 @@ pub struct LogPart {
 pub struct ClusterIds {
     /// The id that the cluster was given when it was created.
     pub id: String,
-    /// A random id that tells apart clusters with the same `id`. Release 0.1.0 derived `id` from the
+    /// A random id that distinguishes clusters with the same `id`. Release 0.1.0 derived `id` from the
     /// cluster's name, so two old clusters may share it. Empty before cluster version 3.
     pub unique_id: String,
 }

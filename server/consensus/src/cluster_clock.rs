@@ -210,7 +210,7 @@ impl ClusterClock {
 
     /// Returns how far cluster time was ahead of the monotonic clock when the last entry was applied, in
     /// microseconds. The second value is that entry's timestamp. If no entry has been applied, this member's
-    /// wall clock stands in for cluster time in the first value.
+    /// wall clock substitutes for cluster time in the first value.
     fn applied_offset(&self) -> (i64, Timestamp) {
         let (time, applied) = self.local.time();
         match time {

@@ -48,7 +48,7 @@ impl Replica {
         futures_util::future::join_all(pending).await
     }
 
-    /// Tells each of `members` to stop if its state digest differs from `majority`, the digest that most
+    /// Orders each of `members` to stop if its state digest differs from `majority`, the digest that most
     /// members reported. `mark` is the id of the `DigestMark` log command at which the digests were recorded.
     pub async fn stop_diverged(&self, mark: u64, majority: u128, members: &[MemberId]) {
         for member in members {

@@ -124,8 +124,8 @@ pub enum PeerResponse {
     /// The digest (hash) of the responder's state, as recorded at the requested point in the log. The second
     /// value is a digest recomputed from scratch, if the request asked for one.
     Digest(u128, Option<u128>),
-    /// Tells a member with an empty disk whether the responder is still bootstrapping the cluster or already
-    /// belongs to a running one.
+    /// Reports to a member with an empty disk whether the responder is still bootstrapping the cluster or
+    /// already belongs to a running one.
     Hello(crate::bootstrap::Hello),
     /// The membership change failed, or its outcome is unknown.
     Failed(Error),

@@ -6,8 +6,8 @@
 //! the commands to the leader in order, on one stream.
 //!
 //! Callers get their results when the entry is applied, not from Raft's response. Commands may be lost when a
-//! stream breaks or a leader steps down. The proposer then increments its `lost` counter, which tells the
-//! request-handling layer to propose its unapplied commands again.
+//! stream breaks or a leader steps down. The proposer then increments its `lost` counter, which makes the
+//! request-handling layer propose its unapplied commands again.
 
 use std::collections::VecDeque;
 use std::sync::Arc;

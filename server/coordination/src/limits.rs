@@ -108,7 +108,7 @@ impl Limits {
     pub fn check_operations(&self, count: usize) -> Result<(), Error> {
         if count > self.transaction_operations {
             return Err(too_large(
-                "operations of a transaction exceed the transaction_operations limit",
+                "the transaction has more operations than the transaction_operations limit",
                 count,
                 self.transaction_operations,
             ));
@@ -130,7 +130,7 @@ impl Limits {
     pub fn check_encoded(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.request_bytes {
             return Err(too_large(
-                "bytes of request exceed the request_bytes limit",
+                "the request has more bytes than the request_bytes limit",
                 bytes,
                 self.request_bytes,
             ));
@@ -180,7 +180,7 @@ impl Limits {
 
     pub(super) fn check_acl(&self, entries: usize) -> Result<(), Error> {
         if entries > self.acl_entries {
-            return Err(too_large("the acl has too many entries", entries, self.acl_entries));
+            return Err(too_large("the ACL has too many entries", entries, self.acl_entries));
         }
         Ok(())
     }

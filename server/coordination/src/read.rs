@@ -98,7 +98,7 @@ impl Coordinator {
         confirmed.unwrap_or_else(|_| {
             Err(Error::new(
                 ErrorKind::Unavailable,
-                "no quorum answered in time; check that a majority of the members are running",
+                "no quorum responded in time; check that a majority of the members are running",
             ))
         })
     }

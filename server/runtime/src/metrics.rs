@@ -58,7 +58,7 @@ pub struct Gauges {
     pub proposal_queue: IntGauge,
     /// Messages queued for clients.
     pub outbox_messages: IntGauge,
-    /// 1 if this member can reach a leader that has a quorum.
+    /// 1 if this member can reach a leader that has a quorum and whose disk is not full.
     pub has_leader: IntGauge,
     /// 1 if this member is the leader.
     pub is_leader: IntGauge,

@@ -80,7 +80,7 @@ async fn a_call_is_rejected_by_its_size_and_by_its_number_of_elements() {
         let data = Some(vec![0; 6 << 20].into());
         let rejected = client.set(v1::SetRequest { path: "/".into(), data, ..Default::default() }).await;
         let error = error_from_status(&rejected.expect_err("too large"));
-        assert!(error.kind == ErrorKind::TooLarge && error.detail.starts_with("bytes of request"), "{error}");
+        assert!(error.kind == ErrorKind::TooLarge && error.detail.contains("request_bytes"), "{error}");
     }
     let acl = Some(v1::Acl { entries: vec![v1::AclEntry::default(); 300_000] });
     let rejected =
@@ -103,7 +103,7 @@ async fn a_session_continues_after_requests_that_are_too_large_to_decode() {
             });
         assert_eq!(
             outcomes.collect::<Vec<_>>(),
-            ["1 ok", "2 bytes of request", "3 operations of a ", "4 ok"]
+            ["1 ok", "2 the request has ", "3 the transaction ", "4 ok"]
         );
     }
 }

@@ -214,8 +214,8 @@ impl ConnectionLimit {
         self.pool.closing.clone().try_acquire_owned().ok()
     }
 
-    /// Makes room for a new connection by closing the oldest one that may be replaced. If `address` is given,
-    /// only connections from that address are considered. Returns `None` if no connection was closed.
+    /// Frees a slot for a new connection by closing the oldest one that may be replaced. If `address` is
+    /// given, only connections from that address are considered. Returns `None` if no connection was closed.
     fn replace_oldest(&self, table: &mut Table, address: Option<IpAddr>) -> Option<()> {
         if self.pool.replaces == Replaces::None {
             return None;

@@ -117,7 +117,7 @@ impl Permit {
         }
         Poll::Ready(Err(io::Error::new(
             io::ErrorKind::TimedOut,
-            "the connection timed out or was closed to make room for a newer connection",
+            "the connection timed out or was closed to free a slot for a newer connection",
         )))
     }
 

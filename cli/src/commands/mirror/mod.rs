@@ -146,7 +146,7 @@ struct Progress<'a> {
     output: Output,
     bar: &'a ProgressBar,
     copied: &'a mut CopyStats,
-    /// The channel through which Ctrl-C tells a `--follow` copy to stop. It is `Some` only after the initial
+    /// The channel through which Ctrl-C stops a `--follow` copy. It is `Some` only after the initial
     /// copy, while the source's changes are being copied.
     following: &'a Cell<Option<oneshot::Sender<()>>>,
 }
@@ -159,7 +159,7 @@ impl Progress<'_> {
         self.bar.set_message("");
     }
 
-    /// Tells the user that the initial copy is complete and that changes are now being copied. Returns a
+    /// Reports that the initial copy is complete and that changes are now being copied. Returns a
     /// future that resolves when the process is next interrupted, for example by Ctrl-C.
     fn start_following(&self) -> impl Future<Output = ()> + use<> {
         let (stop, stopped) = oneshot::channel();

@@ -8,7 +8,7 @@ use crate::history::History;
 use crate::observation::Observation;
 
 /// Checks that no two clients held the same lock at overlapping times. Each client records the interval in
-/// which it believed that it held a lock as an [`Observation::Held`].
+/// which it assumed that it held a lock as an [`Observation::Held`].
 #[derive(Clone, Copy, Debug)]
 pub struct MutualExclusion;
 

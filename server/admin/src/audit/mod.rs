@@ -133,7 +133,7 @@ impl Audit {
 
     /// Returns whether the command being applied was already audited before a restart. `index` is the
     /// command's Raft log index. Call this exactly once per audited command: a log entry can hold several
-    /// commands, and this method tells them apart by counting calls.
+    /// commands, and this method distinguishes them by counting calls.
     fn is_already_written(&self, index: u64) -> bool {
         index < self.written.index
             || index == self.written.index

@@ -129,7 +129,7 @@ impl Discovery {
 
     /// Runs the background task that asks other members to repeat the probes that failed on the leader. The
     /// task takes the probes from the `confirmations` queue. It responds to each with `None` if the failure
-    /// stands, or else with the result to use instead.
+    /// is confirmed, or else with the result to use instead.
     pub(super) async fn request_confirmations(&self, probes_max: usize) {
         // Each batch occupies one of the calls to a peer. Their limit also follows from the limit on open files,
         // and this leaves half of them to others.
@@ -168,7 +168,7 @@ impl Discovery {
 }
 
 /// Decides the outcome of a probe that failed on the leader, given the `results` of the members that repeated
-/// it. Returns `None` if the failure stands, or else the result to use instead.
+/// it. Returns `None` if the failure is confirmed, or else the result to use instead.
 ///
 /// A healthy or degraded result from any member overrules the failure. `is_required` says whether another
 /// member must confirm the failure. If so, and none does, the result is `Skipped`.

@@ -3,7 +3,7 @@
 //! - A service name resolves to the instances that [receive the client's traffic](Service::select), in random
 //!   order. The client's availability zone is derived from its IP address.
 //! - A name that exists but has no records of the requested type gets NODATA (RFC 2308). So does an empty
-//!   non-terminal (RFC 8020). NXDOMAIN would tell resolvers that nothing exists at or below the name.
+//!   non-terminal (RFC 8020). NXDOMAIN would mean to resolvers that nothing exists at or below the name.
 //! - A name with a CNAME record has no other records (RFC 1034), and an SRV target is never an alias (RFC
 //!   2782).
 

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 
 use super::registry::policy;
 
-/// One client's watch on a service. The client is never told about instances that do not match its filter or
+/// One client's watch on a service. The client is never notified of instances that do not match its filter or
 /// that it may not read. The removal of an instance is reported only if that instance was sent to the client.
 pub(super) struct ServiceWatch {
     discovery: Discovery,

@@ -32,6 +32,6 @@ pub async fn serve(incoming: BoxStream<'static, Socket>, switch: PeerSwitch, joi
     };
     let server = super::server().add_routes(Routes::from(routes));
     if let Err(error) = server.serve_with_incoming_shutdown(clients, ended).await {
-        tracing::error!(%error, "the temporary gRPC server that answers clients during startup failed");
+        tracing::error!(%error, "the temporary gRPC server that serves clients during startup failed");
     }
 }

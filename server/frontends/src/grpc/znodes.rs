@@ -30,7 +30,7 @@ const LIST_MESSAGE_BYTES: usize = 3 << 20;
 /// The maximum charge in bytes for one response against the client's memory budget. A larger response is
 /// charged only this amount, because it might otherwise never fit in the budget.
 const CHARGED_BYTES_MAX: usize = 32 << 20;
-/// How often an idle watch stream tells the client the position up to which all events have been delivered.
+/// How often an idle watch stream sends the client the position up to which all events have been delivered.
 /// The report is sent even if that position is unchanged, because it also serves as a heartbeat: `quorate
 /// watch` treats a member that sends nothing as unreachable.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,4 +1,4 @@
-//! Builds xDS clusters (CDS), which tell a client how to balance and limit its requests to a service.
+//! Builds xDS clusters (CDS), which define how a client balances and limits its requests to a service.
 //!
 //! Envoy drains its connections whenever a cluster changes. To keep that rare, a cluster built for Envoy
 //! depends on the service's instances in only two ways: on their protocols, and on the size of the hash ring,

@@ -7,7 +7,7 @@
 //! Only clients with a wildcard subscription to clusters, such as Envoy, need this order. Envoy applies
 //! routes immediately, and fails requests to a cluster that is missing or has no endpoints yet. A proxyless
 //! gRPC client instead requests each cluster by name once a route refers to it, and queues its calls until
-//! the cluster arrives. Such a client is never told to remove a cluster.
+//! the cluster arrives. Such a client never receives the removal of a cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

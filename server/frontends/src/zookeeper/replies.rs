@@ -1,5 +1,5 @@
 //! Encodes responses in ZooKeeper's wire format. A session produces its responses in request order, so the
-//! caller knows the request that each one answers. The encoder needs only that request's xid and expected
+//! caller knows the request that each one belongs to. The encoder needs only that request's xid and expected
 //! response type.
 
 use bytes::{BufMut, Bytes, BytesMut};

@@ -126,7 +126,8 @@ impl Socket {
     }
 
     /// Enforces the connection's timeouts on `outcome`, the result of polling a read or write. A pending
-    /// result becomes an error if the connection has timed out, or was evicted to make room for a newer one.
+    /// result becomes an error if the connection has timed out, or was evicted to free a slot for a newer
+    /// one.
     fn supervise<T>(
         &mut self,
         context: &mut Context<'_>,

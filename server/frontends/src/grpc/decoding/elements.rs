@@ -112,7 +112,7 @@ impl Schema {
         self.count(message_type, message, 0, &mut counts)?;
         for (what, found, max) in [
             (
-                "operations of a transaction exceed the transaction_operations limit",
+                "the transaction has more operations than the transaction_operations limit",
                 counts.operations,
                 self.operations_max,
             ),

@@ -67,7 +67,7 @@ struct RequestLimits {
 impl RequestLimits {
     fn too_large(&self, bytes: impl std::fmt::Display) -> Error {
         let detail = format!(
-            "bytes of request exceed the request_bytes limit: got {bytes}, but at most {} are allowed",
+            "the request has more bytes than the request_bytes limit: got {bytes}, but at most {} are allowed",
             self.configured_bytes
         );
         Error::new(ErrorKind::TooLarge, detail)

@@ -28,7 +28,7 @@ pub(super) enum Accounting {
     /// with `Overloaded`.
     Read,
     /// Like `Read`, but exceeding the limit fails the call with `OutcomeUnknown`. The write has already taken
-    /// effect, and `Overloaded` would tell the client that it had not.
+    /// effect, and `Overloaded` would mean that it had not.
     Write,
     /// The handler has already counted its whole result against the client's memory budget.
     Whole(ResponseCharge),

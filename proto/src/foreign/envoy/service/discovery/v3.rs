@@ -130,10 +130,10 @@ pub struct ConfigSource {
     #[prost(enumeration = "ApiVersion", tag = "6")]
     pub resource_api_version: i32,
 }
-/// Any message without fields.
+/// Used in place of each Envoy message in which Quorate sets no field.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Empty {}
-/// envoy.config.core.v3.TypedExtensionConfig, and filters of all kinds, which have the same form.
+/// A named extension and its configuration: envoy.config.core.v3.TypedExtensionConfig, or a filter with the same field numbers.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Extension {
     #[prost(string, tag = "1")]
@@ -346,7 +346,7 @@ pub struct RetryPolicy {
     #[prost(int64, tag = "6")]
     pub host_selection_retry_max_attempts: i64,
 }
-/// A retry host predicate or a transport socket, which have the same form.
+/// A retry host predicate or a transport socket. Envoy uses the same field numbers for both.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Plugin {
     #[prost(string, tag = "1")]
@@ -574,7 +574,7 @@ pub struct LbEndpoint {
     #[prost(message, optional, tag = "4")]
     pub load_balancing_weight: ::core::option::Option<u32>,
 }
-/// An endpoint's attributes, by the name of the component that reads them.
+/// An endpoint's metadata. Each key is the name of the Envoy filter that reads the value.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Metadata {
     #[prost(map = "string, message", tag = "1")]
@@ -611,7 +611,7 @@ pub struct HttpProtocolOptions {
     #[prost(message, optional, tag = "4")]
     pub use_downstream_protocol_config: ::core::option::Option<HttpVersions>,
 }
-/// The options of each HTTP version. An explicit configuration has exactly one.
+/// The options for each HTTP version. When used as `explicit_http_config`, exactly one field is set.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct HttpVersions {
     #[prost(message, optional, tag = "1")]
