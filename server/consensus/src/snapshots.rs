@@ -175,10 +175,10 @@ impl Snapshots {
         let mut frozen = lock(&self.frozen);
         // If a snapshot was installed meanwhile, `frozen` may belong to a newer checkpoint.
         if let Some(done) = done
-            && frozen.as_ref() == Some(&done.meta)
+            && frozen.as_ref() == Some(&done)
         {
             *frozen = None;
-            *lock(&self.durable) = Some(done.meta);
+            *lock(&self.durable) = Some(done);
         }
         Ok(())
     }

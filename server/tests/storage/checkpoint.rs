@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use quorate_consensus::startup::Disk;
 use quorate_storage::checkpoint::{
-    CheckpointDone, CheckpointError, CheckpointStore, Checkpointer, SledCheckpoints, WorkMode,
+    CheckpointError, CheckpointMeta, CheckpointStore, Checkpointer, SledCheckpoints, WorkMode,
     check_covers_purged, load_state,
 };
 use quorate_storage::files::DiskFiles;
@@ -24,7 +24,7 @@ fn label() -> &'static Path {
 fn checkpoint(
     store: Arc<dyn CheckpointStore>,
     tree: &Arc<TestTree>,
-) -> Result<CheckpointDone, CheckpointError> {
+) -> Result<CheckpointMeta, CheckpointError> {
     let checkpointer = Checkpointer::start(store, WorkMode::Inline).expect("no thread to start");
     block_on(checkpointer.checkpoint(tree.clone())).map(|done| done.expect("something to write"))
 }
@@ -32,13 +32,12 @@ fn checkpoint(
 /// Writes small and large checkpoints of a changing tree, and verifies each by loading it.
 fn check_round_trips(open: impl Fn() -> Arc<dyn CheckpointStore>) {
     let tree = Arc::new(TestTree::new());
-    let mut previous = None;
     for commands in [0, 1, 200, 3, 1500, 20, 400] {
         tree.change(commands);
         let expected = (tree.meta(), tree.records());
         let store = open();
         let done = checkpoint(store.clone(), &tree).expect("the write succeeds");
-        assert_eq!((&done.meta, &done.previous), (&expected.0, &previous));
+        assert_eq!(done, expected.0);
         drop(store);
 
         let store = open();
@@ -48,7 +47,6 @@ fn check_round_trips(open: impl Fn() -> Arc<dyn CheckpointStore>) {
         assert_eq!((state.digest(), meta), (expected.0.digest, expected.0.clone()));
         assert!(state.all_records().eq(expected.1));
         assert_eq!(state.recompute_digest(), state.digest());
-        previous = Some(done.meta);
     }
 }
 
@@ -329,8 +327,7 @@ fn a_snapshot_that_is_not_installed_leaves_the_checkpoint_as_it_was() {
     );
     // Writes continue, and the next checkpoint contains only the changes since the previous one.
     tree.change(10);
-    let done = checkpoint(store.clone(), &tree).expect("not superseded");
-    let expected = done.meta.clone();
+    let expected = checkpoint(store.clone(), &tree).expect("not superseded");
     drop(received);
     drop(store);
     let store = SledCheckpoints::open(directory.path()).expect("opened");
@@ -583,7 +580,7 @@ fn the_checkpoint_thread_writes_checkpoints_and_snapshots() {
         let done =
             checkpointer.checkpoint(tree.clone()).await.expect("the write succeeds").expect("something");
         let file = checkpointer.run(move |store| files.build(store, 0)).await.expect("done").expect("built");
-        assert_eq!(file.meta, done.meta);
+        assert_eq!(file.meta, done);
     });
     drop(checkpointer);
     let store = SledCheckpoints::open(directory.path()).expect("the thread has closed the store");

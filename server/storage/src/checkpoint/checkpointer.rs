@@ -33,17 +33,6 @@ pub trait FrozenSource: Send + Sync + 'static {
     fn abandon(&self);
 }
 
-/// The result of a successful checkpoint.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckpointDone {
-    /// The metadata of the new checkpoint.
-    pub meta: CheckpointMeta,
-    /// The metadata of the previous checkpoint. The log may be purged only up to the previous checkpoint's
-    /// `applied` entry. Keeping the later entries helps to rebuild the state from an older snapshot if the
-    /// new checkpoint turns out to be corrupt.
-    pub previous: Option<CheckpointMeta>,
-}
-
 /// Where checkpoint jobs run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkMode {
@@ -116,7 +105,7 @@ impl Checkpointer {
     pub async fn checkpoint(
         &self,
         source: Arc<dyn FrozenSource>,
-    ) -> Result<Option<CheckpointDone>, CheckpointError> {
+    ) -> Result<Option<CheckpointMeta>, CheckpointError> {
         self.run(move |store| write_checkpoint(store, source.as_ref())).await?
     }
 
@@ -170,10 +159,10 @@ impl Drop for Worker {
 fn write_checkpoint(
     store: &dyn CheckpointStore,
     source: &dyn FrozenSource,
-) -> Result<Option<CheckpointDone>, CheckpointError> {
+) -> Result<Option<CheckpointMeta>, CheckpointError> {
     let Some(meta) = source.begin() else { return Ok(None) };
     match drain(store, source, &meta) {
-        Ok(previous) => Ok(Some(CheckpointDone { meta, previous })),
+        Ok(()) => Ok(Some(meta)),
         Err(error) => {
             source.abandon();
             Err(error)
@@ -185,8 +174,7 @@ fn drain(
     store: &dyn CheckpointStore,
     source: &dyn FrozenSource,
     meta: &CheckpointMeta,
-) -> Result<Option<CheckpointMeta>, CheckpointError> {
-    let previous = store.meta()?;
+) -> Result<(), CheckpointError> {
     let ticket = store.begin()?;
     loop {
         let writes = source.chunk(CHUNK);
@@ -195,6 +183,5 @@ fn drain(
         }
         store.stage(ticket, writes)?;
     }
-    store.commit(ticket, meta)?;
-    Ok(previous)
+    store.commit(ticket, meta)
 }

@@ -30,7 +30,7 @@ use std::ops::ControlFlow;
 
 use quorate_core::record::RecordWrite;
 
-pub use checkpointer::{CheckpointDone, Checkpointer, FrozenSource, WorkMode};
+pub use checkpointer::{Checkpointer, FrozenSource, WorkMode};
 pub use error::CheckpointError;
 pub(crate) use load::check_state;
 pub use load::{check_covers_purged, load_state, store_state};
