@@ -218,8 +218,8 @@ impl Catalog {
         self.services.get(name).map(|tracked| &tracked.current)
     }
 
-    /// Returns a service as it was after transaction `zxid`. If the catalog does not contain the service, the
-    /// result is `None` for zxid 0 (before any transaction), and an error for any other zxid.
+    /// Returns a service as it was after transaction `zxid`. Returns `None` only if `zxid` is 0 and the
+    /// service does not exist.
     ///
     /// # Errors
     /// Returns [`ErrorKind::WatchGap`] if the catalog does not retain that version. It retains no versions of

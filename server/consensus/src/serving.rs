@@ -139,7 +139,7 @@ impl Replica {
         *self.inner.serving.state.borrow()
     }
 
-    /// Marks this member as permanently stale because it is shutting down.
+    /// Makes this member stop serving clients for good, because it is shutting down.
     pub fn stop_serving(&self) {
         self.inner.serving.publish(Serving::Stale(StaleReason::Stopping));
     }

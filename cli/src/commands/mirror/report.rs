@@ -70,7 +70,7 @@ impl Report {
         output.show(&self, |style| {
             let verdict = match (self.equal, self.differing.is_empty()) {
                 (true, _) => "equal",
-                (false, true) => "copied, but not exactly",
+                (false, true) => "copied, but some metadata differs",
                 (false, false) => "NOT EQUAL",
             };
             let mut details = format!("digest {} and {}", self.digest_source, self.digest_target);

@@ -41,7 +41,7 @@ const KEEPALIVE: u8 = 3;
 enum Purpose {
     /// Requests, each sent after the response to the previous one.
     Calls,
-    /// One stream.
+    /// One bidirectional stream of messages, which has the connection to itself.
     Stream(StreamKind),
     /// One stream in frame format 1, which has no keepalives. Peers of release 0.2.0 open such streams.
     StreamWithoutKeepalives(StreamKind),
