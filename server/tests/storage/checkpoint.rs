@@ -93,7 +93,7 @@ fn a_failed_checkpoint_leaves_the_old_one() {
     tree.change(100);
     store.fail_next_commit();
     assert!(checkpoint(Arc::new(store.clone()), &tree).is_err());
-    assert_eq!(store.meta().expect("the read succeeds"), Some(first.meta));
+    assert_eq!(store.meta().expect("the read succeeds"), Some(first));
     assert!(stored(&store) == before);
 }
 
