@@ -195,11 +195,11 @@ mod tests {
     fn errors_give_the_line_but_no_password() {
         for (text, expected) in [
             ("Server {\n a.B required\n user_a=\"secret\"\n};", "line 4: expected an option"),
-            ("Server {\n a.B required user_a=\"secret\n;};", "line 2: a quoted value"),
+            ("Server {\n a.B required user_a=\"secret\n;};", "line 2: unterminated quoted value"),
             ("Server { a.B user_a=\"secret\"; };", "line 1: expected required"),
             ("Server { a.B required user_a=\"${secret}\"; };", "line 1: ${"),
             ("Server { a.B required; }", "line 1: expected ;"),
-            ("/* secret", "line 1: a comment"),
+            ("/* secret", "line 1: unterminated comment"),
         ] {
             let error = server_modules(text).map(drop).expect_err(text);
             assert!(error.starts_with(expected) && !error.contains("secret"), "{error}");
