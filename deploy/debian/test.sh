@@ -40,7 +40,7 @@ unshare --mount --pid --fork --kill-child bash -euo pipefail -c '
   grep --quiet member_id /tmp/error
   sed --in-place "s/^# member_id/member_id/; s/^disk_reserve_mb.*/disk_reserve_mb = 1/" /etc/quorate/quorate.toml
   if timeout 20 quorated serve --config /etc/quorate/quorate.toml 2>/tmp/error; then exit 1; fi
-  grep --quiet "initial_cluster: .CHANGE ME" /tmp/error  # an id alone must not bootstrap a cluster
+  grep --quiet "initial_cluster: .*CHANGE ME" /tmp/error  # an id alone must not bootstrap a cluster
   sed --in-place "s|CHANGE ME|1=127.0.0.1:15401/127.0.0.1:15400|" /etc/quorate/quorate.toml
   sed --in-place "s|^# audit_log = .*|audit_log = \"/var/log/quorate/audit.log\"|" /etc/quorate/quorate.toml
   # systemd does not run here, so create the directories as it would.
