@@ -477,7 +477,9 @@ impl Validator {
             return Err(format!("time_us decreases from {} to {}", self.time_us, entry.time_us));
         }
         self.time_us = entry.time_us;
-        if entry.process == NEMESIS {
+        // A probe may observe something, such as a disconnect, while its write is in flight.
+        let is_observation = matches!(&entry.operation, Operation::Probe(observed) if !matches!(observed, Observation::Write { .. }));
+        if entry.process == NEMESIS || is_observation {
             return Ok(());
         }
         let process = entry.process;

@@ -189,9 +189,12 @@ fn a_poll_that_the_fault_interrupts_shows_that_the_member_is_unready() {
 }
 
 #[test]
-fn observations_are_read_back_from_json() {
-    for entry in during(DISABLED, [reports(|_, _| {}), writes(1, true, [1])].concat()).0.entries {
-        let line = serde_json::to_string(&entry).expect("serialize the entry");
-        assert_eq!(serde_json::from_str::<Entry>(&line).expect("deserialize the entry"), entry);
-    }
+fn observations_are_read_back_from_a_history_file() {
+    let mut write = writes(1, true, [1]);
+    write.insert(1, entry(1, 1, Kind::Info, Operation::Probe(Observation::Disconnected { member: 1 })));
+    let history = during(DISABLED, [reports(|_, _| {}), write].concat()).0;
+    let lines = history.entries.iter().map(|entry| serde_json::to_string(entry).expect("serialize") + "\n");
+    let file = tempfile::NamedTempFile::new().expect("create a file");
+    std::fs::write(&file, lines.collect::<String>()).expect("write the history");
+    assert_eq!(History::read(file.path()).expect("the history is valid").entries, history.entries);
 }
