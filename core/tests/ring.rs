@@ -218,12 +218,15 @@ proptest! {
     #[test]
     fn a_walk_starts_at_the_owner_and_visits_each_member_once(weights in weights(), hash: u64) {
         for algorithm in Algorithm::ALL {
-            let placement = algorithm.build(members(&weights), Sizing::Stable { max: 1 << 14 });
+            let sizing = Sizing::Stable { max: 1 << 14 };
+            let placement = algorithm.build(members(&weights), sizing);
             let walk: Vec<usize> = placement.walk(hash).collect();
             prop_assert_eq!(walk.first().copied(), placement.owner(hash));
             prop_assert_eq!(walk.len(), walk.iter().collect::<HashSet<_>>().len());
-            // If the ring is too small for its members, some of them get no points.
-            prop_assert!(walk.len() == weights.len() || algorithm == Algorithm::Ring && weights.len() > 16);
+            // On a ring, a member whose share is at most one point may get none, because of rounding.
+            let points = sizing.resolve(&weights).points(&weights);
+            let placed = points.iter().filter(|points| algorithm != Algorithm::Ring || **points > 0);
+            prop_assert_eq!(walk.len(), placed.count());
         }
     }
 
