@@ -18,6 +18,9 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// extension requires an attempt to receive this many bytes more than the attempt that earned the previous
 /// one.
 const PROGRESS_MIN: u64 = 16 << 10;
+/// The time that must remain for a rejected write to be sent again, unless a fifth of [`Timeouts::total`] is
+/// shorter.
+const WRITE_RETRY_MARGIN: Duration = Duration::from_secs(2);
 
 /// The retry policy of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,17 +128,7 @@ impl Failover {
     ) -> Result<T, CallError> {
         // Keep this generic loop small. Most of the logic is in `begin` and `fail`, which are not generic and
         // so are compiled only once.
-        let timeouts = Timeouts { total: timeouts.total.min(TIMEOUT_MAX), ..timeouts };
-        let mut attempts = Attempts {
-            retry,
-            timeouts,
-            deadline: Instant::now() + timeouts.total,
-            failures: 0,
-            unimplemented: Vec::new(),
-            may_be_done: false,
-            last_error: None,
-            received_max: 0,
-        };
+        let mut attempts = Attempts::new(retry, timeouts);
         loop {
             let attempt = self.begin(&mut attempts).await?;
             let response = send(attempt.connection.clone());
@@ -214,12 +207,10 @@ impl Failover {
         // fast.
         let pause = backoff(attempts.failures / self.targets.len() as u32);
         attempts.failures += 1;
-        // If the member was slow to reject the request, a retry might time out, and the timeout would hide
-        // the member's error. So once all members have been tried, retry only if there is time for an equally
-        // slow attempt.
-        let is_last_resort = !is_lost && attempts.failures as usize >= self.targets.len();
-        let needed = if is_last_resort { pause + attempt.started.elapsed() } else { pause };
-        if !may_repeat || needed >= attempts.time_left() {
+        // A member that has not been tried yet is worth an attempt, however little time is left.
+        let is_rejected_by_all = !is_lost && attempts.failures as usize >= self.targets.len();
+        let rejected_after = is_rejected_by_all.then(|| attempt.started.elapsed());
+        if !may_repeat || !attempts.has_time_to_retry(pause, rejected_after) {
             // If this attempt timed out, the previous attempt's error is the better explanation.
             let earlier =
                 attempts.last_error.take().filter(|last| status.is_none() && last.kind.is_retryable());
@@ -232,8 +223,33 @@ impl Failover {
 }
 
 impl Attempts {
+    fn new(retry: Retry, timeouts: Timeouts) -> Attempts {
+        let timeouts = Timeouts { total: timeouts.total.min(TIMEOUT_MAX), ..timeouts };
+        Attempts {
+            retry,
+            timeouts,
+            deadline: Instant::now() + timeouts.total,
+            failures: 0,
+            unimplemented: Vec::new(),
+            may_be_done: false,
+            last_error: None,
+            received_max: 0,
+        }
+    }
+
     fn time_left(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
+    }
+
+    /// Returns whether another attempt can start after `pause`. If all members have rejected the request,
+    /// `rejected_after` is how long the last one took, and the attempt must also have time to finish. An
+    /// attempt that is cut off by the deadline would turn the definite rejection of a write into an unknown
+    /// outcome.
+    fn has_time_to_retry(&self, pause: Duration, rejected_after: Option<Duration>) -> bool {
+        let is_definite = self.retry != Retry::Read && !self.may_be_done;
+        let margin =
+            if is_definite { WRITE_RETRY_MARGIN.min(self.timeouts.total / 5) } else { Duration::ZERO };
+        pause + rejected_after.map_or(Duration::ZERO, |elapsed| elapsed.max(margin)) < self.time_left()
     }
 
     fn give_up(&self, error: Rejection) -> CallError {
@@ -243,5 +259,27 @@ impl Attempts {
             kind => kind,
         };
         CallError::Failed(Rejection { kind, ..error })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_rejected_write_is_not_sent_again_just_before_the_deadline() {
+        let timeouts = Timeouts::new(Duration::from_secs(10));
+        let [mut write, read] =
+            [Retry::IdempotentWrite, Retry::Read].map(|retry| Attempts::new(retry, timeouts));
+        let (pause, rejected_after) = (Duration::from_millis(900), Some(Duration::from_millis(5)));
+        sleep(Duration::from_secs(7)).await;
+        assert!(write.has_time_to_retry(pause, rejected_after));
+        assert!(!write.has_time_to_retry(pause, Some(Duration::from_secs(3))), "the member is too slow");
+        sleep(Duration::from_secs(2)).await;
+        assert!(!write.has_time_to_retry(pause, rejected_after), "a timeout would make the outcome unknown");
+        assert!(write.has_time_to_retry(pause, None), "a member has not been tried yet");
+        assert!(read.has_time_to_retry(pause, rejected_after));
+        write.may_be_done = true;
+        assert!(write.has_time_to_retry(pause, rejected_after), "the outcome is unknown already");
     }
 }

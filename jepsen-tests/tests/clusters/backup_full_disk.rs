@@ -101,7 +101,7 @@ fn below_the_reserve_backups_and_repairs_work_and_a_restore_says_how_far_it_came
         expect(&cluster, 0, &format!("snapshot save {base}/saved")).await;
         assert_eq!(names(&snapshots)?, BTreeSet::new(), "no snapshot file stays below the reserve");
         // Only an admin may set an ACL or a quota.
-        let printed = expect(&cluster, 5, "--timeout 2s acl set /app world:anyone:cdrw").await;
+        let printed = expect(&cluster, 5, "acl set /app world:anyone:cdrw").await;
         assert!(printed.contains("disk_reserve_mb"), "{printed}");
         administer(&cluster, &["acl set /app world:anyone:cdrw", "quota set /probe --nodes 5 --watches 5"])?;
         expect(&cluster, 0, "delete -r /app").await;
