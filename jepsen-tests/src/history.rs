@@ -354,6 +354,14 @@ pub struct Entry {
     pub error: Option<String>,
 }
 
+impl Entry {
+    /// Returns whether this entry completes no invocation. A probe may observe something, such as a
+    /// disconnect, while its write is in flight.
+    fn is_observation(&self) -> bool {
+        matches!(&self.operation, Operation::Probe(observed) if !matches!(observed, Observation::Write { .. }))
+    }
+}
+
 /// An operation with its invocation and its completion, if it has one.
 #[derive(Clone, Copy, Debug)]
 pub struct Pair<'a> {
@@ -429,7 +437,7 @@ impl History {
                     open.insert(entry.process, pairs.len());
                     pairs.push(Pair { begin: index, end: None, invoke: entry, completion: None });
                 }
-                _ => match open.remove(&entry.process) {
+                _ => match (!entry.is_observation()).then(|| open.remove(&entry.process)).flatten() {
                     Some(pair) => {
                         pairs[pair].end = Some(index);
                         pairs[pair].completion = Some(entry);
@@ -477,9 +485,7 @@ impl Validator {
             return Err(format!("time_us decreases from {} to {}", self.time_us, entry.time_us));
         }
         self.time_us = entry.time_us;
-        // A probe may observe something, such as a disconnect, while its write is in flight.
-        let is_observation = matches!(&entry.operation, Operation::Probe(observed) if !matches!(observed, Observation::Write { .. }));
-        if entry.process == NEMESIS || is_observation {
+        if entry.process == NEMESIS || entry.is_observation() {
             return Ok(());
         }
         let process = entry.process;

@@ -189,7 +189,7 @@ fn a_poll_that_the_fault_interrupts_shows_that_the_member_is_unready() {
 }
 
 #[test]
-fn observations_are_read_back_from_a_history_file() {
+fn an_observation_during_a_write_is_valid_and_does_not_complete_it() {
     let mut write = writes(1, true, [1]);
     write.insert(1, entry(1, 1, Kind::Info, Operation::Probe(Observation::Disconnected { member: 1 })));
     let history = during(DISABLED, [reports(|_, _| {}), write].concat()).0;
@@ -197,4 +197,10 @@ fn observations_are_read_back_from_a_history_file() {
     let file = tempfile::NamedTempFile::new().expect("create a file");
     std::fs::write(&file, lines.collect::<String>()).expect("write the history");
     assert_eq!(History::read(file.path()).expect("the history is valid").entries, history.entries);
+    let writes = history.pairs().into_iter().filter(|pair| pair.invoke.kind == Kind::Invoke);
+    assert_eq!(
+        Vec::from_iter(writes.map(|pair| pair.kind())),
+        [Kind::Ok],
+        "the disconnect completes no write"
+    );
 }
