@@ -107,11 +107,7 @@ impl Limits {
     /// Rejects a transaction with too many operations. Frontends call this before they decode the operations.
     pub fn check_operations(&self, count: usize) -> Result<(), Error> {
         if count > self.transaction_operations {
-            return Err(too_large(
-                "the transaction has more operations than the transaction_operations limit",
-                count,
-                self.transaction_operations,
-            ));
+            return Err(too_many_operations(count, self.transaction_operations));
         }
         Ok(())
     }
@@ -129,11 +125,7 @@ impl Limits {
     /// Rejects an encoded command that exceeds the request size limit.
     pub fn check_encoded(&self, bytes: usize) -> Result<(), Error> {
         if bytes > self.request_bytes {
-            return Err(too_large(
-                "the request has more bytes than the request_bytes limit",
-                bytes,
-                self.request_bytes,
-            ));
+            return Err(request_too_large(bytes, self.request_bytes));
         }
         Ok(())
     }
@@ -186,6 +178,17 @@ impl Limits {
     }
 }
 
-fn too_large(field: &str, found: usize, limit: usize) -> Error {
+/// Returns the error for a transaction that exceeds the `transaction_operations` limit.
+pub fn too_many_operations(count: usize, limit: usize) -> Error {
+    too_large("the transaction has more operations than the transaction_operations limit", count, limit)
+}
+
+/// Returns the error for a request that exceeds the `request_bytes` limit.
+pub fn request_too_large(bytes: impl std::fmt::Display, limit: usize) -> Error {
+    too_large("the request has more bytes than the request_bytes limit", bytes, limit)
+}
+
+/// Returns a `TooLarge` error that names the field, its size and its limit.
+pub fn too_large(field: &str, found: impl std::fmt::Display, limit: usize) -> Error {
     Error::new(ErrorKind::TooLarge, format!("{field}: got {found}, but at most {limit} are allowed"))
 }

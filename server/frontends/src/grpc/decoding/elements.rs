@@ -9,7 +9,8 @@ use std::collections::HashMap;
 use prost::Message;
 use prost_types::field_descriptor_proto::Label;
 use prost_types::{DescriptorProto, FileDescriptorSet};
-use quorate_core::error::{Error, ErrorKind};
+use quorate_coordination::limits::{too_large, too_many_operations};
+use quorate_core::error::Error;
 
 use super::wire::{malformed, next_field};
 
@@ -110,24 +111,12 @@ impl Schema {
         }
         let mut counts = Counts::default();
         self.count(message_type, message, 0, &mut counts)?;
-        for (what, found, max) in [
-            (
-                "the transaction has more operations than the transaction_operations limit",
-                counts.operations,
-                self.operations_max,
-            ),
-            (
-                "repeated elements in the request's protobuf fields exceed the limit",
-                counts.elements,
-                self.elements_max,
-            ),
-        ] {
-            if found > max {
-                return Err(Error::new(
-                    ErrorKind::TooLarge,
-                    format!("{what}: got {found}, but at most {max} are allowed"),
-                ));
-            }
+        if counts.operations > self.operations_max {
+            return Err(too_many_operations(counts.operations, self.operations_max));
+        }
+        if counts.elements > self.elements_max {
+            let field = "repeated elements in the request's protobuf fields exceed the limit";
+            return Err(too_large(field, counts.elements, self.elements_max));
         }
         Ok(counts.bytes)
     }

@@ -29,7 +29,8 @@ use http::{Request, Response};
 use http_body::Frame;
 use quorate_coordination::Coordinator;
 use quorate_coordination::client_memory::{Backlog, Charge, RequestBudget};
-use quorate_core::error::{Error, ErrorKind};
+use quorate_coordination::limits::request_too_large;
+use quorate_core::error::Error;
 use quorate_transport::security::socket::Caller;
 use tonic::Status;
 use tonic::body::Body;
@@ -66,11 +67,7 @@ struct RequestLimits {
 
 impl RequestLimits {
     fn too_large(&self, bytes: impl std::fmt::Display) -> Error {
-        let detail = format!(
-            "the request has more bytes than the request_bytes limit: got {bytes}, but at most {} are allowed",
-            self.configured_bytes
-        );
-        Error::new(ErrorKind::TooLarge, detail)
+        request_too_large(bytes, self.configured_bytes)
     }
 }
 
