@@ -16,6 +16,8 @@ const LAGGING_MEMBER: u64 = 3;
 const VALUE: usize = 20_000;
 /// The number of values written during the pause. Their total size far exceeds the retained log.
 const VALUES: usize = 600;
+/// The number of values that are in flight at once.
+const PIPELINED: usize = 25;
 /// Filler writes made while a member is paused, as (bytes per write, number of writes). They exceed the
 /// HTTP/2 windows and kernel buffers between the leader and that member. Otherwise the member could catch up
 /// from those buffers when it resumes, and would need no snapshot.
@@ -69,8 +71,13 @@ pub async fn run() -> Result<Measured, Failure> {
     others.set("/once", "changed").await?;
     others.create("/once/child", "").await?;
     others.create("/later", "").await?;
-    for number in 0..VALUES {
-        others.create(&format!("/events/{number:04}"), vec![b'x'; VALUE]).await?;
+    // Pipeline the writes, because the pause must end well before the session times out.
+    let expected: Vec<String> = (0..VALUES).map(|number| format!("/events/{number:04}")).collect();
+    for paths in expected.chunks(PIPELINED) {
+        let creates = Vec::from_iter(paths.iter().map(|path| others.create(path, vec![b'x'; VALUE]).send()));
+        for create in creates {
+            create.await?;
+        }
     }
     for _ in 0..BULK.1 {
         others.set("/bulk", vec![b'z'; BULK.0]).await?;
@@ -105,7 +112,6 @@ pub async fn run() -> Result<Measured, Failure> {
             other => return Err(Failure::Broken(format!("after {} events: {other:?}", received.len()))),
         }
     }
-    let expected: Vec<String> = (0..VALUES).map(|number| format!("/events/{number:04}")).collect();
     ensure(received == expected, || format!("the recursive watch received unexpected events: {received:?}"))?;
     for number in 0..VALUES {
         match with_timeout("an event of the persistent watch", persistent.next()).await? {
