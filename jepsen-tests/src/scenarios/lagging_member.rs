@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use quorate::failover::{classify, is_transient};
 use quorate::proto::znodes_client::ZnodesClient;
 use quorate::{Client, CreateMode, WatchEvent, proto};
 
@@ -12,6 +13,8 @@ use crate::cluster::{Cluster, Options, admin};
 
 /// The member that is paused.
 const LAGGING_MEMBER: u64 = 3;
+/// The timeout of the session on the paused member. It must exceed the pause, even on a busy machine.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(300);
 /// The size in bytes of each value written during the pause.
 const VALUE: usize = 20_000;
 /// The number of values written during the pause. Their total size far exceeds the retained log.
@@ -30,7 +33,10 @@ const PENDING: u64 = 50;
 /// # Errors
 /// Returns a [`Failure`] that describes the first failed check.
 pub async fn run() -> Result<Measured, Failure> {
-    let options = Options::members(3).flag("--checkpoint-log-mb", 1).flag("--checkpoint-seconds", 1);
+    let options = Options::members(3)
+        .flag("--checkpoint-log-mb", 1)
+        .flag("--checkpoint-seconds", 1)
+        .flag("--session-timeout-max-ms", SESSION_TIMEOUT.as_millis());
     let mut cluster = Cluster::start(options).await?;
     if cluster.leader().await? == LAGGING_MEMBER {
         let moved = cluster.quorate(&["cluster", "transfer", "1"]).await?;
@@ -40,7 +46,7 @@ pub async fn run() -> Result<Measured, Failure> {
     let near = [cluster.member(LAGGING_MEMBER).client.clone()];
     let others = Client::builder().endpoints(far).connect().await?;
     let session =
-        Client::builder().endpoints(near.clone()).session_timeout(Duration::from_secs(40)).connect().await?;
+        Client::builder().endpoints(near.clone()).session_timeout(SESSION_TIMEOUT).connect().await?;
     others.create("/events", "").await?;
     others.create("/bulk", "").await?;
     others.create("/once", "").await?;
@@ -71,7 +77,6 @@ pub async fn run() -> Result<Measured, Failure> {
     others.set("/once", "changed").await?;
     others.create("/once/child", "").await?;
     others.create("/later", "").await?;
-    // Pipeline the writes, because the pause must end well before the session times out.
     let expected: Vec<String> = (0..VALUES).map(|number| format!("/events/{number:04}")).collect();
     for paths in expected.chunks(PIPELINED) {
         let creates = Vec::from_iter(paths.iter().map(|path| others.create(path, vec![b'x'; VALUE]).send()));
@@ -84,9 +89,6 @@ pub async fn run() -> Result<Measured, Failure> {
     }
     wait_for_purge(&cluster, before.applied_index).await?;
     let lag = paused_at.elapsed();
-    ensure(lag < Duration::from_secs(35), || {
-        format!("the pause of {lag:?} came too close to the session timeout")
-    })?;
     cluster.resume(LAGGING_MEMBER)?;
 
     let mut numbers = Vec::new();
@@ -128,16 +130,16 @@ pub async fn run() -> Result<Measured, Failure> {
         loop {
             match unary.message().await {
                 Ok(Some(_)) => {}
-                Ok(None) => return "ended without an error".to_owned(),
-                Err(status) => return status.message().to_owned(),
+                Ok(None) => return None,
+                Err(status) => return Some(classify(&status)),
             }
         }
     });
     let ended = ended.await?;
-    // Accept any `Unavailable` error: the member may end the stream because it detects that it is stale,
-    // before the snapshot arrives.
-    ensure(ended.starts_with("Unavailable"), || {
-        format!("the stream did not end with a retryable error: {ended}")
+    // The member may also end the stream before the snapshot arrives: because it detects that it is stale, or
+    // because the connection's idle timeout expired during the pause.
+    ensure(ended.as_ref().is_some_and(is_transient), || {
+        format!("the stream did not end with a retryable error: {ended:?}")
     })?;
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;
     let log = std::fs::read_to_string(&cluster.member(LAGGING_MEMBER).log)?;
