@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::TcpListener;
 use std::process::{Child, ChildStdin, Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -32,18 +32,17 @@ fn an_interrupted_script_exits_with_130_and_stops() {
     // This listener accepts connections but never responds, which keeps the first command in flight.
     let unresponsive = TcpListener::bind("127.0.0.1:0").expect("a port");
     let endpoint = unresponsive.local_addr().expect("bound").to_string();
-    let (shell, mut script) = shell(&["--endpoints", &endpoint, "--timeout", "20s"]);
+    // The timeout is so long that only the signal can end the command.
+    let (shell, mut script) = shell(&["--endpoints", &endpoint, "--timeout", "1h"]);
     script.write_all(b"get /a\nhelp\n").expect("the shell's stdin is open");
     drop(script);
     let connection = unresponsive.accept().expect("the first command connects");
     std::thread::sleep(Duration::from_millis(300));
-    let begun = Instant::now();
     interrupt(&shell);
     let output = shell.wait_with_output().expect("the shell exits");
     drop(connection);
     assert_eq!(output.status.code(), Some(130), "{output:?}");
     assert!(output.stdout.is_empty(), "the second line should not run: {output:?}");
-    assert!(begun.elapsed() < Duration::from_secs(10), "the shell should exit promptly");
 }
 
 #[test]

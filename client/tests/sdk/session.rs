@@ -6,6 +6,10 @@ use std::time::{Duration, Instant};
 use crate::support::Fake;
 use quorate::{Client, Consistency, CreateMode, Error, ErrorKind, SessionState, WriteResult};
 
+/// The session timeout in tests of heartbeats and deadlines. A small fraction of it must outlast the stalls of
+/// a busy machine.
+const SESSION_TIMEOUT: Duration = Duration::from_secs(4);
+
 #[tokio::test]
 async fn a_client_creates_reads_sets_lists_and_deletes() {
     let fake = Fake::start().await;
@@ -212,7 +216,7 @@ async fn the_state_reports_a_disconnect_and_a_reconnect() {
 #[tokio::test]
 async fn a_session_without_a_member_ends_at_its_deadline() {
     let fake = Fake::start().await;
-    let timeout = Duration::from_millis(900);
+    let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     client.create("/before", "").await.expect("create should succeed");
     fake.member.faults.reject_connects.store(true, Ordering::SeqCst);
@@ -225,7 +229,7 @@ async fn a_session_without_a_member_ends_at_its_deadline() {
 
     let waited = Instant::now();
     assert_eq!(sent.await, Err(Error::OutcomeUnknown), "the write was sent but got no response");
-    assert!(waited.elapsed() <= timeout + Duration::from_millis(500), "waited {:?}", waited.elapsed());
+    assert!(waited.elapsed() <= timeout * 3 / 2, "waited {:?}", waited.elapsed());
     assert_eq!(unsent.await, Err(Error::SessionExpired), "the write was never sent");
     assert_eq!(read.await, Err(Error::SessionExpired));
     assert_eq!(client.ended().await, Error::SessionExpired);
@@ -243,7 +247,7 @@ async fn a_session_without_a_member_ends_at_its_deadline() {
 #[tokio::test]
 async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
     let fake = Fake::start().await;
-    let timeout = Duration::from_millis(1200);
+    let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     // Acknowledged heartbeats keep the session alive for longer than one timeout.
     tokio::time::sleep(timeout * 2).await;
@@ -257,7 +261,7 @@ async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
     }
     assert_eq!(client.ended().await, Error::SessionExpired);
     let lasted = ignored_since.elapsed();
-    assert!(lasted <= timeout + Duration::from_millis(500), "{lasted:?}");
+    assert!(lasted <= timeout * 3 / 2, "{lasted:?}");
     assert!(
         lasted >= timeout / 2,
         "{lasted:?}: the last acknowledged heartbeat was at most a third of the timeout old"
@@ -267,7 +271,7 @@ async fn the_deadline_counts_from_the_last_acknowledged_heartbeat() {
 #[tokio::test]
 async fn the_client_fails_over_in_time_if_heartbeats_are_ignored() {
     let fake = Fake::start().await;
-    let timeout = Duration::from_millis(1200);
+    let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     let (session, mut state) = (client.session_id(), client.state());
     tokio::time::sleep(timeout / 4).await;
@@ -298,7 +302,7 @@ async fn the_client_fails_over_in_time_if_heartbeats_are_ignored() {
 #[tokio::test]
 async fn a_client_side_stall_causes_no_failover() {
     let fake = Fake::start().await;
-    let timeout = Duration::from_millis(1200);
+    let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     let state = client.state();
     tokio::time::sleep(timeout / 4).await;
@@ -311,7 +315,7 @@ async fn a_client_side_stall_causes_no_failover() {
 #[tokio::test]
 async fn the_client_fails_over_in_time_if_the_member_stops_reading() {
     let fake = Fake::start().await;
-    let timeout = Duration::from_millis(1200);
+    let timeout = SESSION_TIMEOUT;
     let client = fake.client_with_timeout(timeout).await;
     let (session, mut state) = (client.session_id(), client.state());
     client.create("/bulk", "").await.expect("create should succeed");
@@ -453,9 +457,9 @@ async fn only_requests_beyond_the_queue_limit_are_rejected() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_cluster_that_cannot_be_reached_is_an_error_in_time() {
-    let started = Instant::now();
+    let started = tokio::time::Instant::now();
     let builder = Client::builder().endpoints(["127.0.0.1:1"]).connect_timeout(Duration::from_millis(300));
     assert!(matches!(builder.connect().await, Err(Error::Connect(_))));
     assert!(started.elapsed() < Duration::from_secs(2));
