@@ -127,7 +127,8 @@ impl Builder {
     }
 
     /// Declares the service's calls idempotent, so that the channel also retries requests that were sent but
-    /// got no response or `UNAVAILABLE`. Such a request may be executed twice.
+    /// got no response or `UNAVAILABLE`. Such a request may be executed twice. A request is not retried once its
+    /// response headers have arrived.
     pub fn assume_idempotent(mut self) -> Builder {
         self.is_idempotent = true;
         self
