@@ -2,7 +2,7 @@
 //! DIGEST-MD5 tokens.
 
 use bytes::BufMut;
-use quorate_frontends::zookeeper::sasl::{Mechanisms, jaas};
+use quorate_zookeeper::sasl::{Mechanisms, jaas};
 use quorate_proto::zookeeper::digest_md5::{self, URI};
 use quorate_transport::security::key_store;
 

@@ -17,7 +17,11 @@ use quorate_console::logins::Logins;
 use quorate_console::samples::Samples;
 use quorate_consul::ConsulFrontend;
 use quorate_frontends::administration::Administration;
-use quorate_frontends::{Backend, dns, grpc, http, peer_port, zookeeper};
+use quorate_frontends::Backend;
+use quorate_dns as dns;
+use quorate_grpc::{self as grpc, peer_port};
+use quorate_http as http;
+use quorate_zookeeper as zookeeper;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
@@ -151,7 +155,9 @@ impl Frontends {
                 self.clients.next_server()
             }
         };
-        let grpc = grpc::serve(connections, backend.clone(), authenticator.clone(), administration.clone());
+        let xds_clients = administration.xds.clone();
+let xds = |context| quorate_xds::routes(context, xds_clients);
+let grpc = grpc::serve(connections, backend.clone(), authenticator.clone(), administration.clone(), xds);
         tasks.push(TaskGuard::spawn("grpc", async move {
             let _listener = self.clients;
             grpc.await;

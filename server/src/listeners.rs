@@ -1,6 +1,6 @@
 //! Binds a member's ports, and sets up TLS for them.
 
-use quorate_frontends::dns;
+use quorate_dns as dns;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The crates below `server/`, from the bottom up. Each may depend only on those before it.
-const LAYERS: [&str; 11] = [
+const LAYERS: [&str; 16] = [
     "runtime",
     "state",
     "storage",
@@ -15,12 +15,12 @@ const LAYERS: [&str; 11] = [
     "coordination",
     "discovery",
     "admin",
-    "frontends",
+    "frontends", "grpc", "xds", "zookeeper", "dns", "http", 
     "console",
     "consul",
 ];
 /// The layers that serve clients.
-const FRONTENDS: [&str; 3] = ["frontends", "console", "consul"];
+const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http",  "console", "consul"];
 /// The maximum number of lines in one crate. A larger crate should be split.
 const CRATE_LINES_MAX: usize = 15_000;
 

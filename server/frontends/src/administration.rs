@@ -9,7 +9,7 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::request::Consistency;
 use quorate_core::roles::Role;
 
-use crate::xds::clients::Clients;
+use crate::xds_clients::Clients;
 
 /// The authorisation settings and shared state that administrative requests need.
 #[derive(Clone, Debug)]

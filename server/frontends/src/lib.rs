@@ -1,27 +1,17 @@
-//! Frontends: each translates one wire protocol into calls on the [`Backend`].
+//! What the frontends share. Each frontend is a crate that translates one wire protocol into calls on the
+//! [`Backend`].
 //!
-//! - [`grpc`] serves the native API, and hosts [`xds`], [`linkerd`] and [`scaler`] (KEDA) on the same port;
-//! - [`zookeeper`], [`dns`] and [`http`] (metrics, probes and Prometheus [`targets`]) have their own ports;
-//! - [`peer_port`] accepts connections from other members;
 //! - [`credentials`] turns a request's connection and headers into identities;
-//! - [`administration`] authorises operators, [`hosts`] checks HTTP host names, and [`requests`] counts
-//!   requests.
+//! - [`administration`] authorises operators, and [`xds_clients`] lists the connected xDS clients for them;
+//! - [`hosts`] checks HTTP host names, and [`requests`] counts requests.
 //!
 //! Frontends do not depend directly on consensus, storage or this member's copy of the replicated state.
 
 pub mod administration;
 pub mod credentials;
-pub mod dns;
-pub mod grpc;
 pub mod hosts;
-pub mod http;
-pub mod linkerd;
-pub mod peer_port;
 pub mod requests;
-pub mod scaler;
-pub mod targets;
-pub mod xds;
-pub mod zookeeper;
+pub mod xds_clients;
 
 use quorate_admin::{Backups, ClusterAdmin, Monitor};
 use quorate_coordination::Coordinator;

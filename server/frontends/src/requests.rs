@@ -2,7 +2,7 @@
 //!
 //! The outcome is a gRPC status code in every protocol. `unavailable` and `internal` are server failures, and
 //! `cancelled` means that the client abandoned a call or closed a stream. gRPC calls are counted in
-//! [`crate::grpc::request_metrics`].
+//! `quorate_grpc::request_metrics`.
 
 use prometheus::{IntCounter, IntCounterVec};
 use quorate_core::error::Error;

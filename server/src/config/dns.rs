@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_core::roles;
-use quorate_frontends::dns::responder::DnsSettings;
+use quorate_dns::responder::DnsSettings;
 
 use super::error::invalid;
 use super::{ConfigError, Settings};

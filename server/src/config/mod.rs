@@ -26,9 +26,9 @@ use quorate_consensus::config::ReplicaConfig;
 use quorate_consul::ConsulSettings;
 use quorate_coordination::auth::Authenticator;
 use quorate_coordination::limits::Limits;
-use quorate_frontends::dns::responder::DnsSettings;
+use quorate_dns::responder::DnsSettings;
 use quorate_frontends::hosts::AllowedHosts;
-use quorate_frontends::zookeeper::settings::ZooKeeperSettings;
+use quorate_zookeeper::settings::ZooKeeperSettings;
 use quorate_transport::security::AdminAccess;
 
 pub use self::environment::unknown_variables;

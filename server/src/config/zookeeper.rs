@@ -3,8 +3,8 @@
 use std::path::Path;
 
 use quorate_core::text::decode;
-use quorate_frontends::zookeeper::sasl::{Mechanisms, jaas};
-use quorate_frontends::zookeeper::settings::{FRAME_BYTES_DEFAULT, ZooKeeperSettings};
+use quorate_zookeeper::sasl::{Mechanisms, jaas};
+use quorate_zookeeper::settings::{FRAME_BYTES_DEFAULT, ZooKeeperSettings};
 
 use super::error::invalid;
 use super::{ConfigError, Settings};

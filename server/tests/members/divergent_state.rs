@@ -8,7 +8,7 @@ use quorate_consensus::startup::Disk;
 use quorate_core::acl::AclEntry;
 use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::znode::CreateMode;
-use quorate_frontends::peer_port;
+use quorate_grpc::peer_port;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;

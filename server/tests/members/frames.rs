@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt};
-use quorate_frontends::{grpc, peer_port};
+use quorate_grpc::{self as grpc, peer_port};
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::frames::client::FrameTransport;

@@ -10,7 +10,7 @@ use bytes::{Bytes, BytesMut};
 use quorate_core::command::Operation;
 use quorate_core::id::SessionId;
 use quorate_core::request::ReadRequest;
-use quorate_frontends::zookeeper::requests::{self, DecodedRequest};
+use quorate_zookeeper::requests::{self, DecodedRequest};
 use quorate_proto::zookeeper::jute::{Reader, take_frame};
 use quorate_proto::zookeeper::records::ConnectRequest;
 

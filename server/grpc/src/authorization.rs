@@ -1,0 +1,156 @@
+//! Authenticates the headers of every call, and ends a long-lived call when its caller's access is revoked.
+//!
+//! This is a layer around all services, so new streaming methods are covered automatically.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use quorate_frontends::credentials::{authenticate, has_credentials};
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, Either};
+use http::{Request, Response};
+use quorate_coordination::Coordinator;
+use quorate_coordination::access::revocation::{Dependency, Grant};
+use quorate_coordination::auth::Authenticator;
+use quorate_core::acl::Identity;
+use quorate_transport::security::socket::Caller;
+use tokio::sync::watch;
+use tonic::body::Body;
+use tower::{Layer, Service};
+
+use super::caller::to_status;
+use super::request_metrics::methods;
+use super::stale_streams::end_when;
+
+/// Unary methods that can block indefinitely. Like streams, these calls are ended if the caller's access is
+/// revoked.
+const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections/Campaign"];
+
+/// A request extension that holds the caller's identities, so that the authorization layer can end the call
+/// when their access is revoked. The layer sets the identities from the connection and the headers. The
+/// handler adds the identities from any credentials in the request message.
+#[derive(Clone, Debug)]
+pub(super) struct CallIdentities(watch::Sender<Vec<Identity>>);
+
+impl CallIdentities {
+    pub(super) fn get(&self) -> Vec<Identity> {
+        self.0.borrow().clone()
+    }
+
+    pub(super) fn complete(&self, identities: &[Identity]) {
+        self.0.send_replace(identities.to_vec());
+    }
+}
+
+/// The tower layer that authenticates every call, and ends long-lived calls when the caller's access is
+/// revoked.
+#[derive(Clone)]
+pub(super) struct Authorize(Arc<Shared>);
+
+struct Shared {
+    coordinator: Coordinator,
+    authenticator: Authenticator,
+    /// The paths of the unary methods that respond promptly. Their calls are not monitored for revoked
+    /// access.
+    unary: BTreeSet<String>,
+}
+
+impl Authorize {
+    pub(super) fn new(coordinator: Coordinator, authenticator: Authenticator) -> Authorize {
+        let unary = methods().into_iter().filter(|method| !method.is_streaming).map(|method| method.path);
+        let unary = unary.filter(|path| !BLOCKING.contains(&path.as_str())).collect();
+        Authorize(Arc::new(Shared { coordinator, authenticator, unary }))
+    }
+}
+
+impl<S> Layer<S> for Authorize {
+    type Service = Authorized<S>;
+
+    fn layer(&self, inner: S) -> Authorized<S> {
+        Authorized { inner, shared: self.0.clone() }
+    }
+}
+
+/// Wraps a service so that a call is served only while the caller's credentials and roles remain valid.
+#[derive(Clone)]
+pub(super) struct Authorized<S> {
+    inner: S,
+    shared: Arc<Shared>,
+}
+
+impl<S, B> Service<Request<B>> for Authorized<S>
+where
+    S: Service<Request<B>, Response = Response<Body>> + Clone + Send + 'static,
+    S::Future: Send + 'static,
+    S::Error: Send,
+    B: Send + 'static,
+{
+    type Response = Response<Body>;
+    type Error = S::Error;
+    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, S::Error>>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.inner.poll_ready(context)
+    }
+
+    fn call(&mut self, request: Request<B>) -> Self::Future {
+        let path = request.uri().path();
+        let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
+        let dependency = (!self.shared.unary.contains(path)).then(|| dependency_of(path));
+        let is_plain = dependency.is_none()
+            && !has_credentials(request.headers())
+            && self.shared.coordinator.is_policy_known()
+            && self.shared.coordinator.check_connection(&caller).is_ok();
+        if is_plain || path.starts_with("/grpc.health.") {
+            return Either::Left(self.inner.call(request));
+        }
+        let is_blocking = BLOCKING.contains(&path);
+        // Take the service that has been polled for readiness, and leave a clone.
+        let clone = self.inner.clone();
+        let (mut inner, shared) = (std::mem::replace(&mut self.inner, clone), self.shared.clone());
+        Either::Right(Box::pin(async move {
+            let (mut head, body) = request.into_parts();
+            let authenticated =
+                authenticate(&shared.authenticator, &shared.coordinator, &caller, &head.headers).await;
+            let (sender, mut identities) = match authenticated {
+                Ok(identities) => watch::channel(identities),
+                Err(error) => return Ok(to_status(error).into_http()),
+            };
+            head.extensions.insert(CallIdentities(sender));
+            let access = shared.coordinator.access();
+            let response = inner.call(Request::from_parts(head, body));
+            let Some(dependency) = dependency else { return response.await };
+            let revoked = async move {
+                if is_blocking {
+                    // Wait until the handler has read the message. An error means that it adds no identities.
+                    let _ = identities.changed().await;
+                }
+                let own = identities.borrow().clone();
+                drop(identities);
+                shared.coordinator.until_revoked(Grant { caller, identities: own, dependency, access }).await
+            };
+            if !is_blocking {
+                return Ok(response.await?.map(|body| end_when(body, revoked.boxed())));
+            }
+            tokio::select! {
+                biased;
+                response = response => response,
+                error = revoked => Ok(to_status(error).into_http()),
+            }
+        }))
+    }
+}
+
+/// Returns the kind of permission that a long-lived call to the gRPC method `path` relies on. Examples are
+/// the caller's built-in role, and the rules that grant access to znode paths. The call is ended if the
+/// caller loses that permission.
+fn dependency_of(path: &str) -> Dependency {
+    match path.split('/').nth(1).unwrap_or_default() {
+        "quorate.v1.Session" => Dependency::None,
+        "quorate.v1.Cluster" => Dependency::Role,
+        "quorate.v1.Znodes" | "quorate.v1.Locks" | "quorate.v1.Elections" => Dependency::Rules,
+        _ if path == "/quorate.v1.Registry/Keep" => Dependency::Rules,
+        _ => Dependency::View,
+    }
+}

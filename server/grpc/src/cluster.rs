@@ -1,0 +1,357 @@
+//! The `Cluster` service: members, digests, snapshots and sessions, for operators.
+
+use std::pin::Pin;
+
+use quorate_frontends::Backend;
+use quorate_frontends::administration::Administration;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt};
+use quorate_admin::backup::{BackupProgress, ClusterIds, LogPart};
+use quorate_admin::digests::{self, MemberDigest};
+use quorate_admin::membership::MemberAddress;
+use quorate_admin::membership::MembershipChange;
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::SessionId;
+use quorate_core::reply::ReadResult;
+use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::roles::Role;
+use quorate_proto::v1;
+use tonic::{Request, Response, Status};
+
+use super::caller::{ServiceContext, to_status};
+
+/// The `Cluster` service.
+#[derive(Debug)]
+pub struct ClusterService {
+    context: ServiceContext,
+    backend: Backend,
+    administration: Administration,
+}
+
+impl ClusterService {
+    pub fn new(context: ServiceContext, backend: Backend, administration: Administration) -> ClusterService {
+        ClusterService { context, backend, administration }
+    }
+
+    /// Checks that the caller has `role`, and returns the request's message.
+    async fn authorise<M>(
+        &self,
+        operation: &'static str,
+        request: Request<M>,
+        role: Role,
+    ) -> Result<M, Status> {
+        let (request, identities) = self.context.open(request, |_| &[])?;
+        let coordinator = &self.context.coordinator;
+        self.administration.authorise(coordinator, operation, &identities, role).await.map_err(to_status)?;
+        Ok(request)
+    }
+
+    /// Runs a membership change if the caller is an admin, and responds with the resulting member list.
+    async fn change(
+        &self,
+        operation: &'static str,
+        identities: &[Identity],
+        members: Vec<u64>,
+        change: impl Future<Output = Result<(), Error>>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let coordinator = &self.context.coordinator;
+        self.administration
+            .change_members(coordinator, operation, identities, members, change)
+            .await
+            .map_err(to_status)?;
+        Ok(Response::new(v1::MembershipResponse { members: self.backend.monitor.member_list() }))
+    }
+}
+
+#[tonic::async_trait]
+impl v1::cluster_server::Cluster for ClusterService {
+    async fn status(
+        &self,
+        request: Request<v1::StatusRequest>,
+    ) -> Result<Response<v1::StatusResponse>, Status> {
+        self.authorise("status", request, Role::Reader).await?;
+        self.backend.monitor.refresh_file_gauges();
+        Ok(Response::new(self.backend.monitor.status()))
+    }
+
+    async fn health(
+        &self,
+        request: Request<v1::HealthRequest>,
+    ) -> Result<Response<v1::HealthResponse>, Status> {
+        let probe = self.authorise("health", request, Role::Reader).await?.probe;
+        Ok(Response::new(self.backend.monitor.check_health(probe).await))
+    }
+
+    async fn time(&self, _request: Request<v1::TimeRequest>) -> Result<Response<v1::TimeResponse>, Status> {
+        // Wait until this member is ready. Right after a restart, its cluster time may still be the time at
+        // which it stopped.
+        self.context.coordinator.wait_ready().await.map_err(to_status)?;
+        let time_ms = self.context.coordinator.cluster_time().0;
+        Ok(Response::new(v1::TimeResponse { time_ms }))
+    }
+
+    async fn add_learner(
+        &self,
+        request: Request<v1::AddLearnerRequest>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let member = message.id;
+        let change = async {
+            let address = address(member, message.peer_address, message.client_address)?;
+            self.backend.admin.change_membership(MembershipChange::AddLearner { member, address }).await
+        };
+        self.change("add_learner", &identities, vec![member], change).await
+    }
+
+    async fn promote(
+        &self,
+        request: Request<v1::PromoteRequest>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let admin = &self.backend.admin;
+        let change = admin.change_membership(MembershipChange::Promote { member: message.id });
+        self.change("promote", &identities, vec![message.id], change).await
+    }
+
+    async fn remove_member(
+        &self,
+        request: Request<v1::RemoveMemberRequest>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let admin = &self.backend.admin;
+        let change = admin.change_membership(MembershipChange::Remove { member: message.id });
+        self.change("remove_member", &identities, vec![message.id], change).await
+    }
+
+    async fn replace_member(
+        &self,
+        request: Request<v1::ReplaceMemberRequest>,
+    ) -> Result<Response<v1::MembershipResponse>, Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let (lost, member) = (message.old_id, message.new_id);
+        let admin = &self.backend.admin;
+        let change = async {
+            let address = address(member, message.peer_address, message.client_address)?;
+            match message.even_if_healthy {
+                true => admin.replace_healthy(lost, member, address).await,
+                false => admin.change_membership(MembershipChange::Replace { lost, member, address }).await,
+            }
+        };
+        self.change("replace_member", &identities, vec![lost, member], change).await
+    }
+
+    async fn upgrade(
+        &self,
+        request: Request<v1::UpgradeRequest>,
+    ) -> Result<Response<v1::UpgradeResponse>, Status> {
+        let is_dry_run = self.authorise("upgrade", request, Role::Admin).await?.dry_run;
+        let upgrade = self.backend.admin.upgrade(is_dry_run).await.map_err(to_status)?;
+        let members = upgrade.members.into_iter().map(|(member, problem)| v1::MemberRules {
+            member_id: member.member.0,
+            release: member.release,
+            rules_newest: member.newest.map_or(0, |newest| newest.0),
+            problem: problem.unwrap_or_default(),
+        });
+        Ok(Response::new(v1::UpgradeResponse {
+            rules_before: upgrade.before.0,
+            rules_now: upgrade.now.0,
+            rules_newest: upgrade.newest.0,
+            members: members.collect(),
+        }))
+    }
+
+    async fn transfer_leader(
+        &self,
+        request: Request<v1::TransferLeaderRequest>,
+    ) -> Result<Response<v1::TransferLeaderResponse>, Status> {
+        let message = self.authorise("transfer_leader", request, Role::Admin).await?;
+        let (leader_id, term) = self.backend.admin.transfer(message.to).await.map_err(to_status)?;
+        Ok(Response::new(v1::TransferLeaderResponse { leader_id, term }))
+    }
+
+    type SnapshotStream = Pin<Box<dyn Stream<Item = Result<v1::SnapshotChunk, Status>> + Send>>;
+
+    async fn snapshot(
+        &self,
+        request: Request<v1::SnapshotRequest>,
+    ) -> Result<Response<Self::SnapshotStream>, Status> {
+        self.authorise("snapshot", request, Role::Operator).await?;
+        let snapshot = self.backend.backups.snapshot().await.map_err(to_status)?;
+        let (applied_index, zxid) = (snapshot.applied_index, snapshot.zxid);
+        let part = move |data: Bytes, digest: Bytes| v1::SnapshotChunk {
+            applied_index,
+            zxid,
+            crc32: crc32fast::hash(&data),
+            data,
+            digest,
+        };
+        let last = part(Bytes::new(), digest_bytes(snapshot.digest));
+        let parts = snapshot.chunks.map(move |data| match data {
+            Ok(data) => Ok(part(data, Bytes::new())),
+            Err(error) => Err(Status::data_loss(error.to_string())),
+        });
+        // The final chunk carries the digest and marks the snapshot as complete. It is never sent after an
+        // error, because gRPC ends the stream at the first error.
+        Ok(Response::new(Box::pin(parts.chain(futures_util::stream::once(async move { Ok(last) })))))
+    }
+
+    type LogStream = Pin<Box<dyn Stream<Item = Result<v1::LogPart, Status>> + Send>>;
+
+    async fn log(&self, request: Request<v1::LogRequest>) -> Result<Response<Self::LogStream>, Status> {
+        let first = self.authorise("log", request, Role::Operator).await?.from_index;
+        let backups = self.backend.backups.clone();
+        let parts = futures_util::stream::unfold(Some(first), move |next| {
+            let backups = backups.clone();
+            async move {
+                match backups.log_part(next?).await {
+                    Ok(part) => Some((Ok(log_part(&part)), Some(part.through + 1))),
+                    Err(error) => Some((Err(to_status(error)), None)),
+                }
+            }
+        });
+        Ok(Response::new(Box::pin(parts)))
+    }
+
+    async fn report_backup(
+        &self,
+        request: Request<v1::ReportBackupRequest>,
+    ) -> Result<Response<v1::ReportBackupResponse>, Status> {
+        let message = self.authorise("report_backup", request, Role::Operator).await?;
+        let backups = &self.backend.backups;
+        let expected = ClusterIds { id: message.cluster_id, unique_id: message.unique_id };
+        backups.check_cluster(&expected).map_err(to_status)?;
+        let v1::Backup { name, time_ms, zxid, place, .. } = message.backup.unwrap_or_default();
+        let progress = BackupProgress { time_ms, zxid, place, cluster_id: backups.cluster_ids().id };
+        backups.report_backup(&name, &progress).await.map_err(to_status)?;
+        Ok(Response::new(v1::ReportBackupResponse {}))
+    }
+
+    async fn retire_backup(
+        &self,
+        request: Request<v1::RetireBackupRequest>,
+    ) -> Result<Response<v1::RetireBackupResponse>, Status> {
+        let name = self.authorise("retire_backup", request, Role::Operator).await?.name;
+        self.backend.backups.retire(&name).await.map_err(to_status)?;
+        Ok(Response::new(v1::RetireBackupResponse {}))
+    }
+
+    async fn digest(
+        &self,
+        request: Request<v1::DigestRequest>,
+    ) -> Result<Response<v1::DigestResponse>, Status> {
+        let recompute = self.authorise("digest", request, Role::Reader).await?.verify;
+        // Comparing digests writes a marker entry to the Raft log, at which every member reports its digest.
+        // Wait until this member is ready to submit that entry.
+        self.context.coordinator.wait_ready().await.map_err(to_status)?;
+        let timeout = if recompute { digests::RECOMPUTE_TIMEOUT } else { digests::INTERACTIVE_TIMEOUT };
+        let compared = self.backend.admin.compare_digests(recompute, timeout).await.map_err(to_status)?;
+        let agree = compared.agree();
+        let digests = compared.members.into_iter().map(|(member, digest)| match digest {
+            Ok(MemberDigest { digest, recomputed }) => v1::MemberDigest {
+                member_id: member.0,
+                digest: digest_bytes(digest),
+                recomputed: recomputed.map_or(Bytes::new(), digest_bytes),
+                problem: String::new(),
+            },
+            Err(problem) => v1::MemberDigest { member_id: member.0, problem, ..v1::MemberDigest::default() },
+        });
+        Ok(Response::new(v1::DigestResponse {
+            applied_index: compared.applied_index,
+            zxid: compared.zxid.0,
+            digests: digests.collect(),
+            agree,
+        }))
+    }
+
+    async fn list_sessions(
+        &self,
+        request: Request<v1::ListSessionsRequest>,
+    ) -> Result<Response<v1::ListSessionsResponse>, Status> {
+        self.authorise("list_sessions", request, Role::Operator).await?;
+        let coordinator = &self.context.coordinator;
+        let reply = coordinator
+            .read(&superuser_identities(), &ReadRequest::Sessions, Consistency::Linearizable)
+            .await
+            .map_err(to_status)?;
+        match reply.result.map_err(to_status)? {
+            ReadResult::Sessions(sessions) => Ok(Response::new(v1::ListSessionsResponse {
+                sessions: sessions.into_iter().map(Into::into).collect(),
+            })),
+            other => Err(Status::internal(format!(
+                "listing sessions returned a result of the wrong type: {other:?}"
+            ))),
+        }
+    }
+
+    async fn close_session(
+        &self,
+        request: Request<v1::CloseSessionRequest>,
+    ) -> Result<Response<v1::CloseSessionResponse>, Status> {
+        let session = SessionId(self.authorise("close_session", request, Role::Admin).await?.session_id);
+        let ended = self.backend.admin.force_close_session(session).await.map_err(to_status)?;
+        Ok(Response::new(v1::CloseSessionResponse { zxid: ended.0 }))
+    }
+
+    async fn list_xds_clients(
+        &self,
+        request: Request<v1::ListXdsClientsRequest>,
+    ) -> Result<Response<v1::ListXdsClientsResponse>, Status> {
+        self.authorise("list_xds_clients", request, Role::Reader).await?;
+        Ok(Response::new(v1::ListXdsClientsResponse { clients: self.administration.xds.all() }))
+    }
+
+    async fn list_quotas(
+        &self,
+        request: Request<v1::ListQuotasRequest>,
+    ) -> Result<Response<v1::ListQuotasResponse>, Status> {
+        self.authorise("list_quotas", request, Role::Reader).await?;
+        let quotas = self.context.coordinator.quotas().into_iter().map(|quota| v1::QuotaUse {
+            path: quota.path,
+            kind: quota.kind.into(),
+            used: quota.used,
+            most: quota.limit,
+        });
+        Ok(Response::new(v1::ListQuotasResponse { quotas: quotas.collect() }))
+    }
+}
+
+/// Returns the superuser identity, which bypasses ACLs. It is used only for callers that have passed a role
+/// check.
+fn superuser_identities() -> Vec<Identity> {
+    vec![Identity::superuser()]
+}
+
+fn address(member: u64, peer: String, client: String) -> Result<MemberAddress, Error> {
+    for (field, value) in [("peer_address", &peer), ("client_address", &client)] {
+        let is_good = value
+            .rsplit_once(':')
+            .is_some_and(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok());
+        if !is_good {
+            return Err(Error::new(
+                ErrorKind::BadArguments,
+                format!("{field}: {value:?} is not a valid address; expected HOST:PORT"),
+            ));
+        }
+    }
+    Ok(MemberAddress { name: format!("member-{member}"), peer, client, http: String::new() })
+}
+
+fn log_part(part: &LogPart) -> v1::LogPart {
+    let entries = part.entries.iter().map(|(index, commands)| {
+        let commands = commands.clone();
+        v1::LogEntry { index: *index, commands }
+    });
+    let mark = part.mark.map(|mark| v1::LogMark {
+        zxid: mark.zxid.0,
+        time_ms: mark.time.0,
+        digest: digest_bytes(mark.digest),
+        rules_version: mark.cluster_version.0,
+    });
+    let ClusterIds { id: cluster_id, unique_id } = part.cluster.clone();
+    v1::LogPart { entries: entries.collect(), through_index: part.through, mark, cluster_id, unique_id }
+}
+
+fn digest_bytes(digest: u128) -> Bytes {
+    Bytes::copy_from_slice(&digest.to_be_bytes())
+}

@@ -1,0 +1,270 @@
+//! The gRPC frontend: the services of quorate.v1, health and reflection, on the client port.
+//!
+//! - [`session`]: one bidirectional stream for each client session;
+//! - [`znodes`]: the same operations as individual calls;
+//! - [`leases`], [`locks`], [`elections`]: locks and leader election for callers without a session stream;
+//! - [`registry`], [`ring`]: service discovery and consistent hashing;
+//! - [`linkerd`], [`scaler`]: the APIs that Linkerd's proxies and KEDA call;
+//! - [`prober`]: the network I/O of health checks;
+//! - [`links`]: links to other clusters;
+//! - [`bulk`]: nodes together with their metadata, for restores and imports;
+//! - [`cluster`]: membership, digests, snapshots and sessions;
+//! - [`access`]: the access policy, users and tokens; `authorization`: ends streams whose access is revoked;
+//! - `decoding`: bounds the memory of calls; [`large_responses`], `compression`: send large messages;
+//! - `stale_streams`: ends streams while this member is stale;
+//! - [`request_metrics`]: counts all calls;
+//! - [`startup`]: rejects calls until the member has joined its cluster;
+//! - [`reject`]: rejects plaintext clients when TLS is required.
+//!
+//! The services only translate requests. The [`Backend`] executes them.
+
+pub mod access;
+mod authorization;
+pub mod bulk;
+pub mod caller;
+pub mod cluster;
+mod compression;
+mod decoding;
+pub mod elections;
+pub mod large_responses;
+pub mod leases;
+mod link_guard;
+pub mod linkerd;
+pub mod peer_port;
+pub mod scaler;
+pub mod links;
+pub mod locks;
+pub mod observe;
+pub mod prober;
+pub mod registry;
+pub mod reject;
+pub mod request_metrics;
+pub mod ring;
+mod service_watch;
+pub mod session;
+mod stale_streams;
+pub mod startup;
+pub mod znodes;
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use quorate_frontends::Backend;
+use quorate_frontends::administration::Administration;
+use futures_util::stream::BoxStream;
+use futures_util::{FutureExt, StreamExt};
+use linkerd2_proxy_api::destination::destination_server::DestinationServer;
+use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPoliciesServer;
+use quorate_coordination::Coordinator;
+use quorate_coordination::auth::Authenticator;
+use quorate_proto::keda::external_scaler_server::ExternalScalerServer;
+use quorate_proto::quorate::peer::v1::peer_server::PeerServer;
+use quorate_proto::v1;
+use quorate_runtime::tasks::TaskGuard;
+use quorate_transport::grpc_server::PeerListener;
+use quorate_transport::security::socket::Socket;
+use tokio::sync::{oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+use tonic::service::Routes;
+use tonic::transport::Server;
+use tonic_health::ServingStatus;
+use tonic_health::server::HealthReporter;
+
+use self::caller::ServiceContext;
+use self::reject::reject_plaintext;
+use self::request_metrics::RequestMetricsLayer;
+use self::stale_streams::EndStaleStreams;
+use crate::linkerd::LinkerdService;
+use crate::scaler::ScalerService;
+
+/// Maximum size in bytes of one gRPC message, such as a session's batch of requests. It is the highest
+/// allowed value of the setting `request_bytes` (64 MiB) plus encoding overhead. The `decoding` layer applies
+/// a lower limit to each request.
+pub const MESSAGE_BYTES_MAX: usize = 72 << 20;
+/// Interval and timeout of HTTP/2 keepalive pings.
+const KEEP_ALIVE: Duration = Duration::from_secs(10);
+/// How often this member sends GOAWAY on its client connections while its data may be out of date, for
+/// example without a quorum. GOAWAY makes the clients reconnect, possibly to another member.
+const GOAWAY_PERIOD: Duration = Duration::from_secs(2);
+/// Maximum number of streams per connection that the client may cancel (reset) before this member has
+/// accepted them. Such streams pile up while the member is stalled. Exceeding the limit closes the
+/// connection, which fails all its other calls.
+const RESET_STREAMS_MAX: usize = 4096;
+/// Maximum number of concurrent streams per connection.
+const STREAMS_MAX: u32 = 4096;
+/// The HTTP/2 receive window of a client's stream: the most that is buffered while the stream is not read.
+const STREAM_WINDOW_BYTES: u32 = 1 << 20;
+/// The names for which health is reported: the whole server, and each service.
+const HEALTH_SERVICES: [&str; 9] = [
+    "",
+    v1::session_server::SERVICE_NAME,
+    v1::znodes_server::SERVICE_NAME,
+    v1::locks_server::SERVICE_NAME,
+    v1::elections_server::SERVICE_NAME,
+    v1::registry_server::SERVICE_NAME,
+    v1::ring_server::SERVICE_NAME,
+    v1::links_server::SERVICE_NAME,
+    v1::cluster_server::SERVICE_NAME,
+];
+
+/// Serves clients until the future is dropped. `hosted` returns the services of other frontends that share
+/// the port.
+pub async fn serve(
+    incoming: BoxStream<'static, Socket>,
+    backend: Backend,
+    authenticator: Authenticator,
+    administration: Administration,
+    hosted: impl FnOnce(ServiceContext) -> Routes,
+) {
+    let coordinator = backend.coordinator.clone();
+    let (health, health_service) = tonic_health::server::health_reporter();
+    // Report NOT_SERVING before accepting connections, until the member is known to be ready.
+    report_health(&health, ServingStatus::NotServing).await;
+    let _reporting = TaskGuard::spawn("grpc health", run_health(health, coordinator.readiness()));
+    let counting = RequestMetricsLayer::new(coordinator.metrics());
+    let authorize = authorization::Authorize::new(coordinator.clone(), authenticator.clone());
+    let context = ServiceContext::new(backend.discovery.clone(), authenticator);
+    let reflection = || {
+        tonic_reflection::server::Builder::configure()
+            .register_encoded_file_descriptor_set(quorate_proto::FILE_DESCRIPTOR_SET)
+            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
+    };
+    let (reflection_v1, reflection_v1alpha) = match (reflection().build_v1(), reflection().build_v1alpha()) {
+        (Ok(v1), Ok(v1alpha)) => (v1, v1alpha),
+        (Err(error), _) | (_, Err(error)) => {
+            tracing::error!(%error, "invalid service descriptors; cannot start the gRPC server");
+            return;
+        }
+    };
+    let linkerd = LinkerdService::new(context.clone());
+    let routes = hosted(context.clone())
+        .add_service(limited!(
+            v1::session_server::SessionServer,
+            session::SessionService::new(context.clone(), administration.clone())
+        ))
+        .add_service(limited!(v1::znodes_server::ZnodesServer, znodes::ZnodesService::new(context.clone())))
+        .add_service(limited!(v1::locks_server::LocksServer, locks::LocksService::new(context.clone())))
+        .add_service(limited!(
+            v1::elections_server::ElectionsServer,
+            elections::ElectionsService::new(context.clone())
+        ))
+        .add_service(limited!(
+            v1::registry_server::RegistryServer,
+            registry::RegistryService::new(context.clone())
+        ))
+        .add_service(limited!(v1::ring_server::RingServer, ring::RingService::new(context.clone())))
+        .add_service(limited!(
+            v1::bulk_server::BulkServer,
+            bulk::BulkService::new(context.clone(), administration.clone())
+        ))
+        .add_service(DestinationServer::new(linkerd.clone()).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(OutboundPoliciesServer::new(linkerd).max_decoding_message_size(MESSAGE_BYTES_MAX))
+        .add_service(limited!(ExternalScalerServer, ScalerService::new(context.clone())))
+        .add_service(limited!(
+            v1::access_server::AccessServer,
+            access::AccessService::new(context.clone(), administration.clone())
+        ))
+        .add_service(limited!(
+            v1::links_server::LinksServer,
+            links::LinksService::new(context.clone(), backend.clone(), administration.clone())
+        ))
+        .add_service(limited!(
+            v1::cluster_server::ClusterServer,
+            cluster::ClusterService::new(context, backend, administration)
+        ))
+        .add_service(health_service)
+        .add_service(reflection_v1)
+        .add_service(reflection_v1alpha);
+    let mut server = server()
+        .layer(counting)
+        .layer(link_guard::ConfineLinks)
+        .layer(EndStaleStreams::new(coordinator.clone()))
+        .layer(decoding::LimitRequests::new(&coordinator))
+        .layer(authorize);
+    // A client may keep retrying on the same connection forever, for example behind a load balancer. To make
+    // it reconnect, a stale member sends GOAWAY. tonic sends GOAWAY only when a server shuts down, so this
+    // loop shuts the server down and starts a new one on the same listener. Calls in flight on the old server
+    // still complete.
+    let incoming = Arc::new(Mutex::new(reject_plaintext(incoming).boxed()));
+    let mut servers = JoinSet::new();
+    loop {
+        let shared = incoming.clone();
+        let incoming = futures_util::stream::poll_fn(move |context| {
+            shared.lock().unwrap_or_else(PoisonError::into_inner).poll_next_unpin(context)
+        });
+        let (retire, retired) = oneshot::channel::<()>();
+        let (stopped, has_stopped) = oneshot::channel::<()>();
+        let shutdown = retired.map(move |_| drop(stopped));
+        servers.spawn(server.add_routes(routes.clone()).serve_with_incoming_shutdown(incoming, shutdown));
+        until_clients_should_move(&coordinator).await;
+        drop(retire);
+        // The listener wakes only the task that polled it last. Wait until the old server has stopped polling
+        // it, so that new connections wake the next server.
+        let _ = has_stopped.await;
+        while let Some(finished) = servers.try_join_next() {
+            if let Ok(Err(error)) = finished {
+                tracing::error!(%error, "the gRPC server failed");
+            }
+        }
+    }
+}
+
+/// Resolves when clients should reconnect to another member, because this one has become stale (its data may
+/// be out of date). If it is already stale, resolves after [`GOAWAY_PERIOD`] unless it has caught up by then.
+async fn until_clients_should_move(coordinator: &Coordinator) {
+    if timeout(GOAWAY_PERIOD, coordinator.until_current()).await.is_ok() {
+        coordinator.until_stale().await;
+    }
+}
+
+/// Updates the gRPC health status whenever the member's readiness changes, so that it matches `/readyz`.
+async fn run_health(health: HealthReporter, mut readiness: watch::Receiver<bool>) {
+    readiness.mark_changed();
+    while readiness.changed().await.is_ok() {
+        let is_ready = *readiness.borrow_and_update();
+        report_health(&health, if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing })
+            .await;
+    }
+}
+
+async fn report_health(health: &HealthReporter, status: ServingStatus) {
+    for service in HEALTH_SERVICES {
+        health.set_service_status(service, status).await;
+    }
+}
+
+/// Serves other members until the future is dropped.
+pub async fn serve_peers(incoming: BoxStream<'static, Socket>, service: PeerServer<PeerListener>) {
+    let served = server()
+        .initial_stream_window_size(8 << 20)
+        .initial_connection_window_size(16 << 20)
+        .add_service(service)
+        .serve_with_incoming(reject_plaintext(incoming))
+        .await;
+    if let Err(error) = served {
+        tracing::error!(%error, "the peer gRPC server failed");
+    }
+}
+
+fn server() -> Server {
+    Server::builder()
+        .http2_keepalive_interval(Some(KEEP_ALIVE))
+        .http2_keepalive_timeout(Some(KEEP_ALIVE))
+        .http2_max_pending_accept_reset_streams(Some(RESET_STREAMS_MAX))
+        .max_concurrent_streams(STREAMS_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(4 << 20)
+}
+
+/// Wraps a service with the message size limit, and with gzip and zstd compression for clients that use it.
+#[macro_export]
+macro_rules! limited {
+    ($server:path, $inner:expr) => {{
+        use $server as Service;
+        Service::new($inner)
+            .max_decoding_message_size($crate::MESSAGE_BYTES_MAX)
+            .mirror_compression(tonic::codec::CompressionEncoding::Gzip)
+            .mirror_compression(tonic::codec::CompressionEncoding::Zstd)
+    }};
+}

@@ -1,0 +1,184 @@
+//! A KEDA external scaler, served on the client port. It provides the metrics from which KEDA scales a
+//! service.
+//!
+//! There are two metrics: the load that instances report, and the number of waiting requests that callers
+//! report. Waiting requests let KEDA scale a service up from zero instances. All members return the same
+//! values, because KEDA may query any of them. The values are not smoothed; the autoscaler does that.
+//!
+//! Without a quorum, the methods that report values fail, because reporting 0 would scale the service to
+//! zero. KEDA then uses its fallback replica count, but only if `GetMetricSpec` still succeeds.
+//! `GetMetricSpec` therefore reads only the trigger's metadata, and needs no quorum.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use futures_util::stream::{BoxStream, unfold};
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::registry::{Instance, Mode, ServiceName};
+use quorate_core::request::Consistency;
+use quorate_proto::keda;
+use tokio::time::sleep;
+use tonic::{Request, Response, Status};
+
+use crate::caller::{ServiceContext, to_status};
+
+/// Name of the metric that sums the load of a service's healthy instances, excluding those imported from
+/// other clusters. A value of 1 equals one instance at full capacity.
+const LOAD: &str = "quorate-load";
+/// Name of the metric for the number of requests waiting for an instance.
+const WAITING: &str = "quorate-waiting";
+/// For each metric: its name, the trigger metadata key that sets its per-instance target, and the default
+/// target.
+const TARGETS: [(&str, &str, f64); 2] = [(LOAD, "targetLoad", 0.7), (WAITING, "targetWaiting", 10.0)];
+/// How often `StreamIsActive` checks for a change.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The `ExternalScaler` gRPC service. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ScalerService {
+    context: ServiceContext,
+}
+
+/// The current load of a service and its number of waiting requests.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Usage {
+    load: f64,
+    waiting: f64,
+    is_active: bool,
+}
+
+impl ScalerService {
+    pub fn new(context: ServiceContext) -> ScalerService {
+        ScalerService { context }
+    }
+
+    async fn usage(
+        &self,
+        metadata: &HashMap<String, String>,
+        identities: &[Identity],
+    ) -> Result<Usage, Error> {
+        let service = parse_service(metadata)?;
+        let target = parse_target(metadata, LOAD)?;
+        let discovery = &self.context.discovery;
+        discovery.wait_directory(Consistency::Linearizable).await?;
+        discovery.check_readable(&service, identities)?;
+        let waiting = discovery.demand(&service).await? as f64;
+        let known = discovery.service(&service);
+        let entries = discovery.visible(&service, known.entries(), identities);
+        // The autoscaler runs only this cluster's instances. If it counted those of a linked cluster, two clusters
+        // that import from each other would scale each other up.
+        let own = entries.iter().map(|entry| &entry.instance);
+        let own: Vec<&Instance> =
+            own.filter(|one| one.cluster.is_empty() && one.mode == Mode::Serving).collect();
+        // An instance that reports no load is assumed to be at the target load.
+        let load_of = |one: &Instance| one.load.map_or(target, |load| f64::from(load) / 1000.0);
+        let load = own.iter().filter(|one| one.status().is_usable()).fold(0.0, |sum, one| sum + load_of(one));
+        // Critical instances add no load, but a failure of all checks must not scale a busy service to zero.
+        let is_active = waiting > 0.0 || own.iter().any(|one| !one.has_never_passed() && load_of(one) > 0.0);
+        Ok(Usage { load, waiting, is_active })
+    }
+}
+
+/// Parses the service name from a trigger's metadata.
+fn parse_service(metadata: &HashMap<String, String>) -> Result<ServiceName, Error> {
+    let named = |key: &str| metadata.get(key).map(String::as_str).unwrap_or_default();
+    if named("service").is_empty() {
+        let detail = "the KEDA trigger's metadata has no service key: set service to NAME or NAMESPACE/NAME";
+        return Err(Error::new(ErrorKind::BadArguments, detail));
+    }
+    match named("service").split_once('/') {
+        Some((namespace, service)) => ServiceName::new(namespace, service),
+        None => ServiceName::new(named("serviceNamespace"), named("service")),
+    }
+}
+
+/// Returns the per-instance target of `metric` from a trigger's metadata, or its default.
+fn parse_target(metadata: &HashMap<String, String>, metric: &str) -> Result<f64, Error> {
+    let Some((_, key, default_target)) = TARGETS.iter().find(|(name, ..)| *name == metric) else {
+        let detail = format!("metricName: {metric:?} is neither {LOAD} nor {WAITING}");
+        return Err(Error::new(ErrorKind::BadArguments, detail));
+    };
+    let Some(text) = metadata.get(*key) else { return Ok(*default_target) };
+    let target = text.trim().parse().ok().filter(|target: &f64| target.is_finite() && *target > 0.0);
+    target.ok_or_else(|| {
+        Error::new(ErrorKind::BadArguments, format!("{key}: {text:?} is not a positive number"))
+    })
+}
+
+#[tonic::async_trait]
+impl keda::external_scaler_server::ExternalScaler for ScalerService {
+    async fn is_active(
+        &self,
+        request: Request<keda::ScaledObjectRef>,
+    ) -> Result<Response<keda::IsActiveResponse>, Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let usage = self.usage(&message.scaler_metadata, &identities).await.map_err(to_status)?;
+        Ok(Response::new(keda::IsActiveResponse { result: usage.is_active }))
+    }
+
+    type StreamIsActiveStream = BoxStream<'static, Result<keda::IsActiveResponse, Status>>;
+
+    async fn stream_is_active(
+        &self,
+        request: Request<keda::ScaledObjectRef>,
+    ) -> Result<Response<Self::StreamIsActiveStream>, Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        parse_service(&message.scaler_metadata).map_err(to_status)?;
+        let frontend = self.clone();
+        let changes = unfold(None, move |last_sent: Option<bool>| {
+            let (frontend, message, identities) = (frontend.clone(), message.clone(), identities.clone());
+            async move {
+                loop {
+                    if last_sent.is_some() {
+                        sleep(POLL_INTERVAL).await;
+                    }
+                    match frontend.usage(&message.scaler_metadata, &identities).await {
+                        Ok(usage) if last_sent == Some(usage.is_active) => {}
+                        Ok(usage) => {
+                            let response = keda::IsActiveResponse { result: usage.is_active };
+                            return Some((Ok(response), Some(usage.is_active)));
+                        }
+                        // Keep the stream open and retry. Meanwhile, KEDA keeps using the last reported
+                        // value.
+                        Err(error) if error.kind.is_retryable() => sleep(POLL_INTERVAL).await,
+                        Err(error) => return Some((Err(to_status(error)), last_sent)),
+                    }
+                }
+            }
+        });
+        Ok(Response::new(Box::pin(changes)))
+    }
+
+    async fn get_metric_spec(
+        &self,
+        request: Request<keda::ScaledObjectRef>,
+    ) -> Result<Response<keda::GetMetricSpecResponse>, Status> {
+        let metadata = request.into_inner().scaler_metadata;
+        let specs = TARGETS.iter().map(|(name, _, default_target)| {
+            // This method must not fail, or KEDA would not apply its fallback. Use the default for an invalid
+            // target; `GetMetrics` reports the error.
+            let target = parse_target(&metadata, name).unwrap_or(*default_target);
+            let target_size = (target.ceil() as i64).max(1);
+            keda::MetricSpec { metric_name: (*name).into(), target_size, target_size_float: target }
+        });
+        Ok(Response::new(keda::GetMetricSpecResponse { metric_specs: specs.collect() }))
+    }
+
+    async fn get_metrics(
+        &self,
+        request: Request<keda::GetMetricsRequest>,
+    ) -> Result<Response<keda::GetMetricsResponse>, Status> {
+        let (message, identities) = self.context.open(request, |_| &[])?;
+        let metadata = message.scaled_object_ref.unwrap_or_default().scaler_metadata;
+        parse_target(&metadata, &message.metric_name).map_err(to_status)?;
+        let usage = self.usage(&metadata, &identities).await.map_err(to_status)?;
+        let value = if message.metric_name == LOAD { usage.load } else { usage.waiting };
+        let metric_value = keda::MetricValue {
+            metric_name: message.metric_name,
+            metric_value: value.ceil() as i64,
+            metric_value_float: value,
+        };
+        Ok(Response::new(keda::GetMetricsResponse { metric_values: vec![metric_value] }))
+    }
+}

@@ -1,0 +1,105 @@
+//! Prometheus HTTP service discovery: one target per instance, with the instance's attributes as labels.
+//!
+//! Callers are not authenticated, so they see only world-readable instances. A member that cannot confirm
+//! that it is up to date returns an error, and Prometheus then keeps its current targets.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::{Query, State};
+use axum::http::StatusCode;
+use quorate_core::registry::Instance;
+use quorate_core::request::Consistency;
+use serde::{Deserialize, Serialize};
+
+use crate::HttpFrontend;
+
+/// Query parameters that select instances and their port.
+#[derive(Debug, Default, Deserialize)]
+pub struct TargetQuery {
+    /// Returns only instances in this namespace.
+    namespace: Option<String>,
+    /// Returns only instances of this service.
+    service: Option<String>,
+    /// Returns only instances that were imported from the remote cluster with this name. An empty string
+    /// selects the instances of the local cluster.
+    cluster: Option<String>,
+    /// Returns only instances with this tag.
+    tag: Option<String>,
+    /// The named port to scrape. Defaults to each instance's main port.
+    #[serde(default)]
+    port: String,
+}
+
+/// A target group in Prometheus' format, holding a single instance.
+#[derive(Debug, Serialize)]
+pub struct Target {
+    targets: [String; 1],
+    labels: BTreeMap<String, String>,
+}
+
+/// Handles `GET /v1/prometheus/targets`: returns the targets that match the query.
+pub async fn targets(
+    State(frontend): State<HttpFrontend>,
+    Query(query): Query<TargetQuery>,
+) -> Result<Json<Vec<Target>>, (StatusCode, String)> {
+    let unavailable = |reason: String| (StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n"));
+    let discovery = frontend
+        .backend
+        .get()
+        .map(|backend| &backend.discovery)
+        .ok_or_else(|| unavailable("this member is not part of its cluster yet".into()))?;
+    discovery
+        .wait_directory(Consistency::Linearizable)
+        .await
+        .map_err(|error| unavailable(error.to_string()))?;
+    let selects = |filter: &Option<String>, own: &str| filter.as_ref().is_none_or(|filter| filter == own);
+    let mut found = Vec::new();
+    for service in discovery.services() {
+        let name = service.name();
+        if !selects(&query.namespace, name.namespace()) || !selects(&query.service, name.service()) {
+            continue;
+        }
+        for entry in discovery.visible(name, service.entries(), &[]) {
+            let instance = &entry.instance;
+            let has_tag = query.tag.as_ref().is_none_or(|tag| instance.has_tag(tag));
+            if instance.port(&query.port).is_none() || !has_tag || !selects(&query.cluster, &instance.cluster)
+            {
+                continue;
+            }
+            let mut labels = labels(instance);
+            labels.insert("__meta_quorate_stale".into(), entry.is_stale.to_string());
+            if !instance.cluster.is_empty() {
+                // Prometheus drops `__meta_` labels, so without this one the series would look like local ones.
+                labels.insert("cluster".into(), instance.cluster.clone());
+            }
+            labels.insert("__meta_quorate_namespace".into(), name.namespace().into());
+            labels.insert("__meta_quorate_service".into(), name.service().into());
+            found.push(Target { targets: [instance.endpoint(&query.port)], labels });
+        }
+    }
+    Ok(Json(found))
+}
+
+fn labels(instance: &Instance) -> BTreeMap<String, String> {
+    // The commas around the list let a relabeling rule match any tag with `.*,TAG,.*`.
+    let tags = instance.tags().fold(String::from(","), |list, tag| list + tag + ",");
+    let own = [
+        ("instance", instance.id.as_str()),
+        ("status", instance.status().name()),
+        ("version", &instance.version),
+        ("region", &instance.locality.region),
+        ("zone", &instance.locality.zone),
+        ("protocol", &instance.protocol),
+        ("cluster", &instance.cluster),
+        ("tags", &tags),
+    ];
+    let own = own.into_iter().map(|(key, value)| (format!("__meta_quorate_{key}"), value.to_owned()));
+    // Prometheus label names may contain only letters, digits and underscores.
+    let sanitise = |key: &str| key.replace(|letter: char| !letter.is_ascii_alphanumeric(), "_");
+    let metadata = instance.user_metadata();
+    own.chain(
+        metadata.map(|(key, value)| (format!("__meta_quorate_metadata_{}", sanitise(key)), value.clone())),
+    )
+    .collect()
+}

@@ -1,0 +1,109 @@
+//! The xDS frontend, served on the client port: service discovery for proxyless gRPC clients
+//! (`xds:///billing`) and for Envoy.
+//!
+//! ```text
+//!   registry ──▶ cache: resources, built once ──▶ each client's stream ──▶ responses
+//!            ──▶ notifications ─────────────────▶
+//! ```
+//! - [`names`] maps resource names to services;
+//! - [`resources`] defines the resource types, and a client's view of a service;
+//! - [`routes`], [`clusters`], [`endpoints`] and [`protocols`] translate that view into resources;
+//! - [`cache`] shares the encoded resources between clients;
+//! - [`subscriptions`] tracks what one client has requested and received;
+//! - [`ordering`] delays changes until they are safe for that client (make before break);
+//! - [`stream`] serves one client, in either of the protocol's [`variants`];
+//! - [`Clients`] lists the connected clients and their NACKs.
+//!
+//! This frontend only reads the registry. Updates are coalesced, so a slow client skips intermediate
+//! versions.
+
+pub mod cache;
+pub mod clusters;
+pub mod endpoints;
+pub mod names;
+pub mod ordering;
+pub mod protocols;
+pub mod resources;
+pub mod routes;
+pub mod stream;
+pub mod subscriptions;
+pub mod variants;
+
+use quorate_frontends::xds_clients::Clients;
+use quorate_grpc::caller::{ServiceContext, caller_of, to_status};
+use quorate_grpc::large_responses::{Streamed, streaming};
+use futures_util::stream::unfold;
+use quorate_core::request::Consistency;
+use quorate_proto::xds;
+use tonic::{Request, Response, Status, Streaming};
+
+use self::cache::{Cache, ClientCache};
+use self::stream::XdsStream;
+use self::variants::{Delta, StateOfTheWorld, Variant};
+
+/// The Aggregated Discovery Service (ADS). Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct XdsService {
+    context: ServiceContext,
+    clients: Clients,
+    cache: Cache,
+}
+
+impl XdsService {
+    /// Creates the service. Connected clients are recorded in `clients`.
+    pub fn new(context: ServiceContext, clients: Clients) -> XdsService {
+        XdsService { context, clients, cache: Cache::default() }
+    }
+
+    async fn open<V: Variant>(
+        &self,
+        request: Request<Streaming<V::Request>>,
+    ) -> Result<Response<Streamed<V::Response>>, Status> {
+        let caller = caller_of(&request);
+        let identities = self.context.identities_of(&request);
+        let discovery = self.context.discovery.clone();
+        // Catch up with the leader first, or fail. A lagging member could report a service as having no
+        // instances, and the client would then stop sending traffic to it.
+        discovery.wait_directory(Consistency::Linearizable).await.map_err(to_status)?;
+        let client = self.clients.register(caller.address);
+        let notifications = discovery.subscribe_all();
+        let cache = ClientCache::new(self.cache.clone(), discovery, identities);
+        let backlog = self.context.coordinator.backlog().for_client(caller.address.map(|own| own.ip()));
+        let stream = XdsStream::<V>::new(cache, notifications, client, backlog, request.into_inner());
+        let responses = unfold(Some(stream), |stream| async move {
+            let mut stream = stream?;
+            match stream.next().await {
+                Ok(Some(response)) => Some((Ok(response), Some(stream))),
+                Ok(None) => None,
+                Err(status) => Some((Err(status), None)),
+            }
+        });
+        Ok(streaming(responses))
+    }
+}
+
+#[tonic::async_trait]
+impl xds::aggregated_discovery_service_server::AggregatedDiscoveryService for XdsService {
+    type StreamAggregatedResourcesStream = Streamed<xds::DiscoveryResponse>;
+
+    async fn stream_aggregated_resources(
+        &self,
+        request: Request<Streaming<xds::DiscoveryRequest>>,
+    ) -> Result<Response<Self::StreamAggregatedResourcesStream>, Status> {
+        self.open::<StateOfTheWorld>(request).await
+    }
+
+    type DeltaAggregatedResourcesStream = Streamed<xds::DeltaDiscoveryResponse>;
+
+    async fn delta_aggregated_resources(
+        &self,
+        request: Request<Streaming<xds::DeltaDiscoveryRequest>>,
+    ) -> Result<Response<Self::DeltaAggregatedResourcesStream>, Status> {
+        self.open::<Delta>(request).await
+    }
+}
+
+/// Returns the xDS service, for the gRPC frontend to host.
+pub fn routes(context: ServiceContext, clients: Clients) -> Routes {
+    Routes::new(quorate_grpc::limited!(AggregatedDiscoveryServiceServer, XdsService::new(context, clients)))
+}

@@ -1,0 +1,426 @@
+//! Serves one ADS stream: reads the client's requests and sends the resources that it is missing.
+//!
+//! A response is built from the current state when the client is ready to receive it.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_frontends::xds_clients::ClientHandle;
+use prost::Message;
+use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
+use quorate_core::registry::ServiceName;
+use quorate_discovery::directory::RegistryChange;
+use tokio::sync::broadcast;
+use tokio::sync::broadcast::error::{RecvError, TryRecvError};
+use tokio::time::{Instant, sleep_until};
+use tonic::{Code, Status, Streaming};
+
+use super::cache::{ClientCache, Resource};
+use super::names::{ALL_ROUTES, ClusterName, target};
+use super::ordering::{Published, UpdateOrder};
+use super::resources::Kind;
+use super::routes;
+use super::subscriptions::{NAMES_MAX, Subscriptions, TooManyNames};
+use super::variants::{Named, Names, Variant, XdsRequest, XdsResponse, split_into_messages};
+
+/// How long to delay the first response to a reconnected state-of-the-world client while waiting for its EDS
+/// request. Only that request reveals which clusters the client still uses. A CDS response sent earlier might
+/// omit some of those clusters, and the client would then delete them.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The user agent of gRPC for Node.js. This client is sent one response at a time, with at most one endpoint
+/// assignment in each.
+///
+/// The pacing works around a bug in version 1.14. Its ring hash balancer throws an uncaught exception if two
+/// updates arrive in one turn of the event loop and the second removes an endpoint.
+const PACED_USER_AGENT: &str = "gRPC Node";
+/// How long the next response to a [paced client](PACED_USER_AGENT) waits for the ACK of the previous one.
+const ACK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The services that may have changed since the last response of one resource type.
+#[derive(Debug, Default)]
+struct Dirty {
+    /// Whether any service may have changed, so that all resources must be checked.
+    is_all: bool,
+    services: BTreeSet<ServiceName>,
+}
+
+/// The state of one client's ADS stream.
+#[derive(Debug)]
+pub struct XdsStream<V: Variant> {
+    cache: ClientCache,
+    client: ClientHandle,
+    /// Tracks the memory held by unsent responses, summed over all streams from the client's IP address.
+    /// Large responses are delayed while that sum is at its limit.
+    backlog: Backlog,
+    has_node: bool,
+    requests: Streaming<V::Request>,
+    notifications: broadcast::Receiver<RegistryChange>,
+    subscriptions: [Subscriptions; Kind::ALL.len()],
+    order: UpdateOrder,
+    /// For each resource type, the services that may have changed since the last response was built.
+    dirty: [Dirty; Kind::ALL.len()],
+    /// Resource types that must get a response even if nothing changed.
+    due: BTreeSet<Kind>,
+    /// The deadline for a reconnected client's EDS request. While it is set, no resources are sent. See
+    /// [`RESUME_TIMEOUT`].
+    resume_deadline: Option<Instant>,
+    /// The messages that are built but not sent yet.
+    unsent: VecDeque<XdsResponse>,
+    nonces: u64,
+    is_paced: bool,
+    /// The nonce of the response that the client has not acknowledged yet, and the time at which to stop
+    /// waiting for the ACK. Set only for clients that must be sent one response at a time.
+    in_flight: Option<(u64, Instant)>,
+}
+
+impl<V: Variant> XdsStream<V> {
+    /// Creates the state for a newly connected client.
+    pub fn new(
+        cache: ClientCache,
+        notifications: broadcast::Receiver<RegistryChange>,
+        client: ClientHandle,
+        backlog: Backlog,
+        requests: Streaming<V::Request>,
+    ) -> XdsStream<V> {
+        XdsStream {
+            cache,
+            client,
+            backlog,
+            has_node: false,
+            requests,
+            notifications,
+            subscriptions: Default::default(),
+            order: UpdateOrder::default(),
+            dirty: Default::default(),
+            due: BTreeSet::new(),
+            resume_deadline: None,
+            unsent: VecDeque::new(),
+            nonces: 0,
+            is_paced: false,
+            in_flight: None,
+        }
+    }
+
+    /// Waits for the next response to send. Returns `None` once the client has closed the stream.
+    ///
+    /// # Errors
+    /// The status with which to end the stream: a transport error, or too many subscriptions.
+    pub async fn next(&mut self) -> Result<Option<V::Response>, Status> {
+        loop {
+            self.in_flight.take_if(|(_, deadline)| *deadline <= Instant::now());
+            if self.in_flight.is_none() {
+                if self.unsent.is_empty() {
+                    self.build_responses();
+                }
+                if let Some(response) = self.unsent.pop_front() {
+                    // Streams share the resources, but each message is a copy, so wait until there is space for it.
+                    let bytes: usize = response.resources.iter().map(|named| named.1.value.len()).sum();
+                    if bytes > LARGE_MESSAGE_BYTES {
+                        self.backlog.wait_for_capacity().await;
+                    }
+                    self.in_flight = self.is_paced.then(|| (response.nonce, Instant::now() + ACK_TIMEOUT));
+                    return Ok(Some(V::write(response)));
+                }
+            }
+            let deadline = self.in_flight.map(|(_, deadline)| deadline).or(self.resume_deadline);
+            let deadline = deadline.or_else(|| self.order.next_deadline());
+            tokio::select! {
+                biased;
+                request = self.requests.message() => match request? {
+                    Some(request) => self.handle_request(V::read(request))?,
+                    None => return Ok(None),
+                },
+                received = self.notifications.recv() => match received {
+                    Ok(change) => self.mark_dirty(change),
+                    Err(RecvError::Lagged(_)) => self.mark_dirty(RegistryChange::All),
+                    Err(RecvError::Closed) => return Ok(None),
+                },
+                () = async { sleep_until(deadline.unwrap_or_else(Instant::now)).await }, if deadline.is_some() => {}
+            }
+        }
+    }
+
+    fn mark_dirty(&mut self, change: RegistryChange) {
+        match change {
+            RegistryChange::All => {
+                self.cache.invalidate_beyond(0);
+                self.dirty.iter_mut().for_each(|dirty| dirty.is_all = true);
+            }
+            RegistryChange::Service(name) => {
+                self.cache.invalidate(&name);
+                self.dirty.iter_mut().for_each(|dirty| _ = dirty.services.insert(name.clone()));
+            }
+        }
+    }
+
+    /// Handles a request: records its ACK or NACK and updates the subscriptions.
+    fn handle_request(&mut self, request: XdsRequest) -> Result<(), Status> {
+        if let Some(node) = request.node.as_ref().filter(|_| !self.has_node) {
+            self.has_node = true;
+            self.is_paced = node.user_agent_name.starts_with(PACED_USER_AGENT);
+            self.cache.set_node(node);
+            self.client.name(&node.id, &format!("{} {}", node.user_agent_name, node.user_agent_version));
+        }
+        self.in_flight.take_if(|(nonce, _)| request.nonce == nonce.to_string());
+        let Some(kind) = Kind::of(&request.url) else {
+            // These responses are not queued behind others, so that the queue stays bounded.
+            if request.nonce.is_empty() && self.unsent.is_empty() {
+                self.nonces += 1;
+                self.unsent.push_back(XdsResponse {
+                    url: request.url,
+                    nonce: self.nonces,
+                    ..Default::default()
+                });
+            }
+            return Ok(());
+        };
+        let subscriptions = &mut self.subscriptions[kind as usize];
+        // A client that has reconnected may repeat a nonce of its previous stream in its first request.
+        let is_current_nonce = (subscriptions.has_begun && !request.nonce.is_empty())
+            .then(|| request.nonce == subscriptions.nonce.to_string());
+        match (is_current_nonce, &request.nack) {
+            (Some(true), Some(why)) => {
+                subscriptions.is_accepted = false;
+                self.client.record_nack(kind.name(), why);
+            }
+            (Some(true), None) => {
+                subscriptions.is_accepted = true;
+                self.client.record_ack(kind.name());
+            }
+            // The nonce is stale. In the state-of-the-world protocol, ignore the request: the client will
+            // send all its names again after the latest response.
+            (Some(false), _) if !V::IS_DELTA => return Ok(()),
+            _ => {}
+        }
+        let is_resuming = matches!(request.names, Names::Full { has_resources: true, .. });
+        let change = match request.names {
+            Names::Full { names, .. } => subscriptions.replace(names),
+            Names::Changed { subscribe, unsubscribe, initial_versions } => {
+                if !subscriptions.has_begun {
+                    let parse = |version: String| u64::from_str_radix(&version, 16).unwrap_or(0);
+                    subscriptions.sent =
+                        initial_versions.into_iter().map(|(name, text)| (name, parse(text))).collect();
+                }
+                subscriptions.change(subscribe, unsubscribe)
+            }
+        };
+        let change = change.map_err(|TooManyNames| {
+            let message =
+                format!("a client may subscribe to at most {NAMES_MAX} {} resources by name", kind.name());
+            Status::new(Code::ResourceExhausted, message)
+        })?;
+        self.client.record_subscriptions(kind.name(), subscriptions.names.len());
+        if change.is_first || change.is_new {
+            self.dirty[kind as usize].is_all = true;
+        }
+        if change.is_first || (change.is_new && !V::IS_DELTA) {
+            self.due.insert(kind);
+        }
+        if change.is_first && is_resuming && kind == Kind::Cluster && subscriptions.is_wildcard {
+            self.resume_deadline = Some(Instant::now() + RESUME_TIMEOUT);
+        }
+        let [clusters, assignments, ..] = &mut self.subscriptions;
+        if assignments.has_begun && self.resume_deadline.take().is_some() {
+            clusters.sent.extend(assignments.names.iter().map(|name| (name.clone(), 0)));
+        }
+        Ok(())
+    }
+
+    /// Builds and queues the responses that bring the client up to date. Changes that could make its requests
+    /// fail, such as a route to a cluster that it does not have yet, are left for a later call.
+    fn build_responses(&mut self) {
+        for _ in 0..self.notifications.len() {
+            match self.notifications.try_recv() {
+                Ok(change) => self.mark_dirty(change),
+                Err(TryRecvError::Lagged(_)) => self.mark_dirty(RegistryChange::All),
+                Err(TryRecvError::Empty | TryRecvError::Closed) => break,
+            }
+        }
+        let now = Instant::now();
+        self.resume_deadline.take_if(|deadline| *deadline <= now);
+        if self.resume_deadline.is_some() {
+            return;
+        }
+        let routes = &self.subscriptions[Kind::Route as usize];
+        let expired = self.order.expire(now, routes.is_accepted || routes.nonce == 0);
+        self.dirty[Kind::Cluster as usize].services.extend(expired);
+        for kind in Kind::ALL {
+            let mut dirty = std::mem::take(&mut self.dirty[kind as usize]);
+            if kind == Kind::Route && !self.update_routes(&mut dirty, now) {
+                self.dirty[kind as usize] = dirty;
+                continue;
+            }
+            let (names, candidates_for_removal) = self.names(kind, &dirty, now);
+            self.respond(kind, names, candidates_for_removal);
+        }
+        // Drop the snapshots of services that the client no longer uses, once they are the majority.
+        let used: usize = self.subscriptions.iter().map(|subscriptions| subscriptions.sent.len()).sum();
+        self.cache.invalidate_beyond(2 * (used + self.order.published().len()) + 64);
+    }
+
+    /// Updates the routes to send to the client, and returns whether an RDS response may be sent now.
+    ///
+    /// `dirty` lists the services that have changed. This function adds the services whose routes were held
+    /// back earlier. New routes are held back until the client has the xDS clusters that they refer to.
+    fn update_routes(&mut self, dirty: &mut Dirty, now: Instant) -> bool {
+        let [clusters, assignments, _, routes] = &self.subscriptions;
+        let wants_all = routes.names.contains(ALL_ROUTES);
+        dirty.services.extend(self.order.take_waiting());
+        if dirty.is_all {
+            let named = routes.names.iter().filter_map(|name| name.parse().ok());
+            dirty.services.extend(named.chain(self.order.published().keys().cloned()));
+            if wants_all {
+                dirty.services.extend(self.cache.covered_services());
+            }
+        }
+        for service in &dirty.services {
+            let is_named = routes.of_service(service).any(|name| name != ALL_ROUTES);
+            let may_be_wanted = is_named || (wants_all && self.cache.covers(service));
+            let snapshot = may_be_wanted.then(|| self.cache.snapshot(service));
+            let Some(snapshot) = snapshot.filter(|snapshot| is_named || snapshot.is_listed) else {
+                self.order.withdraw(service);
+                continue;
+            };
+            let routing = snapshot.resources.routing();
+            let must_wait = clusters.is_wildcard && assignments.has_begun && snapshot.is_listed;
+            let is_ready =
+                !must_wait || routing.clusters.iter().all(|name| assignments.sent.contains_key(name));
+            self.order.offer(service, Published { routing, is_among_all: snapshot.is_listed }, is_ready, now);
+        }
+        !self.order.holds_routes(now)
+    }
+
+    /// Returns two collections of resource names for the next response of type `kind`:
+    /// - the resources that the client should have and that may have changed;
+    /// - resources that were already sent and may now be obsolete. The caller must remove each of these from
+    ///   the client, unless it is also in the first collection.
+    fn names(&mut self, kind: Kind, dirty: &Dirty, now: Instant) -> (BTreeSet<String>, Vec<String>) {
+        let subscribed = &self.subscriptions[kind as usize];
+        let (mut names, mut held) = (BTreeSet::new(), Vec::new());
+        if dirty.is_all {
+            names.clone_from(&subscribed.names);
+            held.extend(subscribed.sent.keys().cloned());
+        } else if kind != Kind::Listener {
+            // A listener contains only the name of its route configuration, so it never changes.
+            names.extend(dirty.services.iter().flat_map(|service| subscribed.of_service(service)));
+        }
+        if kind == Kind::Route && self.order.take_change() && subscribed.names.contains(ALL_ROUTES) {
+            names.insert(ALL_ROUTES.into());
+        }
+        if kind == Kind::Cluster && subscribed.is_wildcard {
+            let mut services = dirty.services.clone();
+            if dirty.is_all {
+                let sent = subscribed.sent.keys().filter_map(|name| ClusterName::parse(name));
+                services
+                    .extend(self.cache.covered_services().into_iter().chain(sent.map(|name| name.service)));
+            }
+            for service in &services {
+                let snapshot = self.cache.covers(service).then(|| self.cache.snapshot(service));
+                let listed = snapshot.filter(|snapshot| snapshot.is_listed);
+                for name in listed.iter().flat_map(|snapshot| snapshot.resources.cluster_names()) {
+                    self.order.reinstate(name);
+                    names.insert(name.clone());
+                }
+                let may_be_routed = listed.is_some() || self.order.published().contains_key(service);
+                for name in subscribed.sent_of_service(service) {
+                    if !names.contains(&name) && self.order.keeps(&name, may_be_routed, now) {
+                        names.insert(name.clone());
+                    }
+                    held.push(name);
+                }
+            }
+        }
+        (names, held)
+    }
+
+    /// Queues a response of type `kind`, unless the client is up to date. `names` lists the resources to send
+    /// if they have changed. `removed` lists the resources to remove unless they are in `names`. Both come
+    /// from [`Self::names`].
+    fn respond(&mut self, kind: Kind, names: BTreeSet<String>, mut removed: Vec<String>) {
+        let is_due = self.due.remove(&kind);
+        let is_whole = !V::IS_DELTA && kind.requires_full_state();
+        let is_one_by_one = self.is_paced && kind == Kind::Assignment;
+        let subscriptions = &mut self.subscriptions[kind as usize];
+        removed.retain(|name| !names.contains(name) && subscriptions.sent.remove(name).is_some());
+        let mut resources: Vec<Named> = Vec::new();
+        for name in names {
+            let Some(resource) = self.resource(kind, &name) else {
+                removed.push(name);
+                continue;
+            };
+            let sent = self.subscriptions[kind as usize].sent.insert(name.clone(), resource.version);
+            if sent != Some(resource.version) {
+                if kind == Kind::Cluster {
+                    self.resend_endpoints(&name);
+                }
+            } else if V::IS_DELTA || !is_due || is_one_by_one {
+                continue;
+            }
+            resources.push((name, resource));
+        }
+        let reports_removals = V::IS_DELTA || is_whole;
+        if resources.is_empty() && (removed.is_empty() || !reports_removals) && !is_due {
+            return;
+        }
+        let parts = if is_whole {
+            let all: Vec<String> = self.subscriptions[kind as usize].sent.keys().cloned().collect();
+            let with_resource = |name: String| self.resource(kind, &name).map(|resource| (name, resource));
+            vec![all.into_iter().filter_map(with_resource).collect()]
+        } else if is_one_by_one && !resources.is_empty() {
+            resources.into_iter().map(|resource| vec![resource]).collect()
+        } else {
+            split_into_messages(resources)
+        };
+        for resources in parts {
+            self.nonces += 1;
+            let removed = std::mem::take(&mut removed);
+            self.unsent.push_back(XdsResponse {
+                url: kind.url().into(),
+                nonce: self.nonces,
+                resources,
+                removed,
+            });
+        }
+        let subscriptions = &mut self.subscriptions[kind as usize];
+        (subscriptions.nonce, subscriptions.is_accepted) = (self.nonces, false);
+    }
+
+    /// Schedules a cluster's endpoints to be sent again. After a cluster changes, Envoy does not use the new
+    /// configuration until it has received the cluster's endpoints again.
+    fn resend_endpoints(&mut self, cluster: &str) {
+        if self.subscriptions[Kind::Assignment as usize].sent.remove(cluster).is_some()
+            && let Some(name) = ClusterName::parse(cluster)
+        {
+            self.dirty[Kind::Assignment as usize].services.insert(name.service);
+        }
+    }
+
+    /// Returns a resource, or `None` for a malformed name. A service that is not registered yet yields an
+    /// empty resource.
+    fn resource(&mut self, kind: Kind, name: &str) -> Option<Arc<Resource>> {
+        let value = match kind {
+            Kind::Listener => routes::listener(name, &target(name)?).encode_to_vec(),
+            Kind::Route if name == ALL_ROUTES => {
+                let listed = self.order.published().values().filter(|published| published.is_among_all);
+                routes::configuration(name, listed.map(|published| &published.routing.among_all[..]))
+            }
+            Kind::Route => {
+                let published = self.order.published().get(&name.parse::<ServiceName>().ok()?)?;
+                routes::configuration(name, [&published.routing.alone[..]])
+            }
+            Kind::Cluster => {
+                let ClusterName { service, release } = ClusterName::parse(name)?;
+                return Some(self.cache.snapshot(&service).resources.cluster(name, release.as_deref()));
+            }
+            Kind::Assignment => {
+                let ClusterName { service, release } = ClusterName::parse(name)?;
+                let assignment = self.cache.snapshot(&service).resources.assignment(name, release.as_deref());
+                self.client.left_out(name, assignment.left_out);
+                return Some(assignment);
+            }
+        };
+        Some(Arc::new(value.into()))
+    }
+}

@@ -1,0 +1,597 @@
+//! Serves one ZooKeeper connection. After the handshake, a reader passes the client's requests to the
+//! session, and a writer sends the session's responses to the client.
+//!
+//! The state machine needs a sequence number on each of a session's writes. ZooKeeper's protocol has none, so
+//! the reader assigns them. The reader also queues the expected response type of each request. The session
+//! produces responses in request order, as ZooKeeper requires, so the writer pops one queue entry per
+//! response. Watch events and ping responses are interleaved with these responses.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_frontends::requests::ResponseCounters;
+use bytes::{Bytes, BytesMut};
+use quorate_coordination::client_memory::Charge;
+use quorate_coordination::connection::{Connect, Connection};
+use quorate_coordination::inbox::{InboxSender, Incoming};
+use quorate_coordination::outbox::{OutboxReader, Outgoing};
+use quorate_coordination::serving::Serving;
+use quorate_core::acl::Identity;
+use quorate_core::command::Operation;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::{WriteNumber, Zxid};
+use quorate_core::reply::Attachment;
+use quorate_core::request::Consistency;
+use quorate_proto::zookeeper::jute::{Reader as Jute, take_frame};
+use quorate_proto::zookeeper::records::{
+    ConnectRequest, ConnectResponse, XID_PING, begin_frame, end_frame, put_event, put_reply_header,
+};
+use quorate_runtime::tasks::TaskGuard;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::ZooKeeperFrontend;
+use super::barrier::ResponseBarrier;
+use super::pending::{PendingRequest, PendingRequests};
+use super::replies::{put_read, put_shared_read, put_write};
+use super::requests::{self, DecodedRequest, ReconfigRequest, ResponseType};
+use super::traffic::Traffic;
+use super::{four_letter, read_only, reconfig};
+
+/// Timeout for receiving the connect request or a four-letter command.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Delay between attempts to attach a session during a leader change.
+const ATTACH_RETRY_DELAY: Duration = Duration::from_millis(50);
+/// The number of bytes by which the read buffer grows at a time. Only frames larger than this count against
+/// the client's memory limit.
+const READ_BYTES: usize = 16 << 10;
+/// Maximum size of one write to the socket.
+const WRITE_BYTES: usize = 64 << 10;
+/// Maximum number of messages taken from the outbox at once.
+const TAKE_MAX: usize = 512;
+/// A write buffer that grew beyond this many bytes is freed after use.
+pub(super) const BUFFER_BYTES_MAX: usize = 16 << 10;
+
+/// How long a client may take to read the last responses when its connection is closing.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Serves one connection until it closes. `identities` are those from the client's address and TLS
+/// certificate.
+pub async fn serve<R, W>(
+    frontend: ZooKeeperFrontend,
+    reader: R,
+    writer: W,
+    address: SocketAddr,
+    identities: Vec<Identity>,
+) where
+    R: AsyncRead + Unpin + Send + Sync + 'static,
+    W: AsyncWrite + Unpin + Send,
+{
+    let frame_bytes_max = frontend.settings.frame_bytes;
+    let charge = frontend.coordinator.request_budget().charge(Some(address.ip()));
+    let mut frames = Frames { reader, buffer: BytesMut::with_capacity(4096), frame_bytes_max, charge };
+    match timeout(HANDSHAKE_TIMEOUT, frames.begin()).await {
+        Ok(Some(FirstInput::Word(word))) => four_letter::respond(&frontend, word, &identities, writer).await,
+        Ok(Some(FirstInput::Frame(frame))) => {
+            let Ok(connect_request) = ConnectRequest::read(&mut Jute::new(frame)) else { return };
+            if connect_request.read_only == Some(true) && frontend.coordinator.ensure_serving().await.is_err()
+            {
+                read_only::serve(frontend, frames, writer, connect_request, identities).await;
+            } else {
+                open(frontend, frames, writer, (address, connect_request), identities).await;
+            }
+        }
+        Ok(None) | Err(_) => {}
+    }
+}
+
+/// Completes the handshake by opening or resuming a session, then serves the session.
+async fn open<R, W>(
+    frontend: ZooKeeperFrontend,
+    frames: Frames<R>,
+    mut writer: W,
+    (address, connect_request): (SocketAddr, ConnectRequest),
+    identities: Vec<Identity>,
+) where
+    R: AsyncRead + Unpin + Send + Sync + 'static,
+    W: AsyncWrite + Unpin + Send,
+{
+    let seen = Zxid(connect_request.last_zxid_seen.max(0).unsigned_abs());
+    let is_from_elsewhere = connect_request.resume().is_some() && is_ahead_of_cluster(&frontend, seen).await;
+    let connect = Connect {
+        // A client of another cluster may have seen a higher zxid than this cluster has, and would be
+        // rejected for that. Ignore its zxid, so that it learns that its session has expired and opens a new
+        // one.
+        resume: connect_request.resume(),
+        timeout_ms: u32::try_from(connect_request.timeout_ms).unwrap_or(0),
+        last_zxid_seen: if is_from_elsewhere { Zxid(0) } else { seen },
+        // Mark all earlier writes as acknowledged, because ZooKeeper's protocol never replays responses from
+        // an earlier connection.
+        acknowledged: WriteNumber(u64::MAX),
+        identities: identities.clone(),
+    };
+    let read_only = connect_request.read_only.map(|_| false);
+    let mut out = BytesMut::new();
+    let connection = match attach(&frontend, &connect).await {
+        Ok(connection) => connection,
+        Err(error) => {
+            tracing::debug!(%address, %error, "rejected a ZooKeeper client");
+            if error.kind == ErrorKind::SessionExpired {
+                ConnectResponse { timeout_ms: 0, session: 0, password: [0; 16], read_only }.put(&mut out);
+                let _ = writer.write_all(&out).await; // the client may have disconnected
+                let _ = writer.shutdown().await;
+            }
+            return;
+        }
+    };
+    let attachment = connection.attachment;
+    let session_timeout = Duration::from_millis(attachment.timeout_ms.into());
+    let mut barrier = ResponseBarrier::new(connection.confirmed_at.clone(), session_timeout);
+    if !barrier.is_open() {
+        // Attaching took so long that the session's last confirmed heartbeat is too old to send a response.
+        // The connect response also restarts the client's session timer, so send a heartbeat first.
+        frontend.coordinator.touch(attachment.session, attachment.epoch);
+    }
+    if !barrier.wait_open().await {
+        return;
+    }
+    let timeout_ms = i32::try_from(attachment.timeout_ms).unwrap_or(i32::MAX);
+    let session = attachment.session.0.cast_signed();
+    ConnectResponse { timeout_ms, session, password: attachment.password, read_only }.put(&mut out);
+    if writer.write_all(&out).await.and(writer.flush().await).is_err() {
+        return;
+    }
+    let traffic = Arc::new(Traffic::of_connection(frontend.is_encrypted));
+    let _listed =
+        frontend.connections.list(address, attachment.session, attachment.timeout_ms, traffic.clone());
+    serve_session(frontend, frames, writer, (connection, barrier), (identities, traffic)).await;
+}
+
+/// Returns whether `seen`, the last zxid that a client has seen, is higher than the cluster's latest zxid.
+/// This can happen after a migration or a restore, if the client was connected to the original cluster.
+async fn is_ahead_of_cluster(frontend: &ZooKeeperFrontend, seen: Zxid) -> bool {
+    let is_ahead = || frontend.coordinator.last_zxid() < seen;
+    is_ahead() && frontend.coordinator.wait_fresh(Consistency::Linearizable).await.is_ok() && is_ahead()
+}
+
+/// Opens or resumes the session, retrying while a leader is being elected. Fails if this member can no longer
+/// confirm that it is up to date, so that the client tries another member.
+async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Connection, Error> {
+    loop {
+        match frontend.coordinator.connect(connect.clone()).await {
+            // The connection to the leader was lost. Retry, since attaching a session twice is harmless.
+            Err(error)
+                if error.kind == ErrorKind::Unavailable
+                    && frontend.coordinator.serving() == Serving::Current =>
+            {
+                sleep(ATTACH_RETRY_DELAY).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+async fn serve_session<R, W>(
+    frontend: ZooKeeperFrontend,
+    frames: Frames<R>,
+    writer: W,
+    (connection, barrier): (Connection, ResponseBarrier),
+    (identities, traffic): (Vec<Identity>, Arc<Traffic>),
+) where
+    R: AsyncRead + Unpin + Send + Sync + 'static,
+    W: AsyncWrite + Unpin + Send,
+{
+    let pending = PendingRequests::default();
+    let Connection { attachment, zxid, inbox, outbox, closer, guard, .. } = connection;
+    outbox.accept_shared_reads();
+    let counters = [frontend.traffic.clone(), traffic];
+    let (is_encrypted, responses) = (frontend.is_encrypted, frontend.responses.clone());
+    let coordinator = frontend.coordinator.clone();
+    let reading = RequestReader {
+        frontend,
+        counters: counters.clone(),
+        frames,
+        inbox,
+        pending: pending.clone(),
+        attachment,
+        submitted: attachment.last_applied,
+        identities,
+        is_over: false,
+    };
+    let reader = TaskGuard::spawn("zookeeper reader", async move {
+        closer.close(tokio::select! {
+            biased;
+            reason = coordinator.until_stale() => reason.into(),
+            reason = reading.run() => Error::new(ErrorKind::Unavailable, reason),
+        });
+    });
+    let writing =
+        ResponseWriter { writer, is_encrypted, outbox, barrier, pending, counters, responses, zxid: zxid.0 };
+    writing.run().await;
+    drop(reader);
+    drop(guard);
+}
+
+/// The first input on a connection.
+enum FirstInput {
+    /// A length-prefixed frame, which should be a connect request.
+    Frame(Bytes),
+    /// A four-letter command.
+    Word([u8; 4]),
+}
+
+/// Reads length-prefixed frames from a socket.
+pub(super) struct Frames<R> {
+    reader: R,
+    buffer: BytesMut,
+    /// The maximum size of a frame, in bytes. A larger frame closes the connection.
+    frame_bytes_max: usize,
+    /// The memory reserved for the most recent frame, which counts against the client's memory limit. Nothing
+    /// is reserved for small frames.
+    charge: Charge,
+}
+
+impl<R: AsyncRead + Unpin> Frames<R> {
+    async fn begin(&mut self) -> Option<FirstInput> {
+        while self.buffer.len() < 4 {
+            self.fill().await?;
+        }
+        let word = [self.buffer[0], self.buffer[1], self.buffer[2], self.buffer[3]];
+        if word.iter().all(u8::is_ascii_lowercase) {
+            return Some(FirstInput::Word(word));
+        }
+        self.next().await.map(FirstInput::Frame)
+    }
+
+    /// Returns the next frame. Returns `None` at the end of the stream, on invalid framing, or if the frame
+    /// would exceed the limit on memory used for client requests.
+    pub(super) async fn next(&mut self) -> Option<Bytes> {
+        self.charge.release();
+        while self.buffer.len() < 4 {
+            self.fill().await?;
+        }
+        let length = u32::from_be_bytes(*self.buffer.first_chunk()?) as usize;
+        let is_large = length > READ_BYTES;
+        if is_large && let Err(error) = self.charge.add(length) {
+            tracing::debug!(%error, "closing a ZooKeeper connection");
+            return None;
+        }
+        loop {
+            if let Some(frame) = self.buffered()? {
+                if is_large {
+                    // Leave the allocation to the frame, so that an idle connection does not retain it.
+                    self.buffer = BytesMut::from(&self.buffer[..]);
+                }
+                return Some(frame);
+            }
+            self.fill().await?;
+        }
+    }
+
+    /// Takes the next frame from the buffer, without reading from the socket. Returns `Some(None)` if the
+    /// frame is incomplete, and `None` if the framing is invalid.
+    fn buffered(&mut self) -> Option<Option<Bytes>> {
+        take_frame(&mut self.buffer, self.frame_bytes_max).ok()
+    }
+
+    async fn fill(&mut self) -> Option<()> {
+        if self.buffer.capacity() == self.buffer.len() {
+            self.buffer.reserve(READ_BYTES);
+        }
+        match self.reader.read_buf(&mut self.buffer).await {
+            Ok(0) | Err(_) => None,
+            Ok(_) => Some(()),
+        }
+    }
+}
+
+struct RequestReader<R> {
+    frontend: ZooKeeperFrontend,
+    /// The traffic counters to update: the totals for all ZooKeeper clients, and those of this connection.
+    counters: [Arc<Traffic>; 2],
+    frames: Frames<R>,
+    inbox: InboxSender,
+    pending: PendingRequests,
+    attachment: Attachment,
+    submitted: WriteNumber,
+    identities: Vec<Identity>,
+    /// Whether a pending request's response will close the connection. If so, no further requests are
+    /// processed.
+    is_over: bool,
+}
+
+impl<R: AsyncRead + Unpin> RequestReader<R> {
+    /// Reads requests until the connection or the session ends, and returns the reason.
+    async fn run(mut self) -> &'static str {
+        while let Some(frame) = self.frames.next().await {
+            self.counters.iter().for_each(|counter| counter.receive());
+            let mut jute = Jute::new(frame);
+            let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else {
+                return "received a frame without a request header";
+            };
+            self.counters[1].record_request(xid, code);
+            let request = requests::read(code, &mut jute, self.attachment.session);
+            let (decoded, response_type) = self.frontend.require_authentication(&self.identities, request);
+            let is_close = matches!(&decoded, DecodedRequest::Write(Operation::CloseSession { .. }));
+            if !self.take(xid, decoded, response_type).await {
+                return "the session has ended";
+            }
+            if self.is_over {
+                // Discard further input. Normally the writer sends the last response and then cancels this
+                // task. If the client disconnects without reading that response, give the writer a grace
+                // period and then stop.
+                while self.frames.next().await.is_some() {}
+                sleep(CLOSE_TIMEOUT).await;
+                if is_close {
+                    // The client's close request may never have been committed, so close the session on its
+                    // behalf.
+                    let Attachment { session, password, .. } = self.attachment;
+                    self.frontend.coordinator.abandon_session(session, password);
+                }
+                return "the client disconnected";
+            }
+        }
+        "the client disconnected"
+    }
+
+    /// Forwards one request to the session's inbox. Returns false if the inbox is closed.
+    async fn take(&mut self, xid: i32, decoded: DecodedRequest, response_type: ResponseType) -> bool {
+        match decoded {
+            DecodedRequest::Write(operation) => {
+                self.submitted = self.submitted.next();
+                let is_last = matches!(operation, Operation::CloseSession { .. });
+                self.push_pending(PendingRequest {
+                    xid,
+                    response_type,
+                    is_last,
+                    zxid: None,
+                    since: Instant::now(),
+                });
+                let acknowledged = WriteNumber(self.submitted.0 - 1);
+                self.send(Incoming::Write { number: self.submitted, acknowledged, operation }).await
+            }
+            DecodedRequest::Read(request) => {
+                self.push_pending(PendingRequest {
+                    xid,
+                    response_type,
+                    is_last: false,
+                    zxid: None,
+                    since: Instant::now(),
+                });
+                self.send(Incoming::Read { xid: 0, request, consistency: Consistency::Session }).await
+            }
+            DecodedRequest::Rearm { since, watches } => {
+                self.push_pending(PendingRequest {
+                    xid,
+                    response_type,
+                    is_last: false,
+                    zxid: None,
+                    since: Instant::now(),
+                });
+                self.send(Incoming::Rearm { xid: 0, since, watches }).await
+            }
+            DecodedRequest::Reconfig(change) => {
+                let changed = self.reconfigure(&change).await;
+                let since = Instant::now();
+                self.push_pending(PendingRequest { xid, response_type, is_last: false, zxid: None, since });
+                match changed {
+                    Ok(()) => {
+                        let request = reconfig::configuration();
+                        self.send(Incoming::Read { xid: 0, request, consistency: Consistency::Session }).await
+                    }
+                    Err(error) => self.send(Incoming::Rejected { xid: 0, error }).await,
+                }
+            }
+            DecodedRequest::Ping => self.send(Incoming::Heartbeat { sequence: 0 }).await,
+            DecodedRequest::Auth { scheme, credential } => self.authenticate(xid, &scheme, &credential).await,
+            DecodedRequest::Sasl(token) => {
+                let since = Instant::now();
+                let (reply, identities) = self.frontend.sasl(&mut self.identities, token).await;
+                let (is_last, response_type) = (reply.is_failure(), ResponseType::Sasl(reply));
+                self.push_pending(PendingRequest { xid, response_type, is_last, zxid: Some(0), since });
+                self.send(Incoming::Identified { xid: 0, identities }).await
+            }
+            DecodedRequest::Rejected(error, is_last) => {
+                let zxid = is_last.then_some(-1);
+                self.push_pending(PendingRequest {
+                    xid,
+                    response_type,
+                    is_last,
+                    zxid,
+                    since: Instant::now(),
+                });
+                self.send(Incoming::Rejected { xid: 0, error }).await
+            }
+        }
+    }
+
+    /// Runs a membership change, which can take a long time. The client's pings are not read meanwhile, so
+    /// this function sends heartbeats to keep the session alive.
+    async fn reconfigure(&self, decoded: &ReconfigRequest) -> Result<(), Error> {
+        let Attachment { session, epoch, timeout_ms, .. } = self.attachment;
+        let mut changing = std::pin::pin!(async {
+            // Wait for all earlier requests to complete. If the writer stops first, this task is cancelled.
+            self.pending.wait_empty().await;
+            reconfig::change(&self.frontend, &self.identities, decoded).await
+        });
+        loop {
+            match timeout(Duration::from_millis(u64::from(timeout_ms) / 3), &mut changing).await {
+                Ok(changed) => return changed,
+                Err(_) => self.frontend.coordinator.touch(session, epoch),
+            }
+        }
+    }
+
+    async fn authenticate(&mut self, xid: i32, scheme: &str, credential: &[u8]) -> bool {
+        let authenticated = self.frontend.authenticate(&mut self.identities, scheme, credential).await;
+        let (is_last, since) = (authenticated.is_err(), Instant::now());
+        self.push_pending(PendingRequest {
+            xid,
+            response_type: ResponseType::Empty,
+            is_last,
+            zxid: Some(0),
+            since,
+        });
+        match authenticated {
+            Ok(identities) => self.send(Incoming::Identified { xid: 0, identities }).await,
+            Err(error) => self.send(Incoming::Rejected { xid: 0, error }).await,
+        }
+    }
+
+    fn push_pending(&mut self, request: PendingRequest) {
+        self.is_over |= request.is_last;
+        self.pending.push(request);
+    }
+
+    async fn send(&self, incoming: Incoming) -> bool {
+        self.inbox.send(incoming).await.is_ok()
+    }
+}
+
+struct ResponseWriter<W> {
+    writer: W,
+    is_encrypted: bool,
+    outbox: OutboxReader,
+    barrier: ResponseBarrier,
+    pending: PendingRequests,
+    counters: [Arc<Traffic>; 2],
+    responses: ResponseCounters,
+    /// The highest zxid sent in a response so far. A client must never see it decrease.
+    zxid: u64,
+}
+
+/// Splits encoded messages into socket writes. Without TLS, all messages form one write. With TLS, each
+/// message gets its own TLS record, as in ZooKeeper. Some clients read one message and then wait on the
+/// socket, so they would miss further messages in the same record.
+fn records(messages: &[u8], is_encrypted: bool) -> impl Iterator<Item = &[u8]> {
+    let mut rest = messages;
+    std::iter::from_fn(move || {
+        let length = rest.first_chunk::<4>().map(|length| 4 + u32::from_be_bytes(*length) as usize);
+        let end = length.filter(|end| is_encrypted && *end <= rest.len()).unwrap_or(rest.len());
+        let record = rest.split_off(..end)?;
+        (!record.is_empty()).then_some(record)
+    })
+}
+
+impl<W: AsyncWrite + Unpin> ResponseWriter<W> {
+    async fn run(mut self) {
+        let (mut out, mut unsent) = (BytesMut::new(), self.outbox.backlog().share(0));
+        // Once the outbox has closed, allow only `CLOSE_TIMEOUT` for the remaining writes. Otherwise a client
+        // that stops reading would block this task forever.
+        let signal = self.outbox.signal();
+        let mut close_deadline = std::pin::pin!(async move {
+            signal.closed().await;
+            sleep(CLOSE_TIMEOUT).await;
+        });
+        while let Ok(taken) = self.outbox.take(TAKE_MAX).await {
+            if taken.is_empty() {
+                return;
+            }
+            // If the barrier stays shut, close the connection. The exception is a client that is closing its
+            // session: it no longer relies on the session, and no further heartbeat may be confirmed, so send
+            // its responses anyway.
+            if !self.barrier.wait_open().await && !self.pending.is_closing() {
+                break;
+            }
+            let (mut keep_open, mut earlier) = (true, Vec::new());
+            for outgoing in taken {
+                keep_open = self.put(&mut earlier, &mut out, outgoing);
+                if !keep_open {
+                    break;
+                }
+            }
+            unsent.set(out.len() + earlier.iter().map(|(own, _)| own.len()).sum::<usize>());
+            self.counters[1].record_response(self.zxid);
+            let (writer, outbox) = (&mut self.writer, &self.outbox);
+            let write = async {
+                // Write in chunks and report progress, so that a slow client is not mistaken for a stalled
+                // one.
+                let parts = earlier.iter().map(|(own, shared)| (&own[..], &shared[..]));
+                let parts: Vec<(&[u8], &[u8])> = parts.chain([(&out[..], &[][..])]).collect();
+                for (own, shared) in parts {
+                    for record in records(own, self.is_encrypted).chain([shared]) {
+                        for piece in record.chunks(WRITE_BYTES) {
+                            writer.write_all(piece).await?;
+                            outbox.note_progress();
+                        }
+                    }
+                }
+                writer.flush().await
+            };
+            let is_written = tokio::select! {
+                biased;
+                written = write => written.is_ok(),
+                () = &mut close_deadline => false,
+            };
+            if !is_written || !keep_open {
+                break;
+            }
+            if out.capacity() > BUFFER_BYTES_MAX {
+                out = BytesMut::new();
+            }
+            out.clear();
+            unsent.set(0);
+        }
+        // The client may have disconnected already.
+        let _ = timeout(CLOSE_TIMEOUT, self.writer.shutdown()).await;
+    }
+
+    /// Encodes one message into `out`. Returns false if the connection must close after it.
+    ///
+    /// Several connections can share the body of a read result, and such a body is not copied. Instead, the
+    /// bytes encoded so far are moved from `out` to `earlier`, paired with the shared body. The caller must
+    /// send all buffers in `earlier`, in order, and then `out`.
+    fn put(&mut self, earlier: &mut Vec<(Bytes, Bytes)>, out: &mut BytesMut, outgoing: Outgoing) -> bool {
+        self.counters.iter().for_each(|counter| counter.send());
+        self.responses.record(&outgoing);
+        match outgoing {
+            Outgoing::Event(event) => {
+                put_event(out, event.body.position.zxid.0, event.body.kind, &event.body.path);
+                true
+            }
+            Outgoing::Heartbeat { zxid, .. } => {
+                let frame = begin_frame(out);
+                put_reply_header(out, XID_PING, self.advance_zxid(zxid), 0);
+                end_frame(out, frame);
+                true
+            }
+            Outgoing::Write { reply, .. } => {
+                let Some(request) = self.next_pending() else { return false };
+                put_write(
+                    out,
+                    (request.xid, self.advance_zxid(reply.zxid)),
+                    &request.response_type,
+                    &reply.result,
+                );
+                !request.is_last
+            }
+            Outgoing::SharedRead { zxid, shared, .. } => {
+                let Some(request) = self.next_pending() else { return false };
+                let header = (request.xid, self.advance_zxid(zxid));
+                let body = put_shared_read(out, header, &request.response_type, &shared);
+                earlier.push((std::mem::take(out).freeze(), body));
+                true
+            }
+            Outgoing::Read { reply, .. } => {
+                let Some(request) = self.next_pending() else { return false };
+                let zxid = request.zxid.map_or_else(|| self.advance_zxid(reply.zxid), i64::cast_unsigned);
+                put_read(out, (request.xid, zxid), &request.response_type, &reply.result);
+                !request.is_last
+            }
+        }
+    }
+
+    fn advance_zxid(&mut self, zxid: Zxid) -> u64 {
+        self.zxid = self.zxid.max(zxid.0);
+        self.zxid
+    }
+
+    /// Pops the oldest pending request and records its latency. Returns `None` if no request is pending. The
+    /// caller must then close the connection, because later responses would be matched to the wrong requests.
+    fn next_pending(&self) -> Option<PendingRequest> {
+        let request = self.pending.take()?;
+        self.counters.iter().for_each(|counter| counter.record_latency(request.since.elapsed()));
+        Some(request)
+    }
+}

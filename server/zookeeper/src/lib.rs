@@ -1,0 +1,301 @@
+//! The ZooKeeper frontend: serves unmodified ZooKeeper clients.
+//!
+//! - [`connection`] serves one client, from handshake to close;
+//! - [`read_only`] serves clients that allow read-only mode, while this member cannot reach a quorum;
+//! - `barrier` holds back responses that would let a client trust its session for too long;
+//! - [`requests`] and [`replies`] convert between wire records and core types, using the codec in
+//!   [`quorate_proto::zookeeper`];
+//! - [`reconfig`] implements ZooKeeper's membership change request;
+//! - [`authentication`] runs [`sasl`] exchanges, and rejects clients that have not authenticated;
+//! - [`four_letter`] and [`admin_server`] implement commands such as `ruok` and `srvr`, with values from
+//!   `statistics` and [`traffic`].
+//!
+//! The data model is in `quorate_core` and sessions are in [`quorate_coordination`], so gRPC clients see the
+//! same nodes.
+
+pub mod admin_server;
+pub mod authentication;
+mod barrier;
+pub mod connection;
+pub mod four_letter;
+mod pending;
+pub mod read_only;
+pub mod reconfig;
+pub mod replies;
+pub mod requests;
+pub mod sasl;
+pub mod settings;
+pub mod startup;
+mod statistics;
+pub mod traffic;
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_frontends::Backend;
+use quorate_frontends::administration::Administration;
+use quorate_frontends::requests::ResponseCounters;
+use quorate_admin::ClusterAdmin;
+use quorate_coordination::Coordinator;
+use quorate_coordination::auth::{Authenticator, merge_identities};
+use quorate_core::acl::Identity;
+use quorate_core::error::{Error, ErrorKind};
+use quorate_core::id::SessionId;
+use quorate_runtime::environment::Environment;
+use quorate_transport::connection_limit::ConnectionLimit;
+use quorate_transport::security::acceptor::Acceptor;
+use quorate_transport::security::metrics::RejectionReason;
+use quorate_transport::security::socket::Caller;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::sasl::Exchange;
+use crate::settings::ZooKeeperSettings;
+use crate::traffic::Traffic;
+
+/// The state shared by all ZooKeeper connections. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct ZooKeeperFrontend {
+    coordinator: Coordinator,
+    admin: ClusterAdmin,
+    authenticator: Authenticator,
+    administration: Administration,
+    connections: Connections,
+    /// Statistics over all connections, including closed ones.
+    traffic: Arc<Traffic>,
+    responses: ResponseCounters,
+    may_reconfigure: bool,
+    settings: Arc<ZooKeeperSettings>,
+    environment: Environment,
+    started: Instant,
+    failed_authentications: Arc<AtomicU64>,
+    /// The state of one connection's SASL exchange. Each connection has its own clone of the frontend, so
+    /// this field is not shared.
+    exchange: Exchange,
+    /// Whether the connection uses TLS. Each connection has its own clone of the frontend, so this field is
+    /// not shared.
+    is_encrypted: bool,
+}
+
+impl ZooKeeperFrontend {
+    /// Creates the frontend. All ZooKeeper listeners of a member share one.
+    pub fn new(
+        backend: &Backend,
+        authenticator: Authenticator,
+        administration: Administration,
+        per_address_max: usize,
+        may_reconfigure: bool,
+        settings: ZooKeeperSettings,
+        environment: Environment,
+    ) -> ZooKeeperFrontend {
+        let (coordinator, admin) = (backend.coordinator.clone(), backend.admin.clone());
+        let responses = ResponseCounters::new(coordinator.metrics(), "zookeeper");
+        ZooKeeperFrontend {
+            coordinator,
+            admin,
+            authenticator,
+            administration,
+            connections: Connections { per_address_max, shared: Arc::default() },
+            traffic: Arc::default(),
+            responses,
+            may_reconfigure,
+            settings: Arc::new(settings),
+            environment,
+            started: Instant::now(),
+            failed_authentications: Arc::default(),
+            exchange: Exchange::New,
+            is_encrypted: false,
+        }
+    }
+
+    /// Handles an `auth` request. Returns the identities that the credential establishes, and merges them
+    /// into `known`, the connection's list of identities.
+    async fn authenticate(
+        &self,
+        known: &mut Vec<Identity>,
+        scheme: &str,
+        credential: &[u8],
+    ) -> Result<Vec<Identity>, Error> {
+        if scheme == "ip" {
+            // The `ip` identity comes from the connection, so the credential is ignored.
+            return Ok(known.iter().filter(|identity| identity.scheme == "ip").cloned().collect());
+        }
+        let authenticated =
+            Box::pin(self.authenticator.log_in(&self.coordinator, known, scheme, credential)).await?;
+        // ZooKeeper clients expect `AuthFailed` for every failed `auth` request.
+        merge_identities(known, &authenticated)
+            .map_err(|error| Error::new(ErrorKind::AuthFailed, error.detail))?;
+        Ok(authenticated)
+    }
+}
+
+/// Serves clients until the future is dropped, over TLS if an acceptor is given.
+pub async fn serve(
+    frontend: ZooKeeperFrontend,
+    listener: TcpListener,
+    acceptor: Option<Acceptor>,
+    admission: ConnectionLimit,
+) {
+    let mut serving = JoinSet::new();
+    loop {
+        tokio::select! {
+            (stream, address, permit) = admission.accept(&listener) => {
+                if let Some(counted) = frontend.connections.count(address.ip()) {
+                    let served = accept(frontend.clone(), stream, address, acceptor.clone());
+                    serving.spawn(async move {
+                        let _counted = (counted, permit);
+                        served.await;
+                    });
+                } else {
+                    admission.count(RejectionReason::AddressLimit);
+                    tracing::warn!(%address, limit = frontend.connections.per_address_max, "too many connections from one address; rejected a ZooKeeper client");
+                }
+            }
+            Some(_) = serving.join_next(), if !serving.is_empty() => {}
+        }
+    }
+}
+
+/// Serves one connection, after its TLS handshake if it has one.
+async fn accept(
+    frontend: ZooKeeperFrontend,
+    stream: TcpStream,
+    address: SocketAddr,
+    acceptor: Option<Acceptor>,
+) {
+    if let Err(error) = stream.set_nodelay(true) {
+        tracing::debug!(%error, %address, "failed to set TCP_NODELAY");
+        return;
+    }
+    let plain = Caller { address: Some(address), ..Caller::default() };
+    let Some(acceptor) = acceptor else {
+        let identities = frontend.authenticator.connection_identities(&plain);
+        let (reader, writer) = stream.into_split();
+        return serve_connection(frontend, Box::new(reader), Box::new(writer), address, identities).await;
+    };
+    if let Some(socket) = acceptor.admit(stream, address).await.filter(|socket| !socket.lacks_tls) {
+        let identities = frontend.authenticator.connection_identities(socket.caller());
+        let frontend = ZooKeeperFrontend { is_encrypted: socket.is_encrypted(), ..frontend };
+        let (reader, writer) = tokio::io::split(socket);
+        serve_connection(frontend, Box::new(reader), Box::new(writer), address, identities).await;
+    }
+}
+
+/// Serves one connection. The socket halves are boxed, so that the protocol code is compiled once instead of
+/// separately for TLS and plaintext.
+async fn serve_connection(
+    frontend: ZooKeeperFrontend,
+    reader: Box<dyn AsyncRead + Unpin + Send + Sync>,
+    writer: Box<dyn AsyncWrite + Unpin + Send>,
+    address: SocketAddr,
+    identities: Vec<Identity>,
+) {
+    tokio::select! {
+        biased;
+        _ = quorate_frontends::credentials::until_forbidden(&frontend.coordinator, frontend.is_encrypted, &identities) => {}
+        () = connection::serve(frontend, reader, writer, address, identities) => {}
+    }
+}
+
+/// Tracks the open ZooKeeper connections, for the per-address limit and the four-letter commands.
+#[derive(Clone, Debug)]
+pub struct Connections {
+    per_address_max: usize,
+    shared: Arc<Mutex<ConnectionTable>>,
+}
+
+#[derive(Debug, Default)]
+struct ConnectionTable {
+    by_address: BTreeMap<IpAddr, usize>,
+    listed: BTreeMap<u64, ConnectionInfo>,
+    last: u64,
+}
+
+/// A connection with a session.
+#[derive(Clone, Debug)]
+pub struct ConnectionInfo {
+    /// The client's address.
+    pub address: SocketAddr,
+    /// The attached session.
+    pub session: SessionId,
+    /// The session's timeout, in milliseconds.
+    pub timeout_ms: u32,
+    /// When the session was attached to this connection.
+    pub since: Instant,
+    /// The connection's packet and latency statistics.
+    pub traffic: Arc<Traffic>,
+}
+
+/// Counts a connection against its address's limit until dropped.
+#[derive(Debug)]
+pub struct CountGuard {
+    connections: Connections,
+    address: IpAddr,
+}
+
+/// Keeps a connection in [`Connections::all`] until dropped.
+#[derive(Debug)]
+pub struct ListingGuard {
+    connections: Connections,
+    key: u64,
+}
+
+impl Connections {
+    /// Counts a new connection from `address`. Returns `None` if that address is at its limit.
+    fn count(&self, address: IpAddr) -> Option<CountGuard> {
+        let mut known = self.lock();
+        let count = known.by_address.entry(address).or_default();
+        if *count >= self.per_address_max {
+            return None;
+        }
+        *count += 1;
+        Some(CountGuard { connections: self.clone(), address })
+    }
+
+    fn list(
+        &self,
+        address: SocketAddr,
+        session: SessionId,
+        timeout_ms: u32,
+        traffic: Arc<Traffic>,
+    ) -> ListingGuard {
+        let mut known = self.lock();
+        known.last += 1;
+        let key = known.last;
+        known
+            .listed
+            .insert(key, ConnectionInfo { address, session, timeout_ms, since: Instant::now(), traffic });
+        ListingGuard { connections: self.clone(), key }
+    }
+
+    /// Returns all connections that have a session, oldest first.
+    pub fn all(&self) -> Vec<ConnectionInfo> {
+        self.lock().listed.values().cloned().collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, ConnectionTable> {
+        self.shared.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for CountGuard {
+    fn drop(&mut self) {
+        let mut known = self.connections.lock();
+        if let Some(count) = known.by_address.get_mut(&self.address) {
+            *count -= 1;
+            if *count == 0 {
+                known.by_address.remove(&self.address);
+            }
+        }
+    }
+}
+
+impl Drop for ListingGuard {
+    fn drop(&mut self) {
+        self.connections.lock().listed.remove(&self.key);
+    }
+}
