@@ -12,7 +12,7 @@ pub use quorate::failover::Retry as Call;
 use quorate::failover::{CallError, Connection, Failover, Timeouts, Unreachable, classify};
 use quorate::tls::{TlsFiles, explain};
 use quorate_core::id::Zxid;
-use quorate_core::request::Consistency;
+use quorate_core::operations::request::Consistency;
 use quorate_proto::keda::external_scaler_client::ExternalScalerClient;
 use quorate_proto::rpc::client::Client;
 use quorate_proto::v1;

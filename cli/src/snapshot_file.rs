@@ -2,7 +2,7 @@
 //! the footer and the hash of the state. The CLI writes a snapshot file when it has rebuilt a state from a
 //! backup.
 //!
-//! [`quorate_core::record_file`] defines the file format, and docs/formats.md describes the metadata in the
+//! [`quorate_core::record::file`] defines the file format, and docs/formats.md describes the metadata in the
 //! header. This module reads only three fields of that metadata:
 //! - the cluster version and the Raft log id, which come first;
 //! - the 16-byte state hash, which comes just before the final 4-byte checksum.
@@ -12,12 +12,12 @@ use std::io::{BufReader, BufWriter, Read, Write};
 use std::path::Path;
 
 use quorate_core::cluster::ClusterRecord;
-use quorate_core::cluster_version;
+use quorate_core::cluster::version as cluster_version;
 use quorate_core::id::Timestamp;
-use quorate_core::record_file::{
-    self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
+use quorate_core::record::file::{
+    self as record_file, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
 };
-use quorate_core::snapshot_summary::SnapshotSummary;
+use quorate_core::record::snapshot_summary::SnapshotSummary;
 use quorate_core::state::{Digest, State, StateLoader};
 
 use crate::failure::{Failure, Outcome};

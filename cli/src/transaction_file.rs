@@ -12,9 +12,9 @@
 use std::time::Duration;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Create, Guard, MultiOperation};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::{Create, Guard, MultiOperation};
 
 use crate::commands::create::mode;
 use crate::failure::{Failure, Outcome};
@@ -168,7 +168,7 @@ fn first_sentence(error: &clap::Error) -> String {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use quorate_core::znode::CreateMode;
+    use quorate_core::tree::znode::CreateMode;
 
     use super::*;
 

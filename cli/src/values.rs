@@ -7,7 +7,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::acl::AclEntry;
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::SessionId;
 use quorate_core::text::decode;
 
@@ -143,7 +143,7 @@ fn acl_separator(text: &str) -> Option<usize> {
     text.match_indices(',').map(|(end, _)| end).find(|end| {
         let entry = text[..*end].rsplit_once(':');
         entry.is_some_and(|(head, letters)| {
-            head.contains(':') && letters.parse::<quorate_core::acl::Permissions>().is_ok()
+            head.contains(':') && letters.parse::<quorate_core::access::acl::Permissions>().is_ok()
         })
     })
 }

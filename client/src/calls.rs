@@ -6,13 +6,13 @@
 use std::future::IntoFuture;
 
 use bytes::Bytes;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Create, Operation};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
-use quorate_core::reply::{Child, ReadResult, WriteResult};
-use quorate_core::request::{Consistency, ReadRequest, WatchKind};
-use quorate_core::znode::{CreateMode, Stat};
+use quorate_core::operations::command::{Create, Operation};
+use quorate_core::operations::reply::{Child, ReadResult, WriteResult};
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchKind};
+use quorate_core::tree::znode::{CreateMode, Stat};
 
 use crate::chroot::Chroot;
 use crate::client::Client;

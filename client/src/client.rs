@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::Operation;
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{MemberId, SessionId, Zxid};
-use quorate_core::reply::{ReadResult, SessionInfo};
-use quorate_core::request::{Consistency, ReadRequest, WatchKind};
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::{ReadResult, SessionInfo};
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchKind};
+use quorate_core::tree::znode::CreateMode;
 use tokio::sync::watch;
 
 use crate::calls::{

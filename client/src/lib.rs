@@ -63,13 +63,13 @@ pub use session::SessionState;
 pub use transaction::{Committed, Transaction};
 pub use watch::{NodeEvent, OneShot, Watch, WatchEvent};
 
-pub use quorate_core::acl::{AclEntry, Identity, Permissions};
-pub use quorate_core::change::{EventKind, Value};
+pub use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 pub use quorate_core::error::{Error as Rejection, ErrorKind};
 pub use quorate_core::id::{MemberId, Position, SessionId, Timestamp, Zxid};
-pub use quorate_core::reply::{Child, SessionInfo, WriteResult};
-pub use quorate_core::request::Consistency;
-pub use quorate_core::znode::{CreateMode, Stat};
+pub use quorate_core::operations::reply::{Child, SessionInfo, WriteResult};
+pub use quorate_core::operations::request::Consistency;
+pub use quorate_core::tree::znode::{CreateMode, Stat};
+pub use quorate_core::watches::change::{EventKind, Value};
 
 /// Extracts the Quorate error from a gRPC status.
 pub use quorate_proto::convert::error_from_status;

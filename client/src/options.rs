@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::request::Consistency;
+use quorate_core::operations::request::Consistency;
 use tonic::codec::CompressionEncoding;
 
 use crate::chroot::Chroot;

@@ -107,8 +107,8 @@ mod files {
     use std::io;
     use std::path::{Path, PathBuf};
 
-    use quorate_core::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
     use quorate_core::text::decode;
+    use quorate_core::text::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
     use rustls::{CertificateError, Error as TlsError};
     use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 

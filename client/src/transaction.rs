@@ -3,11 +3,11 @@
 use std::future::IntoFuture;
 
 use bytes::Bytes;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Create, Guard, MultiOperation, Operation};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::Zxid;
-use quorate_core::reply::WriteResult;
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
+use quorate_core::operations::reply::WriteResult;
+use quorate_core::tree::znode::CreateMode;
 
 use crate::calls::{to_client_path, unexpected, write_result};
 use crate::client::Client;

@@ -7,10 +7,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use quorate_core::change::{EventBody, EventKind, Value};
 use quorate_core::id::Position;
-use quorate_core::request::{Consistency, ReadRequest, WatchId, WatchKind};
-use quorate_core::znode::Stat;
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
+use quorate_core::tree::znode::Stat;
+use quorate_core::watches::change::{EventBody, EventKind, Value};
 use tokio::sync::mpsc;
 use tokio_stream::Stream;
 

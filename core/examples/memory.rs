@@ -6,12 +6,12 @@
 use std::process::Command as Process;
 
 use bytes::Bytes;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::access::acl::AclEntry;
+use quorate_core::cluster::settings::Setting;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
-use quorate_core::settings::Setting;
+use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::state::{CommandOutcome, State};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;

@@ -1,7 +1,7 @@
 //! Newtypes for ids and times, so that a zxid cannot be passed as a session id.
 //!
 //! Nothing here reads a clock or generates random numbers. The replicated state machine gets its time and
-//! randomness from each log entry's [`crate::command::EntryHeader`].
+//! randomness from each log entry's [`crate::operations::command::EntryHeader`].
 
 use std::fmt;
 

@@ -12,13 +12,13 @@ use std::collections::BTreeMap;
 use naive::watches::{Delivery, NaiveWatches};
 use naive::{Model, permits};
 use proptest::prelude::*;
-use quorate_core::acl::Identity;
-use quorate_core::change::Value;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber};
-use quorate_core::reply::{Child, ReadResult, WriteReply, WriteResult};
-use quorate_core::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::operations::reply::{Child, ReadResult, WriteReply, WriteResult};
+use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::{Applied, Caller, CommandOutcome, State, StateLoader};
+use quorate_core::watches::change::Value;
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use runs::config;
 use steps::{Step, identities, resolve, steps, without_detail};
@@ -274,7 +274,11 @@ impl Harness {
     }
 
     /// Applies a step to the state and the model, and asserts that they agree.
-    fn apply(&mut self, step: &Step, state: &mut State) -> Option<(Applied, quorate_core::command::Command)> {
+    fn apply(
+        &mut self,
+        step: &Step,
+        state: &mut State,
+    ) -> Option<(Applied, quorate_core::operations::command::Command)> {
         self.count += 1;
         let (header, command) = resolve(step, &mut self.clock, self.count, &self.model)?;
         let applied = state.apply(&header, &command);

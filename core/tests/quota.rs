@@ -4,14 +4,16 @@ mod runs;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
-use quorate_core::reply::{ReadResult, WriteReply};
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::command::{
+    CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin,
+};
+use quorate_core::operations::reply::{ReadResult, WriteReply};
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, CommandOutcome, State, StateLoader};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use runs::config;
 
 const COUNT_MAX: u64 = 8;

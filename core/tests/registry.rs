@@ -3,20 +3,20 @@
 
 use std::sync::Arc;
 
-use quorate_core::acl::AclEntry;
-use quorate_core::change::{ChangeKind, Value};
-use quorate_core::command::{CloseReason, Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{MemberId, SessionId, WriteNumber, Zxid};
+use quorate_core::operations::command::{CloseReason, Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::operations::reply::{ReadResult, WriteResult};
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::{
     Balancing, Catalog, Filter, Health, Import, Imported, Instance, Mode, Policy, Service, ServiceName,
     layout, registration,
 };
-use quorate_core::reply::{ReadResult, WriteResult};
-use quorate_core::request::ReadRequest;
 use quorate_core::ring::Placement;
 use quorate_core::state::{Caller, CommandOutcome, State};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
+use quorate_core::watches::change::{ChangeKind, Value};
 
 /// A state, and a catalog that is updated incrementally from its changes.
 struct World {

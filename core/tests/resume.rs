@@ -10,16 +10,16 @@ mod steps;
 use naive::Model;
 use naive::watches::{events, matches_event};
 use proptest::prelude::*;
-use quorate_core::acl::AclEntry;
-use quorate_core::change::{Change, EventKind, WatchEvent};
-use quorate_core::command::{Command, Create, MultiOperation, Operation, Origin};
+use quorate_core::access::acl::AclEntry;
+use quorate_core::cluster::settings::Setting;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, Zxid};
-use quorate_core::request::{WatchId, WatchKind};
-use quorate_core::settings::Setting;
+use quorate_core::operations::command::{Command, Create, MultiOperation, Operation, Origin};
+use quorate_core::operations::request::{WatchId, WatchKind};
 use quorate_core::state::{State, StateLoader};
+use quorate_core::tree::znode::CreateMode;
+use quorate_core::watches::change::{Change, EventKind, WatchEvent};
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
-use quorate_core::znode::CreateMode;
 use runs::config;
 use steps::{Step, resolve};
 
@@ -150,7 +150,7 @@ impl Harness {
     /// If `outcome` reports a newly opened session, copies its password into the reference model. The model
     /// cannot predict passwords, and the test takes them from the model when it builds later commands.
     fn copy_password(&mut self, outcome: &quorate_core::state::CommandOutcome) {
-        use quorate_core::reply::{WriteReply, WriteResult};
+        use quorate_core::operations::reply::{WriteReply, WriteResult};
         if let quorate_core::state::CommandOutcome::Reply(WriteReply {
             result: Ok(WriteResult::SessionOpened(attachment)),
             ..
@@ -165,7 +165,7 @@ impl Harness {
     /// which takes two transactions. The reference model has no such log, so it applies two no-op
     /// transactions to keep its zxid equal to the real state's.
     fn clear_change_log(&mut self) {
-        let header = quorate_core::command::EntryHeader::default();
+        let header = quorate_core::operations::command::EntryHeader::default();
         let set = |setting| Command {
             origin: Origin::Internal,
             identities: Vec::new(),

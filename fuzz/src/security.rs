@@ -2,9 +2,9 @@
 //! DIGEST-MD5 tokens.
 
 use bytes::BufMut;
-use quorate_zookeeper::sasl::{Mechanisms, jaas};
 use quorate_proto::zookeeper::digest_md5::{self, URI};
 use quorate_transport::security::key_store;
+use quorate_zookeeper::sasl::{Mechanisms, jaas};
 
 const JAAS_FILE: &str = "// users\nServer {\n  a.DigestLoginModule required /* one */ debug=true\n  \
                          user_app=\"s3cr\\\"et\";\n};\nClient { a.Krb5LoginModule optional keyTab='/k'; };";

@@ -4,21 +4,22 @@
 use bytes::Bytes;
 use quorate_consensus::handshake;
 use quorate_consensus::messages::{self, Envelope, PeerRequest};
-use quorate_core::acl::{self, AclEntry, Identity, Permissions};
+use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
+use quorate_core::access::roles;
+use quorate_core::access::tenants::Limits;
+use quorate_core::cluster::version as cluster_version;
 use quorate_core::id::SessionId;
 use quorate_core::registry::{Import, Imported, Instance, Policy};
-use quorate_core::tenants::Limits;
-use quorate_core::{cluster_version, roles};
 use quorate_discovery::links::record::Link;
 use quorate_dns::message::{Request, Response, Transport};
 use quorate_dns::names;
 use quorate_frontends::hosts::AllowedHosts;
-use quorate_zookeeper::{reconfig, requests};
 use quorate_grpc::linkerd;
-use quorate_xds as xds;
 use quorate_proto::zookeeper::jute::Reader;
 use quorate_proto::zookeeper::records::{ConnectRequest, opcode};
 use quorate_transport::frames;
+use quorate_xds as xds;
+use quorate_zookeeper::{reconfig, requests};
 
 /// Parses a ZooKeeper client frame, both as a connect request and as an opcode followed by its record.
 pub fn zookeeper(data: &[u8]) {

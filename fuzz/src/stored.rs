@@ -5,10 +5,10 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_cli::parsers;
-use quorate_core::batch::{Batch, BatchBuilder};
-use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::id::{MemberId, Timestamp};
-use quorate_core::record_file::{self, ChunkWriter, PieceReader};
+use quorate_core::operations::batch::{Batch, BatchBuilder};
+use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::record::file::{self as record_file, ChunkWriter, PieceReader};
 use quorate_core::state::{State, StateLoader};
 use quorate_storage::checkpoint::{CheckpointMeta, Manifest};
 use quorate_storage::log_store::format;
@@ -55,8 +55,8 @@ pub fn batch() -> Bytes {
     let create = Create {
         path: "/a".into(),
         data: Some(Bytes::from_static(b"x")),
-        acl: quorate_core::acl::AclEntry::open(),
-        mode: quorate_core::znode::CreateMode::Persistent,
+        acl: quorate_core::access::acl::AclEntry::open(),
+        mode: quorate_core::tree::znode::CreateMode::Persistent,
     };
     let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };
     for operation in [

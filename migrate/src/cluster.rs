@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::bulk::{BulkOperation, NodeImage};
 use quorate_core::id::Zxid;
+use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 
 use crate::error::Error;
 

@@ -1,7 +1,7 @@
 //! Migrates a ZooKeeper ensemble's nodes, sequence counters and sessions to Quorate (docs/migration.md).
 //!
 //! Only the command-line tool uses this crate. Quorate servers never parse ZooKeeper's files or speak its
-//! replication protocol: they receive the data as [bulk writes](quorate_core::bulk).
+//! replication protocol: they receive the data as [bulk writes](quorate_core::operations::bulk).
 //!
 //! ```text
 //! ZooKeeper's files --+

@@ -1,7 +1,7 @@
 //! The state of an unfinished migration. It is stored as JSON in a node of the cluster, so that the commands
 //! of one migration can run on different machines.
 
-use quorate_core::bulk::NodeImage;
+use quorate_core::operations::bulk::NodeImage;
 use serde::{Deserialize, Serialize};
 
 use crate::ensemble::Ensemble;

@@ -9,10 +9,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_core::acl::AclEntry;
-use quorate_core::bulk::{BulkOperation, NodeImage};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{SessionId, Zxid};
-use quorate_core::path::{is_reserved, is_within};
+use quorate_core::operations::bulk::{BulkOperation, NodeImage};
+use quorate_core::tree::path::{is_reserved, is_within};
 
 use crate::cluster::Cluster;
 use crate::error::Error;

@@ -1,7 +1,7 @@
 //! ZooKeeper's transactions, as its log stores them and its leader sends them.
 
 use bytes::Bytes;
-use quorate_core::acl::AclEntry;
+use quorate_core::access::acl::AclEntry;
 use quorate_proto::zookeeper::jute::{Malformed, Reader};
 use quorate_proto::zookeeper::records::{opcode, read_acl};
 

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::acl::AclEntry;
-use quorate_core::bulk::{NodeImage, NodeKind};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{SessionId, Timestamp, Zxid};
-use quorate_core::path;
+use quorate_core::operations::bulk::{NodeImage, NodeKind};
+use quorate_core::tree::path;
 
 use crate::transaction::Change;
 

@@ -16,12 +16,12 @@ use bytes::Bytes;
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::TypeConfigExt;
 use openraft::vote::RaftLeaderIdExt;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{MemberId, Timestamp};
+use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::record::RecordWrite;
 use quorate_core::state::State;
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use quorate_storage::checkpoint::{
     CheckpointMeta, CheckpointStore, Checkpointer, FrozenSource, SledCheckpoints, WorkMode, load_state,
 };
@@ -154,7 +154,7 @@ impl FrozenSource for Source {
             membership: StoredMembership::default(),
             zxid: inner.0.zxid(),
             digest: inner.0.digest(),
-            cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
+            cluster_version: quorate_core::cluster::version::ClusterVersion::FIRST,
         })
     }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use quorate_admin::access::AccessAdmin;
 use quorate_admin::audit::Audit;
+use quorate_core::access::acl::Identity;
 use quorate_core::access::policy::Policy;
-use quorate_core::acl::Identity;
 use quorate_core::error::Error;
-use quorate_core::request::Consistency;
+use quorate_core::operations::request::Consistency;
 use quorate_core::state::State;
 use quorate_frontends::Backend;
 use quorate_runtime::environment::Environment;

@@ -16,12 +16,11 @@ use quorate_console as console;
 use quorate_console::logins::Logins;
 use quorate_console::samples::Samples;
 use quorate_consul::ConsulFrontend;
-use quorate_frontends::administration::Administration;
-use quorate_frontends::Backend;
 use quorate_dns as dns;
+use quorate_frontends::Backend;
+use quorate_frontends::administration::Administration;
 use quorate_grpc::{self as grpc, peer_port};
 use quorate_http as http;
-use quorate_zookeeper as zookeeper;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
@@ -29,6 +28,7 @@ use quorate_transport::admin_socket;
 use quorate_transport::connection_limit::ConnectionLimits;
 use quorate_transport::listener::ListenerHandoff;
 use quorate_transport::security::acceptor::Acceptor;
+use quorate_zookeeper as zookeeper;
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
@@ -156,8 +156,9 @@ impl Frontends {
             }
         };
         let xds_clients = administration.xds.clone();
-let xds = |context| quorate_xds::routes(context, xds_clients);
-let grpc = grpc::serve(connections, backend.clone(), authenticator.clone(), administration.clone(), xds);
+        let xds = |context| quorate_xds::routes(context, xds_clients);
+        let grpc =
+            grpc::serve(connections, backend.clone(), authenticator.clone(), administration.clone(), xds);
         tasks.push(TaskGuard::spawn("grpc", async move {
             let _listener = self.clients;
             grpc.await;

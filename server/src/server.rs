@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use quorate_admin::audit::Audit;
 use quorate_consensus::startup::{Disk, StorageError};
-use quorate_core::cluster_version;
+use quorate_core::cluster::version as cluster_version;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
-use quorate_grpc::prober::NetworkProber;
 use quorate_frontends::xds_clients::Clients;
+use quorate_grpc::prober::NetworkProber;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;

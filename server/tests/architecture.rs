@@ -15,12 +15,17 @@ const LAYERS: [&str; 16] = [
     "coordination",
     "discovery",
     "admin",
-    "frontends", "grpc", "xds", "zookeeper", "dns", "http", 
+    "frontends",
+    "grpc",
+    "xds",
+    "zookeeper",
+    "dns",
+    "http",
     "console",
     "consul",
 ];
 /// The layers that serve clients.
-const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http",  "console", "consul"];
+const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
 /// The maximum number of lines in one crate. A larger crate should be split.
 const CRATE_LINES_MAX: usize = 15_000;
 

@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_core::bulk::{BulkOperation, NodeImage};
-use quorate_core::cluster_version::ClusterVersion;
+use quorate_core::access::roles;
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::roles;
+use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_proto::v1;
 
 use crate::api::{Api, Call};

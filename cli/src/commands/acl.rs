@@ -1,8 +1,8 @@
 //! `quorate acl`: shows or sets a node's ACL.
 
 use clap::{Args, Subcommand};
-use quorate_core::acl::AclEntry;
-use quorate_core::znode::Stat;
+use quorate_core::access::acl::AclEntry;
+use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 use serde::Serialize;
 

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_core::acl::AclEntry;
-use quorate_core::znode::{CreateMode, Stat};
+use quorate_core::access::acl::AclEntry;
+use quorate_core::tree::znode::{CreateMode, Stat};
 use quorate_proto::convert::values::{acl_to_wire, create_mode_to_wire};
 use quorate_proto::v1;
 

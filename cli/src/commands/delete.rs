@@ -3,9 +3,9 @@
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_core::command::MultiOperation;
 use quorate_core::error::ErrorKind;
-use quorate_core::path::join;
+use quorate_core::operations::command::MultiOperation;
+use quorate_core::tree::path::join;
 use quorate_proto::v1;
 
 use super::ls::below;

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 
 use clap::Args;
-use quorate_core::znode::Stat;
+use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 
 use super::stat::facts;

@@ -1,8 +1,8 @@
 //! `quorate ls`: lists a node's children, or all nodes below it.
 
 use clap::Args;
-use quorate_core::path::join;
-use quorate_core::znode::Stat;
+use quorate_core::tree::path::join;
+use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 use serde::Serialize;
 

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate_core::acl::AclEntry;
-use quorate_core::tenants::{LIMITS, Limits, QUOTA_ROOT};
-use quorate_core::znode::CreateMode;
+use quorate_core::access::acl::AclEntry;
+use quorate_core::access::tenants::{LIMITS, Limits, QUOTA_ROOT};
+use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
 use serde::Serialize;
 
@@ -131,7 +131,7 @@ pub async fn run(arguments: QuotaArguments, context: &mut Context) -> Outcome {
 }
 
 fn quota_path(path: &str) -> Outcome<String> {
-    quorate_core::path::validate(path).map_err(|error| Failure::from_cluster(&error, path))?;
+    quorate_core::tree::path::validate(path).map_err(|error| Failure::from_cluster(&error, path))?;
     Ok(format!("{QUOTA_ROOT}{}", path.trim_end_matches('/')))
 }
 

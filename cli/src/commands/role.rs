@@ -3,12 +3,12 @@
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use quorate_core::access::accounts;
+use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
+use quorate_core::access::roles::{self, Line, Role};
 use quorate_core::access::validation::{check_holder, check_rule_path};
-use quorate_core::acl::{self, AclEntry, Identity, Permissions};
-use quorate_core::path;
 use quorate_core::registry::layout;
-use quorate_core::roles::{self, Line, Role};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::path;
+use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
 use serde::Serialize;
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_core::znode::Stat;
+use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 
 use crate::api::Call;

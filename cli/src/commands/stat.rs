@@ -1,7 +1,7 @@
 //! `quorate stat`: prints a node's metadata.
 
 use clap::Args;
-use quorate_core::znode::Stat;
+use quorate_core::tree::znode::Stat;
 use quorate_proto::v1;
 
 use crate::api::Call;

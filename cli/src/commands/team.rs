@@ -1,11 +1,11 @@
 //! `quorate team`: sets up everything that one team of a shared cluster needs.
 
 use clap::{Args, Subcommand};
-use quorate_core::acl::{AclEntry, Identity, Permissions};
+use quorate_core::access::acl::{AclEntry, Identity, Permissions};
+use quorate_core::access::roles::{Line, Role};
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{configuration, layout};
-use quorate_core::roles::{Line, Role};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use serde::Serialize;
 
 use super::create::{create, create_parents};
@@ -76,7 +76,7 @@ fn team_name(text: &str) -> Result<String, String> {
 }
 
 fn subtree(text: &str) -> Result<String, String> {
-    quorate_core::path::validate(text).map_err(|error| error.detail)?;
+    quorate_core::tree::path::validate(text).map_err(|error| error.detail)?;
     match matches!(text.split('/').nth(1), Some("" | "quorate" | "zookeeper")) || text.contains('*') {
         true => {
             Err("must be a path without wildcards, below the root and outside /quorate and /zookeeper".into())

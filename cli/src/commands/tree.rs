@@ -1,7 +1,7 @@
 //! `quorate tree`: prints a subtree as a diagram.
 
 use clap::Args;
-use quorate_core::path::join;
+use quorate_core::tree::path::join;
 use serde::Serialize;
 
 use super::ls::{ListedNode, below, children, painted};

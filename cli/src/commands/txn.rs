@@ -1,8 +1,8 @@
 //! `quorate txn`: runs several operations atomically. [`crate::transaction_file`] parses the input.
 
 use clap::Args;
-use quorate_core::command::MultiOperation;
-use quorate_core::reply::WriteResult;
+use quorate_core::operations::command::MultiOperation;
+use quorate_core::operations::reply::WriteResult;
 use quorate_core::text::decode;
 use quorate_proto::v1;
 use serde::Serialize;
@@ -104,7 +104,7 @@ fn result_json(operation: String, result: &WriteResult) -> ResultJson {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::znode::Stat;
+    use quorate_core::tree::znode::Stat;
 
     use super::*;
 

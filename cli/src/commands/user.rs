@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal, Write};
 
 use clap::{Args, Subcommand};
 use quorate_core::access::accounts::{USER, check_name};
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::id::Timestamp;
 use quorate_proto::v1;
 use serde::Serialize;

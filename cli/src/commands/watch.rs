@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, Zxid};
-use quorate_core::request::WatchKind;
+use quorate_core::operations::request::WatchKind;
 use quorate_proto::v1;
 use quorate_proto::v1::watch_response::News;
 use serde::Serialize;
@@ -201,7 +201,7 @@ fn show(context: &Context, event: v1::WatchEvent) -> Outcome {
         ordinal: position.ordinal,
         data: DataJson::new(data.as_deref()),
         data_not_kept: !is_kept,
-        stat: event.stat.map(|stat| (&quorate_core::znode::Stat::from(stat)).into()),
+        stat: event.stat.map(|stat| (&quorate_core::tree::znode::Stat::from(stat)).into()),
     };
     context.output.show(&line, |style| {
         let value = match (&data, is_kept) {

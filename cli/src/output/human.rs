@@ -3,8 +3,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-pub use quorate_core::human::{duration, size};
 use quorate_core::id::Timestamp;
+pub use quorate_core::text::human::{duration, size};
 use quorate_core::text::{escape, escape_bytes};
 
 /// Returns the local time in milliseconds since the Unix epoch.

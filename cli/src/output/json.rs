@@ -6,8 +6,8 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use quorate_core::acl::AclEntry;
-use quorate_core::znode::Stat;
+use quorate_core::access::acl::AclEntry;
+use quorate_core::tree::znode::Stat;
 use serde::Serialize;
 
 /// A node's metadata.

@@ -30,7 +30,7 @@ impl ConnectString {
         if root.ends_with('/') {
             return Err(Error::BadArguments("the chroot path must not end with '/'"));
         }
-        if !root.is_empty() && quorate_core::path::validate(root).is_err() {
+        if !root.is_empty() && quorate_core::tree::path::validate(root).is_err() {
             return Err(Error::BadArguments("the connect string has an invalid chroot path"));
         }
         let mut servers = Vec::new();

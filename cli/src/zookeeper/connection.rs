@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use quorate_core::change::EventKind;
+use quorate_core::watches::change::EventKind;
 use quorate_proto::zookeeper::jute::{Reader, take_frame};
 use quorate_proto::zookeeper::records::{
     ConnectRequest, ConnectResponse, ReplyHeader, XID_EVENT, XID_PING, begin_frame, end_frame, opcode,

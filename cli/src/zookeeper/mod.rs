@@ -23,8 +23,8 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use quorate::{AclEntry, Stat, Zxid};
-use quorate_core::path::is_within;
-use quorate_core::tenants::QUOTA_ROOT;
+use quorate_core::access::tenants::QUOTA_ROOT;
+use quorate_core::tree::path::is_within;
 use quorate_proto::zookeeper::jute::Reader;
 use quorate_proto::zookeeper::records::{read_acl, read_stat};
 use tokio::sync::{mpsc, oneshot};

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use quorate_core::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
+use quorate_core::text::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};

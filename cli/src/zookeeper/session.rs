@@ -298,7 +298,7 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use bytes::{BufMut, BytesMut};
-    use quorate_core::change::EventKind;
+    use quorate_core::watches::change::EventKind;
     use quorate_proto::zookeeper::jute::take_frame;
     use quorate_proto::zookeeper::records::{
         ConnectResponse, begin_frame, end_frame, put_event, put_reply_header,

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use quorate_core::change::EventKind;
-use quorate_core::path::is_within;
+use quorate_core::tree::path::is_within;
+use quorate_core::watches::change::EventKind;
 use tokio::sync::mpsc;
 
 use super::error::Error;

@@ -9,7 +9,7 @@ use quorate_core::id::{SessionId, Zxid};
 use quorate_core::registry::policy::{CircuitBreaker, Split};
 use quorate_core::registry::{Balancing, Catalog, Policy, ServiceName};
 use quorate_core::ring::hash_key;
-use quorate_core::znode::Stat;
+use quorate_core::tree::znode::Stat;
 
 use super::selection::{Locale, Selection};
 use super::target::Target;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
-use quorate_core::request::Consistency;
+use quorate_core::operations::request::Consistency;
 
 use super::contender::wait_for_event;
 use crate::client::Client;

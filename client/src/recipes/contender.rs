@@ -13,14 +13,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::change::EventKind;
-use quorate_core::command::{CONTENDER, queue_number};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
-use quorate_core::path::join;
-use quorate_core::reply::Child;
-use quorate_core::request::Consistency;
-use quorate_core::znode::{CreateMode, Stat};
+use quorate_core::operations::command::{CONTENDER, queue_number};
+use quorate_core::operations::reply::Child;
+use quorate_core::operations::request::Consistency;
+use quorate_core::tree::path::join;
+use quorate_core::tree::znode::{CreateMode, Stat};
+use quorate_core::watches::change::EventKind;
 use tokio::time::Instant;
 
 use super::nearest;

@@ -2,11 +2,11 @@
 //! observe.
 
 use bytes::Bytes;
-use quorate_core::command::queue_number;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
-use quorate_core::path::join;
-use quorate_core::request::Consistency;
+use quorate_core::operations::command::queue_number;
+use quorate_core::operations::request::Consistency;
+use quorate_core::tree::path::join;
 
 use super::contender::{Contender, require_stat};
 use crate::client::Client;
@@ -84,7 +84,7 @@ impl Election {
         };
         let queued = children.into_iter().filter_map(|child| Some((queue_number(&child.name)?, child)));
         let first = queued.min_by_key(|(number, _)| *number).map(|(_, child)| child);
-        let leader = |first: quorate_core::reply::Child| {
+        let leader = |first: quorate_core::operations::reply::Child| {
             let path = join(&self.path, &first.name);
             let token = require_stat(&path, first.stat)?.czxid;
             Ok(Leader { path, token, value: first.data })

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::path::join;
-use quorate_core::request::Consistency;
+use quorate_core::operations::request::Consistency;
+use quorate_core::tree::path::join;
 
 use super::contender::{Contender, require_stat};
 use crate::client::Client;
@@ -79,7 +79,7 @@ impl Group {
             Err(error) if error.kind() == ErrorKind::NoNode => Vec::new(),
             Err(error) => return Err(error),
         };
-        let member = |found: quorate_core::reply::Child| {
+        let member = |found: quorate_core::operations::reply::Child| {
             let path = join(&self.path, &found.name);
             let token = require_stat(&path, found.stat)?.czxid;
             Ok(Member { path, token, data: found.data })

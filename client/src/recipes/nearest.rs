@@ -7,7 +7,7 @@
 //! the front of the queue, and any name that sorts after all of this SDK's names. If the read finds a node
 //! from another library, the caller must read the whole queue.
 
-use quorate_core::command::{CONTENDER, queue_number};
+use quorate_core::operations::command::{CONTENDER, queue_number};
 
 use crate::calls::{Children, lists};
 use crate::client::Client;
@@ -67,8 +67,8 @@ fn is_sdk_name(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use quorate_core::id::Zxid;
-    use quorate_core::reply::Child;
-    use quorate_core::znode::Stat;
+    use quorate_core::operations::reply::Child;
+    use quorate_core::tree::znode::Stat;
 
     use super::*;
 

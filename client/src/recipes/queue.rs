@@ -3,9 +3,9 @@
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
-use quorate_core::path::join;
-use quorate_core::request::Consistency;
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::request::Consistency;
+use quorate_core::tree::path::join;
+use quorate_core::tree::znode::CreateMode;
 
 use super::contender::wait_for_event;
 use crate::client::Client;

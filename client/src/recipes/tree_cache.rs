@@ -10,12 +10,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::change::{EventKind, Value};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, Zxid};
-use quorate_core::path::join;
-use quorate_core::request::Consistency;
-use quorate_core::znode::Stat;
+use quorate_core::operations::request::Consistency;
+use quorate_core::tree::path::join;
+use quorate_core::tree::znode::Stat;
+use quorate_core::watches::change::{EventKind, Value};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::registration;
-use quorate_core::request::Consistency;
 
 use super::{Instance, Registry, ServiceName};
 use crate::error::Result;

@@ -27,11 +27,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use quorate_core::acl::AclEntry;
-use quorate_core::change::{EventKind, Value};
-use quorate_core::command::{Create, MultiOperation, Operation};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::operations::request::{Consistency, ReadRequest};
 pub use quorate_core::registry::routes::{HeaderMatch, Route};
 pub use quorate_core::registry::{
     Alias, Balancing, Check, CheckKind, CheckState, Delta, Entry, Filter, Health, HealthCheck, HttpProbe,
@@ -39,8 +39,8 @@ pub use quorate_core::registry::{
     Status,
 };
 use quorate_core::registry::{Catalog, registration};
-use quorate_core::request::{Consistency, ReadRequest};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
+use quorate_core::watches::change::{EventKind, Value};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

@@ -1,7 +1,7 @@
 //! Sets the routes of a service's policy.
 
-use quorate_core::command::Operation;
 use quorate_core::error::ErrorKind;
+use quorate_core::operations::command::Operation;
 use quorate_core::registry::routes;
 
 use super::{ATTEMPTS_MAX, Policy, Registry, Route};

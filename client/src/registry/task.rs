@@ -13,11 +13,11 @@
 use std::collections::VecDeque;
 
 use futures_util::FutureExt;
-use quorate_core::change::{EventKind, Value};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, SessionId, Zxid};
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::registration;
-use quorate_core::request::Consistency;
+use quorate_core::watches::change::{EventKind, Value};
 use tokio::sync::{oneshot, watch};
 use tokio::time::sleep;
 

@@ -20,10 +20,10 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use quorate_core::command::Operation;
 use quorate_core::id::{MemberId, SessionId, Zxid};
-use quorate_core::reply::{ReadResult, WriteResult};
-use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::{ReadResult, WriteResult};
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::connector::Connector;

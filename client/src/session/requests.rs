@@ -193,8 +193,8 @@ impl Requests {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::command::Operation;
-    use quorate_core::request::{Consistency, ReadRequest};
+    use quorate_core::operations::command::Operation;
+    use quorate_core::operations::request::{Consistency, ReadRequest};
     use quorate_proto::convert::{read_request, write_request};
     use tokio::sync::oneshot;
 

@@ -16,11 +16,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use prost::Message as _;
-use quorate_core::change::WatchEvent;
-use quorate_core::command::{CloseReason, Operation};
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
-use quorate_core::reply::{ReadReply, WriteReply};
+use quorate_core::operations::command::{CloseReason, Operation};
+use quorate_core::operations::reply::{ReadReply, WriteReply};
+use quorate_core::watches::change::WatchEvent;
 use quorate_proto::convert::{SessionReply, read_request, write_request};
 use quorate_proto::v1;
 use quorate_proto::v1::server_message::Message;
@@ -381,7 +381,7 @@ impl Task {
             JobKind::Read(mut request, consistency, _, Some(sender)) => {
                 let key = sender.key;
                 let id = self.watches.expect(sender);
-                use quorate_core::request::ReadRequest::{AddWatch, Exists, Get, List};
+                use quorate_core::operations::request::ReadRequest::{AddWatch, Exists, Get, List};
                 match &mut request {
                     Get { watch, .. } | Exists { watch, .. } | List { watch, .. } => *watch = Some(id),
                     AddWatch { id: own, .. } => *own = id,

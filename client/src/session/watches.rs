@@ -13,10 +13,10 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use quorate_core::change::{EventBody, WatchEvent};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, Zxid};
-use quorate_core::request::{Consistency, ReadRequest, WatchId, WatchKind};
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
+use quorate_core::watches::change::{EventBody, WatchEvent};
 use quorate_proto::convert::read_request;
 use quorate_proto::v1;
 use tokio::sync::mpsc;
@@ -327,8 +327,8 @@ fn removal_request(watch: &Watch) -> v1::Request {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::change::{EventKind, Value};
-    use quorate_core::znode::Stat;
+    use quorate_core::tree::znode::Stat;
+    use quorate_core::watches::change::{EventKind, Value};
 
     use super::*;
 

@@ -12,9 +12,9 @@ use quorate::recipes::{
     TreeCache,
 };
 use quorate::{Client, CreateMode, Error, ErrorKind, Zxid};
-use quorate_core::acl::{AclEntry, Permissions};
-use quorate_core::command::Operation;
-use quorate_core::settings::Setting;
+use quorate_core::access::acl::{AclEntry, Permissions};
+use quorate_core::cluster::settings::Setting;
+use quorate_core::operations::command::Operation;
 use tokio::task::JoinHandle;
 
 /// How long a future must stay pending to count as blocked.

@@ -11,11 +11,11 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
 use quorate::{Client, ErrorKind, Rejection};
-use quorate_core::acl::Identity;
-use quorate_core::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use quorate_core::access::acl::Identity;
 use quorate_core::id::{AttachEpoch, MemberId, Position, SessionId, Timestamp, WriteNumber, Zxid};
-use quorate_core::reply::{Attachment, ReadReply, ReadResult, WriteReply, WriteResult};
-use quorate_core::request::{ReadRequest, WatchKind};
+use quorate_core::operations::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use quorate_core::operations::reply::{Attachment, ReadReply, ReadResult, WriteReply, WriteResult};
+use quorate_core::operations::request::{ReadRequest, WatchKind};
 use quorate_core::state::{Caller, CommandOutcome, State};
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 use quorate_proto::convert::results::connected;

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use crate::support::Fake;
 use quorate::{CreateMode, Error, ErrorKind, EventKind, NodeEvent, Position, Value, Watch, WatchEvent, Zxid};
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Create, Operation};
-use quorate_core::settings::Setting;
+use quorate_core::access::acl::AclEntry;
+use quorate_core::cluster::settings::Setting;
+use quorate_core::operations::command::{Create, Operation};
 
 async fn next(watch: &mut Watch) -> NodeEvent {
     let item = tokio::time::timeout(Duration::from_secs(5), watch.next())

@@ -17,7 +17,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use sha2::{Digest, Sha256};
 
 use super::ROOT;
-use crate::acl::Identity;
+use crate::access::acl::Identity;
 use crate::error::{Error, ErrorKind};
 use crate::id::{Timestamp, Zxid};
 use crate::state::State;

@@ -18,15 +18,19 @@
 //! reading it requires the operator role.
 
 pub mod accounts;
+pub mod acl;
+pub(crate) mod acl_table;
 pub mod policy;
+pub mod roles;
+pub mod tenants;
 pub mod validation;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use self::policy::Policy;
-use crate::acl::{self, AclEntry, Identity, Permissions};
-use crate::cluster_version::ClusterVersion;
-use crate::roles::{Line, Role, lines};
+use crate::access::acl::{AclEntry, Identity, Permissions};
+use crate::access::roles::{Line, Role, lines};
+use crate::cluster::version::ClusterVersion;
 
 /// The path of the znode under which the access policy, user accounts and tokens are stored.
 pub const ROOT: &str = "/quorate/roles/.access";

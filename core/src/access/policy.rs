@@ -72,8 +72,8 @@ impl Policy {
                 let detail = format!(
                     "invalid policy setting {:?} = {:?}: use admin_access = anyone|roles, default_access = allow|deny \
                      or connections = any|tls|certificate",
-                    crate::path::excerpt(key),
-                    crate::path::excerpt(value)
+                    crate::tree::path::excerpt(key),
+                    crate::tree::path::excerpt(value)
                 );
                 return Err(Error::new(ErrorKind::BadArguments, detail));
             }

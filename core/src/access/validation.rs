@@ -9,16 +9,16 @@ use std::collections::BTreeSet;
 
 use super::accounts::{self, Token};
 use super::policy::{self, Policy};
-use crate::acl::{self, Identity};
-use crate::cluster_version::ClusterVersion;
-use crate::command::{Create, MultiOperation, Operation};
+use crate::access::acl::{self, Identity};
+use crate::access::roles::{self, Line};
+use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
-use crate::path::{excerpt, is_within};
+use crate::operations::command::{Create, MultiOperation, Operation};
 use crate::registry::names::check_label;
 use crate::registry::{configuration, layout};
-use crate::roles::{self, Line};
 use crate::state::State;
 use crate::text;
+use crate::tree::path::{excerpt, is_within};
 
 /// Validates the data that `operation` writes to the znodes that store roles, users, tokens and the access
 /// policy. Writes to other znodes always pass.

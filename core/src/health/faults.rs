@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::finding::{Cause, Finding, Severity};
 use super::paths;
 use super::view::{ClusterView, MemberView};
-use crate::human::duration;
+use crate::text::human::duration;
 
 /// The time in milliseconds after which an unfinished log write is reported as a stalled disk.
 pub const DISK_STALL_MS: u64 = 2_000;

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::finding::{Cause, Finding, Severity, name_members};
 use super::view::{Backup, ClusterView, MemberView, Report};
-use crate::human::{duration, size};
 use crate::id::Timestamp;
+use crate::text::human::{duration, size};
 
 /// The smallest clock skew that is reported, in milliseconds.
 pub const CLOCK_SKEW_MS: u64 = 2_000;

@@ -21,7 +21,7 @@ use super::service::{Entry, PolicyEntry, Service};
 use super::{Import, Instance, Policy, ServiceName};
 use crate::error::{Error, ErrorKind};
 use crate::id::{Timestamp, Zxid};
-use crate::znode::Stat;
+use crate::tree::znode::Stat;
 
 /// The number of earlier versions retained for each service.
 const HISTORY: usize = 16;

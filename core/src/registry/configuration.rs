@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 
 use super::names::check_label;
-use crate::acl::AclEntry;
-use crate::command::{Create, MultiOperation};
+use crate::access::acl::AclEntry;
 use crate::error::{Error, ErrorKind};
-use crate::znode::CreateMode;
+use crate::operations::command::{Create, MultiOperation};
+use crate::tree::znode::CreateMode;
 
 /// The parent of all configuration values.
 pub const ROOT: &str = "/quorate/config";

@@ -129,7 +129,7 @@ pub(super) fn bad(field: &str, problem: &str) -> Error {
 
 /// Truncates untrusted text for use in an error message.
 fn shown(text: &str) -> &str {
-    crate::path::excerpt(text)
+    crate::tree::path::excerpt(text)
 }
 
 #[cfg(test)]

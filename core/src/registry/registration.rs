@@ -11,11 +11,11 @@
 use super::layout::{RegistryPath, classify};
 use super::service::Entry;
 use super::{Instance, Mode, ServiceName};
-use crate::acl::AclEntry;
-use crate::command::{Create, Guard, MultiOperation, Operation};
+use crate::access::acl::AclEntry;
 use crate::error::{Error, ErrorKind};
 use crate::id::SessionId;
-use crate::znode::CreateMode;
+use crate::operations::command::{Create, Guard, MultiOperation, Operation};
+use crate::tree::znode::CreateMode;
 
 /// Checks all fields of an instance that is about to be registered.
 ///
@@ -27,7 +27,7 @@ pub fn validate(instance: &Instance) -> Result<(), Error> {
 }
 
 /// Checks that the cluster supports all attributes that `instance` uses. `is_extended` is whether the
-/// cluster's version [supports](crate::cluster_version::ClusterVersion::supports_extended_registry) the newer
+/// cluster's version [supports](crate::cluster::version::ClusterVersion::supports_extended_registry) the newer
 /// attributes, such as tags and several health checks.
 ///
 /// # Errors
@@ -221,8 +221,8 @@ pub fn is_status_change(path: &str, old: &[u8], new: &[u8]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, EntryHeader, Origin};
     use crate::id::MemberId;
+    use crate::operations::command::{Command, EntryHeader, Origin};
     use crate::registry::{CheckState, Health, HealthCheck, Probe};
     use crate::state::State;
 

@@ -18,10 +18,10 @@ use super::names::{bad, check_count, check_range, check_text};
 use super::policy::{Split, validate_split};
 use super::selection::{Pool, Selection, split_pools};
 use super::{Entry, ServiceName, record};
-use crate::acl::AclEntry;
-use crate::command::{Create, MultiOperation};
+use crate::access::acl::AclEntry;
 use crate::error::Error;
-use crate::znode::CreateMode;
+use crate::operations::command::{Create, MultiOperation};
+use crate::tree::znode::CreateMode;
 
 /// The maximum number of routes of a service.
 pub const ROUTES_MAX: usize = 64;

@@ -6,14 +6,14 @@ use bytes::Bytes;
 
 use super::node_ops::at;
 use super::{Caller, State};
+use crate::access::acl::{self, Identity, Permissions};
 use crate::access::policy::{self, Policy};
+use crate::access::roles::{self, Role};
 use crate::access::{Access, Decision};
-use crate::acl::{self, Identity, Permissions};
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
-use crate::path;
-use crate::roles::{self, Role};
 use crate::tree::node::Slot;
+use crate::tree::path;
 
 /// The path of the node that lists the cluster's members. ZooKeeper clients read it to find the servers.
 const MEMBERSHIP: &str = "/zookeeper/config";

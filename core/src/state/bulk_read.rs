@@ -1,10 +1,10 @@
 //! Reads nodes with all their metadata. Restore and migration tools use these reads to prepare and verify a
-//! [bulk write](crate::bulk), the transaction that stores exact copies of nodes.
+//! [bulk write](crate::operations::bulk), the transaction that stores exact copies of nodes.
 //!
 //! These reads ignore ACLs and roles, so the API frontend must authorize the caller.
 
 use super::State;
-use crate::bulk::NodeImage;
+use crate::operations::bulk::NodeImage;
 use crate::tree::node::Slot;
 
 /// The estimated fixed overhead in bytes of one exported node, and of each of its ACL entries. It is used to

@@ -1,19 +1,19 @@
-//! Applies a [bulk write](crate::bulk). All operations are validated before the first one changes anything,
+//! Applies a [bulk write](crate::operations::bulk). All operations are validated before the first one changes anything,
 //! so there is no undo log.
 
 use super::State;
 use super::quota::is_stats_node;
 use super::transaction::Transaction;
-use crate::acl::Identity;
-use crate::bulk::{BulkOperation, BulkWrite, IMPORTS_MAX, NodeImage, ZXID_MAX};
-use crate::change::ChangeKind;
+use crate::access::acl::Identity;
+use crate::access::roles::{self, Role};
 use crate::error::{Error, ErrorKind};
 use crate::id::Zxid;
-use crate::path;
-use crate::reply::WriteResult;
-use crate::roles::{self, Role};
+use crate::operations::bulk::{BulkOperation, BulkWrite, IMPORTS_MAX, NodeImage, ZXID_MAX};
+use crate::operations::reply::WriteResult;
 use crate::tree::NewNode;
 use crate::tree::node::{Kind, Slot};
+use crate::tree::path;
+use crate::watches::change::ChangeKind;
 
 /// How a bulk write treats a node that already exists: it merges the new node into it, or replaces it.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -43,7 +43,7 @@ impl State {
     }
 
     /// Validates a bulk write, then applies its operations in order, skipping those that conflict with the
-    /// current state. [`crate::bulk::skipped`] extracts the skipped operations from the result.
+    /// current state. [`crate::operations::bulk::skipped`] extracts the skipped operations from the result.
     pub(super) fn bulk_write(
         &mut self,
         transaction: &mut Transaction<'_>,

@@ -80,9 +80,9 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::AclEntry;
-    use crate::command::{Command, Create, EntryHeader, Operation, Origin};
-    use crate::znode::CreateMode;
+    use crate::access::acl::AclEntry;
+    use crate::operations::command::{Command, Create, EntryHeader, Operation, Origin};
+    use crate::tree::znode::CreateMode;
 
     fn apply(state: &mut State, operation: Operation) {
         let command = Command { origin: Origin::Internal, identities: Vec::new(), operation };

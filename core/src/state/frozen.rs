@@ -16,15 +16,15 @@ use bytes::Bytes;
 use super::journal::Dirty;
 use super::records::{encode_acl, encode_node, encode_settings};
 use super::{Digest, State};
-use crate::acl::AclEntry;
-use crate::acl_table::AclId;
-use crate::change_log::Block;
-use crate::command::RequestId;
+use crate::access::acl::AclEntry;
+use crate::access::acl_table::AclId;
 use crate::id::SessionId;
 use crate::injected_bugs::{InjectedBug, is_injected};
+use crate::operations::command::RequestId;
 use crate::record::{RecordId, RecordWrite};
 use crate::tree::node::{Mark, Slot};
 use crate::tree::slab::SlotSet;
+use crate::watches::change_log::Block;
 
 /// A copy-on-write, point-in-time view of the changed records that a checkpoint has to write. It also tracks
 /// how far the checkpoint has read.

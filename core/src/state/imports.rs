@@ -1,15 +1,15 @@
 //! Blocks client access to a subtree while it is being imported, that is, copied in by a restore or a
 //! migration. This keeps clients from acting on a partial copy. The importing tool marks the start and the
-//! end of the import with a [bulk write](crate::bulk).
+//! end of the import with a [bulk write](crate::operations::bulk).
 //!
 //! The superuser is exempt. An import of `/` does not block `/quorate` and `/zookeeper`, which are needed to
 //! administer the cluster.
 
 use super::State;
-use crate::acl::Identity;
-use crate::command::{CloseReason, Guard, MultiOperation, Operation};
+use crate::access::acl::Identity;
 use crate::error::{Error, ErrorKind};
-use crate::path::{self, is_within};
+use crate::operations::command::{CloseReason, Guard, MultiOperation, Operation};
+use crate::tree::path::{self, is_within};
 
 /// The system subtrees that stay accessible while the whole tree is being imported.
 const SYSTEM_ROOTS: [&str; 2] = ["/quorate", "/zookeeper"];

@@ -7,12 +7,12 @@
 use bytes::Bytes;
 
 use super::{CONFIG, State, Transaction};
+use crate::cluster::settings::Setting;
 use crate::cluster::unique_id_from;
-use crate::cluster_version::{self, ClusterVersion};
-use crate::command::{EntryHeader, Operation};
+use crate::cluster::version::{self as cluster_version, ClusterVersion};
 use crate::id::Zxid;
-use crate::reply::WriteResult;
-use crate::settings::Setting;
+use crate::operations::command::{EntryHeader, Operation};
+use crate::operations::reply::WriteResult;
 use crate::tree::node::Kind;
 
 /// Returns the version of a member list in the format of `/zookeeper/config`, parsed from its hexadecimal

@@ -13,18 +13,18 @@ use super::digest_scan::DigestScan;
 use super::frozen::Frozen;
 use super::records::{cluster_element, encode_node, encode_settings};
 use super::{Digest, State};
-use crate::acl::AclEntry;
-use crate::acl_table::AclId;
-use crate::change::Change;
-use crate::change_log;
-use crate::command::RequestId;
+use crate::access::acl::AclEntry;
+use crate::access::acl_table::AclId;
 use crate::id::SessionId;
 use crate::injected_bugs::{InjectedBug, is_injected};
+use crate::operations::command::RequestId;
 use crate::record::{ELEMENT_CHANGE, RecordId, element_hash, part_count};
-use crate::request_table::{CachedRequest, request_element};
 use crate::sessions::Session;
+use crate::sessions::request_table::{CachedRequest, request_element};
 use crate::tree::node::{DataStorage, INLINE_DATA_MAX, Mark, Slot};
 use crate::tree::slab::SlotSet;
+use crate::watches::change::Change;
+use crate::watches::change_log;
 
 /// Tracks changes to the state, in order to keep the state's checksum (`digest`) current and to know what the
 /// next checkpoint must write. The journal itself is kept only in memory.

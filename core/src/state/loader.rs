@@ -8,17 +8,17 @@ use bytes::Bytes;
 
 use super::records::RECORDS_VERSION;
 use super::{CONFIG, QUOTA, State, ZOOKEEPER};
-use crate::acl::AclEntry;
-use crate::acl_table::ID_LOADED_MAX;
-use crate::change_log::ChangeLog;
+use crate::access::acl::AclEntry;
+use crate::access::acl_table::ID_LOADED_MAX;
 use crate::cluster::ClusterRecord;
-use crate::codec::{DecodeError, Reader};
+use crate::record::codec::{DecodeError, Reader};
+use crate::watches::change_log::ChangeLog;
 
 use crate::id::{Position, SessionId, Timestamp, Zxid};
+use crate::operations::reply::WriteReply;
 use crate::record::{ELEMENT_CHANGE, PART_BYTES, RecordId, element_hash};
-use crate::reply::WriteReply;
-use crate::request_table::RequestTable;
 use crate::sessions::Session;
+use crate::sessions::request_table::RequestTable;
 use crate::tree::ROOT;
 use crate::tree::node::{Kind, Slot};
 

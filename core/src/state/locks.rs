@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::State;
-use crate::command::queue_number;
 use crate::id::SessionId;
+use crate::operations::command::queue_number;
 use crate::tree::node::{Node, Slot};
 
 impl State {

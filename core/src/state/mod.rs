@@ -47,22 +47,22 @@ mod views;
 
 use self::tenant_quota::TenantTable;
 use crate::access::Access;
-use crate::acl::{AclEntry, Permissions};
-use crate::acl_table::AclTable;
-use crate::change::Change;
-use crate::change_log::ChangeLog;
+use crate::access::acl::{AclEntry, Permissions};
+use crate::access::acl_table::AclTable;
 use crate::cluster::ClusterRecord;
-use crate::cluster_version::ClusterVersion;
-use crate::command::{Command, EntryHeader, Operation, Origin};
+use crate::cluster::settings::Settings;
+use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::injected_bugs::{InjectedBug, is_injected};
-use crate::reply::{WriteReply, WriteResult};
-use crate::request_table::RequestTable;
+use crate::operations::command::{Command, EntryHeader, Operation, Origin};
+use crate::operations::reply::{WriteReply, WriteResult};
 use crate::sessions::Sessions;
-use crate::settings::Settings;
+use crate::sessions::request_table::RequestTable;
 use crate::tree::node::{Kind, Slot};
 use crate::tree::{NewNode, ROOT, Tree};
+use crate::watches::change::Change;
+use crate::watches::change_log::ChangeLog;
 pub use internal_ops::published_version;
 use journal::Journal;
 pub use loader::{LoadError, StateLoader};
@@ -96,7 +96,7 @@ pub struct State {
     /// replicated.
     acl_changes: u64,
     /// The parsed roles and access policy, which determine who may access which paths. They are rebuilt from
-    /// the nodes under [`crate::roles::ROOT`] whenever those change.
+    /// the nodes under [`crate::access::roles::ROOT`] whenever those change.
     access: std::sync::Arc<Access>,
     /// The per-subtree quota limits, parsed from the nodes below `/zookeeper/quota`, and the sessions that
     /// count towards those limits.

@@ -3,9 +3,9 @@
 
 use super::State;
 use super::transaction::Transaction;
-use crate::command::MultiOperation;
 use crate::error::Error;
-use crate::reply::WriteResult;
+use crate::operations::command::MultiOperation;
+use crate::operations::reply::WriteResult;
 
 impl State {
     /// Runs the operations in order. The first failure rolls back all changes, and its error carries the

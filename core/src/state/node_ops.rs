@@ -11,16 +11,16 @@ use bytes::Bytes;
 
 use super::State;
 use super::transaction::Transaction;
-use crate::acl::{self, AclEntry, Permissions};
-use crate::acl_table::AclId;
-use crate::bulk::{TTL_END_MS, next_version};
-use crate::command::{CONTENDER, Create, Guard, is_contender, queue_number};
+use crate::access::acl::{self, AclEntry, Permissions};
+use crate::access::acl_table::AclId;
+use crate::access::roles::{self, Role};
 use crate::error::{Error, ErrorKind};
 use crate::injected_bugs::{InjectedBug, is_injected};
-use crate::path;
-use crate::reply::WriteResult;
-use crate::roles::{self, Role};
+use crate::operations::bulk::{TTL_END_MS, next_version};
+use crate::operations::command::{CONTENDER, Create, Guard, is_contender, queue_number};
+use crate::operations::reply::WriteResult;
 use crate::tree::node::{Kind, Slot};
+use crate::tree::path;
 
 /// The maximum number of ephemeral nodes per session; further creates are rejected with
 /// [`ErrorKind::TooLarge`]. The limit bounds the time to close a session, which deletes all its ephemeral
@@ -316,7 +316,7 @@ impl State {
         &self,
         slot: Slot,
         requested: Permissions,
-        identities: &[crate::acl::Identity],
+        identities: &[crate::access::acl::Identity],
     ) -> bool {
         acl::permits(self.acls.list(self.tree.node(slot).acl), requested, identities)
             && self.roles_permit(slot, requested, identities)
@@ -329,7 +329,7 @@ impl State {
         &self,
         slot: Slot,
         requested: Permissions,
-        identities: &[crate::acl::Identity],
+        identities: &[crate::access::acl::Identity],
         acl_cache: &RefCell<AclCache>,
     ) -> bool {
         let id = self.tree.node(slot).acl;
@@ -396,11 +396,11 @@ pub(super) fn at(kind: ErrorKind, path: &str) -> Error {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Command, EntryHeader, MultiOperation, Operation, Origin};
     use crate::id::MemberId;
-    use crate::reply::WriteReply;
+    use crate::operations::command::{Command, EntryHeader, MultiOperation, Operation, Origin};
+    use crate::operations::reply::WriteReply;
     use crate::state::CommandOutcome;
-    use crate::znode::CreateMode;
+    use crate::tree::znode::CreateMode;
 
     fn write(state: &mut State, operation: MultiOperation) -> WriteResult {
         let origin = Origin::Call { member: MemberId(1), ticket: 1, request: None };

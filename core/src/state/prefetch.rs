@@ -1,8 +1,8 @@
 //! Prefetches the nodes that a batch of commands will access, to reduce cache misses during apply.
 
 use super::State;
-use crate::bulk::BulkOperation;
-use crate::command::{Command, MultiOperation, Operation};
+use crate::operations::bulk::BulkOperation;
+use crate::operations::command::{Command, MultiOperation, Operation};
 
 impl State {
     /// Loads the nodes that `commands` refer to into the CPU cache. This is an optional optimisation to run

@@ -10,11 +10,11 @@
 
 use super::transaction::Transaction;
 use super::{CONFIG, QUOTA, State};
-use crate::acl::{AclEntry, Permissions};
+use crate::access::acl::{AclEntry, Permissions};
+use crate::access::tenants::{QUOTA_ROOT, exceeded, is_exempt_at_root};
 use crate::error::{Error, ErrorKind};
-use crate::path::{self, is_within};
-use crate::tenants::{QUOTA_ROOT, exceeded, is_exempt_at_root};
 use crate::tree::node::Slot;
+use crate::tree::path::{self, is_within};
 
 const LIMITS: &str = "zookeeper_limits";
 const STATS: &str = "zookeeper_stats";

@@ -4,12 +4,12 @@
 
 use super::State;
 use super::node_ops::at;
-use crate::acl::{Identity, Permissions};
-use crate::command::{MultiOperation, Operation};
+use crate::access::acl::{Identity, Permissions};
+use crate::access::roles::{self, Role};
+use crate::access::tenants::deepest;
 use crate::error::{Error, ErrorKind};
-use crate::path;
-use crate::roles::{self, Role};
-use crate::tenants::deepest;
+use crate::operations::command::{MultiOperation, Operation};
+use crate::tree::path;
 use crate::watches::ancestors;
 
 impl State {

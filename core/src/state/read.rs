@@ -6,11 +6,11 @@ use bytes::Bytes;
 
 use super::node_ops::at;
 use super::{Caller, State};
-use crate::acl::{self, Permissions};
+use crate::access::acl::{self, Permissions};
 use crate::error::{Error, ErrorKind};
 use crate::injected_bugs::{InjectedBug, is_injected};
-use crate::reply::{Child, ReadResult, SessionInfo};
-use crate::request::ReadRequest;
+use crate::operations::reply::{Child, ReadResult, SessionInfo};
+use crate::operations::request::ReadRequest;
 use crate::tree::ROOT;
 use crate::tree::node::Slot;
 
@@ -240,10 +240,10 @@ impl ResponseBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::AclEntry;
-    use crate::command::{Command, Create, EntryHeader, MultiOperation, Operation, Origin};
+    use crate::access::acl::AclEntry;
     use crate::id::MemberId;
-    use crate::znode::CreateMode;
+    use crate::operations::command::{Command, Create, EntryHeader, MultiOperation, Operation, Origin};
+    use crate::tree::znode::CreateMode;
 
     #[test]
     fn an_oversized_response_is_rejected_before_it_is_built() {

@@ -3,10 +3,10 @@
 use bytes::Bytes;
 
 use super::{Digest, State};
-use crate::acl::AclEntry;
+use crate::access::acl::AclEntry;
+use crate::cluster::settings::Settings;
 use crate::record::{ELEMENT_CHANGE, Record, RecordId, element_hash, part_count};
-use crate::request_table::request_element;
-use crate::settings::Settings;
+use crate::sessions::request_table::request_element;
 use crate::tree::Tree;
 use crate::tree::node::{DataStorage, NODE_HEAD_BYTES, Slot};
 
@@ -207,7 +207,7 @@ impl State {
 
     /// Hashes the storage record of the ACL `id`. The state digest (a checksum of the replicated state) is
     /// the sum of such hashes.
-    pub(super) fn acl_element(&self, id: crate::acl_table::AclId) -> u128 {
+    pub(super) fn acl_element(&self, id: crate::access::acl_table::AclId) -> u128 {
         let mut element = Vec::new();
         RecordId::Acl(id).put_prefix(&mut element);
         element.extend(encode_acl(self.acls.list(id)));

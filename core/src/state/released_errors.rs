@@ -72,13 +72,13 @@ impl State {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::{AclEntry, Identity, Permissions};
-    use crate::command::{
+    use crate::access::acl::{AclEntry, Identity, Permissions};
+    use crate::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
+    use crate::operations::command::{
         CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin, RequestId,
     };
-    use crate::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
     use crate::state::{CommandOutcome, StateLoader};
-    use crate::znode::CreateMode;
+    use crate::tree::znode::CreateMode;
 
     /// Returns a command with a request id, so that its reply is cached.
     fn call(nonce: u8, operation: Operation) -> Command {

@@ -5,12 +5,14 @@
 use std::collections::BTreeMap;
 
 use super::{CommandOutcome, State, StateLoader};
-use crate::acl::{AclEntry, Identity};
-use crate::command::{Command, Create, EntryHeader, MultiOperation, Operation, Origin, RequestId};
+use crate::access::acl::{AclEntry, Identity};
+use crate::cluster::settings::Setting;
 use crate::error::ErrorKind;
 use crate::id::{MemberId, Timestamp};
-use crate::settings::Setting;
-use crate::znode::CreateMode;
+use crate::operations::command::{
+    Command, Create, EntryHeader, MultiOperation, Operation, Origin, RequestId,
+};
+use crate::tree::znode::CreateMode;
 
 const START: i64 = 10_000_000;
 

@@ -1,12 +1,12 @@
-//! Applies writes that have a request id at most once, using the [request table](crate::request_table).
+//! Applies writes that have a request id at most once, using the [request table](crate::sessions::request_table).
 
 use super::{CommandOutcome, Executed, State, decode_reply};
-use crate::acl::Identity;
-use crate::command::{Command, EntryHeader, Operation, RequestId};
+use crate::access::acl::Identity;
+use crate::access::roles::Role;
 use crate::error::{Error, ErrorKind};
-use crate::reply::WriteReply;
-use crate::request_table::{CachedRequest, Owner};
-use crate::roles::Role;
+use crate::operations::command::{Command, EntryHeader, Operation, RequestId};
+use crate::operations::reply::WriteReply;
+use crate::sessions::request_table::{CachedRequest, Owner};
 
 impl State {
     /// Applies a write with a request id at most once within the deduplication window. Returns `Err` with the

@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 
 use super::{LoadError, State, StateLoader};
-use crate::change_log::ChangeLog;
 use crate::cluster::ClusterRecord;
-use crate::cluster_version;
-use crate::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use crate::cluster::version as cluster_version;
 use crate::id::{Position, SessionId, Timestamp, Zxid};
-use crate::request_table::RequestTable;
+use crate::operations::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use crate::sessions::request_table::RequestTable;
+use crate::watches::change_log::ChangeLog;
 
 /// The factor that converts the time of a restore, in milliseconds since the Unix epoch, into the restored
 /// cluster's first zxid. This value grows by about a million per second, faster than any cluster consumes
@@ -97,14 +97,14 @@ fn first_zxid(zxid: Zxid, time: Timestamp, now: Timestamp) -> Zxid {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::{AclEntry, Permissions};
-    use crate::command::Create;
+    use crate::access::acl::{AclEntry, Permissions};
     use crate::error::ErrorKind;
     use crate::id::{AttachEpoch, MemberId, WriteNumber};
-    use crate::reply::{ReadResult, WriteResult};
-    use crate::request::ReadRequest;
+    use crate::operations::command::Create;
+    use crate::operations::reply::{ReadResult, WriteResult};
+    use crate::operations::request::ReadRequest;
     use crate::state::{Caller, CommandOutcome};
-    use crate::znode::CreateMode;
+    use crate::tree::znode::CreateMode;
 
     fn create(path: &str, mode: CreateMode) -> Operation {
         Operation::Create(Create { path: path.into(), data: None, acl: AclEntry::open(), mode })

@@ -1,4 +1,4 @@
-//! Applies the [bulk operations](crate::bulk) that import client sessions from another system, such as
+//! Applies the [bulk operations](crate::operations::bulk) that import client sessions from another system, such as
 //! ZooKeeper, during a migration.
 //!
 //! An imported session keeps its id and password, so its client resumes it like any other session. The
@@ -60,9 +60,9 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::acl::AclEntry;
-    use crate::bulk::{BulkOperation, BulkWrite, NodeImage};
-    use crate::command::{Command, EntryHeader, Operation, Origin};
+    use crate::access::acl::AclEntry;
+    use crate::operations::bulk::{BulkOperation, BulkWrite, NodeImage};
+    use crate::operations::command::{Command, EntryHeader, Operation, Origin};
 
     fn apply(state: &mut State, operation: Operation) {
         state.apply(

@@ -4,11 +4,11 @@ use sha2::{Digest as _, Sha256};
 
 use super::transaction::Transaction;
 use super::{CommandOutcome, Executed, SessionView, State, decode_reply};
-use crate::command::{CloseReason, Command, EntryHeader, Operation, Origin};
 use crate::error::{Error, ErrorKind};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::injected_bugs::{InjectedBug, is_injected};
-use crate::reply::{Attachment, WriteReply, WriteResult};
+use crate::operations::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use crate::operations::reply::{Attachment, WriteReply, WriteResult};
 use crate::sessions::Session;
 use crate::tree::PREFETCH_PATHS;
 

@@ -2,11 +2,13 @@
 //! a session that owns many.
 
 use super::{Applied, CommandOutcome, EPHEMERALS_MAX, State};
-use crate::acl::AclEntry;
-use crate::command::{CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin};
+use crate::access::acl::AclEntry;
 use crate::error::{Error, ErrorKind};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
-use crate::znode::CreateMode;
+use crate::operations::command::{
+    CloseReason, Command, Create, EntryHeader, MultiOperation, Operation, Origin,
+};
+use crate::tree::znode::CreateMode;
 
 fn apply(state: &mut State, origin: Origin, operation: Operation) -> Applied {
     state.apply(&EntryHeader::default(), &Command { origin, identities: vec![], operation })

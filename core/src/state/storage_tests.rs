@@ -6,15 +6,15 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Applied, CommandOutcome, State, StateLoader};
-use crate::acl::{AclEntry, Permissions};
-use crate::bulk::{BulkOperation, BulkWrite};
+use crate::access::acl::{AclEntry, Permissions};
 use crate::cluster::Boot;
-use crate::command::{
+use crate::cluster::settings::Setting;
+use crate::id::{AttachEpoch, MemberId, Timestamp, WriteNumber, Zxid};
+use crate::operations::bulk::{BulkOperation, BulkWrite};
+use crate::operations::command::{
     CloseReason, Command, Create, EntryHeader, Guard, MultiOperation, Operation, Origin, RequestId,
 };
-use crate::id::{AttachEpoch, MemberId, Timestamp, WriteNumber, Zxid};
-use crate::settings::Setting;
-use crate::znode::CreateMode;
+use crate::tree::znode::CreateMode;
 
 /// A small deterministic random number generator: the same seed produces the same commands.
 pub(super) struct Random(pub u64);

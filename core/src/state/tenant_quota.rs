@@ -6,10 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{QUOTA, State};
-use crate::command::Create;
+use crate::access::tenants::{LIMITS, Limits, QUOTA_ROOT, Tenants, covering, exceeded};
 use crate::error::Error;
 use crate::id::SessionId;
-use crate::tenants::{LIMITS, Limits, QUOTA_ROOT, Tenants, covering, exceeded};
+use crate::operations::command::Create;
 use crate::tree::node::Kind;
 
 /// The limits parsed from the nodes below [`QUOTA_ROOT`], and the sessions that count towards them.

@@ -10,18 +10,18 @@ use bytes::Bytes;
 use super::State;
 use super::node_ops::AclCache;
 use super::tenant_quota::is_quota;
-use crate::acl::Identity;
-use crate::acl_table::AclId;
-use crate::bulk::next_version;
-use crate::change::{Change, ChangeKind, Value};
-use crate::change_log::VALUE_BYTES_MAX;
-use crate::command::Create;
+use crate::access::acl::Identity;
+use crate::access::acl_table::AclId;
+use crate::access::roles;
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::injected_bugs::{InjectedBug, is_injected};
-use crate::roles;
+use crate::operations::bulk::next_version;
+use crate::operations::command::Create;
 use crate::tree::node::{Kind, Slot};
+use crate::tree::znode::Stat;
 use crate::tree::{NewNode, Removed};
-use crate::znode::Stat;
+use crate::watches::change::{Change, ChangeKind, Value};
+use crate::watches::change_log::VALUE_BYTES_MAX;
 
 /// A transaction in progress.
 pub(super) struct Transaction<'a> {
@@ -69,13 +69,13 @@ impl State {
         transaction: &mut Transaction<'_>,
         parent: Slot,
         path: &str,
-        acl: &[crate::acl::AclEntry],
+        acl: &[crate::access::acl::AclEntry],
         create: &Create,
     ) -> Slot {
         let kind = match (create.mode.ttl_ms(), transaction.session) {
             (Some(ttl_ms), _) => Kind::Ttl(ttl_ms),
             (None, Some(session)) if create.mode.is_ephemeral() => Kind::Ephemeral(session),
-            (None, _) if create.mode == crate::znode::CreateMode::Container => Kind::Container,
+            (None, _) if create.mode == crate::tree::znode::CreateMode::Container => Kind::Container,
             (None, _) => Kind::Persistent,
         };
         self.touch_node(parent);
@@ -84,7 +84,7 @@ impl State {
         let data = create.data.as_deref();
         self.touch_data(slot, data);
         let acl = self.acquire_acl(acl);
-        let name = crate::path::last_name(path);
+        let name = crate::tree::path::last_name(path);
         let (zxid, time) = (transaction.zxid, transaction.time);
         self.tree.insert(slot, &NewNode { parent, name, kind, acl, data, zxid, time });
         let node = self.tree.node_mut(parent);

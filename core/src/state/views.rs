@@ -1,10 +1,10 @@
 //! The types that [`State::apply`](super::State::apply) and the state's accessors return, other than replies.
 
-use crate::acl::Identity;
-use crate::change::Change;
+use crate::access::acl::Identity;
 use crate::error::Error;
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber, Zxid};
-use crate::reply::WriteReply;
+use crate::operations::reply::WriteReply;
+use crate::watches::change::Change;
 
 /// The client that makes a read.
 #[derive(Clone, Copy, Debug)]

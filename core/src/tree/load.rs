@@ -6,8 +6,8 @@ use xxhash_rust::xxh3::xxh3_128;
 use super::index::NameIndex;
 use super::node::{DataStorage, INLINE_DATA_MAX, Kind, NO_SLOT, Slot};
 use super::{Large, ROOT, Tree};
-use crate::codec::{DecodeError, Reader};
 use crate::id::{SessionId, Timestamp, Zxid};
+use crate::record::codec::{DecodeError, Reader};
 
 /// The highest slot accepted when loading. Linking the nodes iterates over every slot up to the highest one
 /// in use, so a corrupt slot number could otherwise make loading very slow.
@@ -33,7 +33,8 @@ impl Tree {
         let name_length = u16::from_le_bytes(reader.array()?);
         let name = reader.take(name_length.into())?;
         let name = std::str::from_utf8(name).map_err(|_| reader.error())?;
-        let is_name = !name.is_empty() && !name.contains('/') && name.len() < crate::path::PATH_BYTES_MAX;
+        let is_name =
+            !name.is_empty() && !name.contains('/') && name.len() < crate::tree::path::PATH_BYTES_MAX;
         if slot > SLOT_LOADED_MAX || is_name == (slot == ROOT) || (parent == NO_SLOT) != (slot == ROOT) {
             return Err(reader.error());
         }

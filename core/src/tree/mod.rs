@@ -12,8 +12,10 @@ mod index;
 mod load;
 mod many_children;
 pub(crate) mod node;
+pub mod path;
 mod prefetch;
 pub(crate) mod slab;
+pub mod znode;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +23,7 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::id::{Timestamp, Zxid};
-use crate::znode::Stat;
+use crate::tree::znode::Stat;
 use children::Children;
 pub(crate) use children::Walk;
 use index::NameIndex;

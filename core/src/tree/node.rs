@@ -2,8 +2,8 @@
 //!
 //! slab.rs stores the nodes; children.rs and index.rs find a parent's children.
 
-pub(crate) use crate::bulk::NodeKind as Kind;
 use crate::id::{SessionId, Timestamp, Zxid};
+pub(crate) use crate::operations::bulk::NodeKind as Kind;
 
 /// A node's index in the slab that stores all nodes. The same index identifies the node on disk.
 pub(crate) type Slot = u32;

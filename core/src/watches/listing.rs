@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{LISTS, WatcherId, Watches, ancestors};
-use crate::request::{WatchId, WatchKind};
+use crate::operations::request::{WatchId, WatchKind};
 
 /// Statistics about a member's watches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 //!
 //! Watches are not replicated. Each belongs to one connection ([`WatcherId`]) and ends with it. After the
 //! member applies a write, and before it responds to the writer, it passes every resulting
-//! [`crate::change::Change`] to [`Watches::match_change`] (trigger.rs). Each event comes with an ACL, and the
+//! [`crate::watches::change::Change`] to [`Watches::match_change`] (trigger.rs). Each event comes with an ACL, and the
 //! member delivers the event only if that ACL grants the client READ permission. For a client that
 //! reconnects, [`Watches::replay`] (replay.rs) finds the missed events.
 //!
@@ -14,6 +14,8 @@
 //!
 //! The code that serves a connection can use [`Watches::count_of`] to limit the connection's watches.
 
+pub mod change;
+pub(crate) mod change_log;
 mod listing;
 mod memory;
 mod quotas;
@@ -26,7 +28,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use crate::error::{Error, ErrorKind};
-use crate::request::{WatchId, WatchKind};
+use crate::operations::request::{WatchId, WatchKind};
 
 pub use listing::WatchCounts;
 pub use replay::rearm;
@@ -179,7 +181,7 @@ impl Watches {
             }
         }
         match removed {
-            0 => Err(Error::new(ErrorKind::NoWatcher, crate::path::excerpt(path))),
+            0 => Err(Error::new(ErrorKind::NoWatcher, crate::tree::path::excerpt(path))),
             _ => Ok(()),
         }
     }

@@ -1,8 +1,8 @@
 //! Counts the watches in each subtree that has a watch quota, and enforces the limits.
 
 use super::Watches;
+use crate::access::tenants::{Tenants, covering, exceeded};
 use crate::error::Error;
-use crate::tenants::{Tenants, covering, exceeded};
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SubtreeQuota {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use super::Watches;
 use super::trigger::{ancestors, body, triggers};
-use crate::acl::AclEntry;
-use crate::change::{Change, EventKind, WatchEvent};
+use crate::access::acl::AclEntry;
 use crate::id::Zxid;
-use crate::request::{WatchId, WatchKind};
-use crate::znode::Stat;
+use crate::operations::request::{WatchId, WatchKind};
+use crate::tree::znode::Stat;
+use crate::watches::change::{Change, EventKind, WatchEvent};
 
 impl Watches {
     /// Returns the events (currently at most one) that the given watch would have received for a past

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::*;
-use crate::acl::{AclEntry, Permissions};
-use crate::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
+use crate::access::acl::{AclEntry, Permissions};
 use crate::id::{Position, Zxid};
-use crate::znode::Stat;
+use crate::tree::znode::Stat;
+use crate::watches::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
 
 const ONE: WatcherId = WatcherId(1);
 const TWO: WatcherId = WatcherId(2);

@@ -19,12 +19,12 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use super::{Watch, WatcherId, Watches, should_shrink};
-use crate::acl::AclEntry;
-use crate::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
+use crate::access::acl::AclEntry;
 use crate::injected_bugs::{InjectedBug, is_injected};
-use crate::path;
-use crate::request::{WatchId, WatchKind};
-use crate::znode::Stat;
+use crate::operations::request::{WatchId, WatchKind};
+use crate::tree::path;
+use crate::tree::znode::Stat;
+use crate::watches::change::{Change, ChangeKind, EventBody, EventKind, Value, WatchEvent};
 
 /// A callback that is called once per watch event. It receives the event, all watches that the event matched,
 /// and the ACL that must grant a client READ permission before the event is delivered to it. The callback can

@@ -14,14 +14,14 @@ pub mod watches;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Identity, Permissions};
-use quorate_core::change::{Change, ChangeKind, Value};
-use quorate_core::command::RequestId;
+use quorate_core::access::acl::{AclEntry, Identity, Permissions};
+use quorate_core::cluster::settings::Settings;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{Position, SessionId, Timestamp, Zxid};
-use quorate_core::reply::WriteReply;
-use quorate_core::settings::Settings;
-use quorate_core::znode::Stat;
+use quorate_core::operations::command::RequestId;
+use quorate_core::operations::reply::WriteReply;
+use quorate_core::tree::znode::Stat;
+use quorate_core::watches::change::{Change, ChangeKind, Value};
 
 /// The model of the whole replicated state.
 #[derive(Clone, Debug)]

@@ -1,10 +1,10 @@
 //! The model of writes to nodes, following docs/semantics.md ("Nodes", "Transactions", "Access control").
 
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::change::ChangeKind;
-use quorate_core::command::{Create, Guard, MultiOperation};
-use quorate_core::reply::WriteResult;
-use quorate_core::znode::CreateMode;
+use quorate_core::access::acl::{AclEntry, Identity};
+use quorate_core::operations::command::{Create, Guard, MultiOperation};
+use quorate_core::operations::reply::WriteResult;
+use quorate_core::tree::znode::CreateMode;
+use quorate_core::watches::change::ChangeKind;
 
 use super::{Kind, Model, Node, Rejection, Transaction, parent_of, permits};
 

@@ -1,11 +1,11 @@
 //! The reference model of command execution. It checks a command's session and its sequence number within
 //! that session, and deduplicates retries.
 
-use quorate_core::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use quorate_core::cluster::settings::Setting;
 use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, WriteNumber, Zxid};
-use quorate_core::reply::{Attachment, WriteReply, WriteResult};
-use quorate_core::settings::Setting;
+use quorate_core::operations::command::{CloseReason, Command, EntryHeader, Operation, Origin};
+use quorate_core::operations::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::state::{Applied, CommandOutcome};
 
 use super::{Kind, Model, Rejection, Session, Transaction};
@@ -13,7 +13,7 @@ use super::{Kind, Model, Rejection, Session, Transaction};
 /// The result of executing an operation.
 struct Executed {
     reply: WriteReply,
-    changes: Vec<quorate_core::change::Change>,
+    changes: Vec<quorate_core::watches::change::Change>,
     ended: Option<u64>,
 }
 

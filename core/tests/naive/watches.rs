@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::change::{Change, ChangeKind, EventKind};
-use quorate_core::request::WatchKind;
+use quorate_core::operations::request::WatchKind;
+use quorate_core::watches::change::{Change, ChangeKind, EventKind};
 
 use super::parent_of;
 

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::acl::Identity;
-use quorate_core::command::Operation;
+use quorate_core::access::acl::Identity;
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
+use quorate_core::operations::command::Operation;
 use quorate_core::watches::WatcherId;
 
 /// A client that a script refers to by name, such as `s1`.

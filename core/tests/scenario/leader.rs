@@ -1,11 +1,11 @@
 //! Script commands for the leader's internal operations, such as session expiry, and for inspecting the
 //! state.
 
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::cluster::Boot;
-use quorate_core::command::{CloseReason, Operation, Origin};
+use quorate_core::cluster::settings::Setting;
 use quorate_core::id::{AttachEpoch, MemberId};
-use quorate_core::settings::Setting;
+use quorate_core::operations::command::{CloseReason, Operation, Origin};
 use quorate_core::state::Expirable;
 
 use super::show::Detail;

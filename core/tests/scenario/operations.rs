@@ -1,12 +1,12 @@
 //! Parses a script's write commands, such as `create /a data=x seq` or `multi … ; …`, into operations.
 
 use bytes::Bytes;
-use quorate_core::acl::AclEntry;
-use quorate_core::bulk::{BulkOperation, BulkWrite, NodeImage, NodeKind};
-use quorate_core::command::{Create, Guard, MultiOperation, Operation};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::bulk::{BulkOperation, BulkWrite, NodeImage, NodeKind};
+use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
+use quorate_core::tree::znode::CreateMode;
 
 use super::words::Words;
 

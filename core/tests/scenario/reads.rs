@@ -1,10 +1,10 @@
 //! Script commands for reads and watches. A read registers its watch atomically, as on a real member.
 
-use quorate_core::acl::{self, Identity, Permissions};
+use quorate_core::access::acl::{self, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, Zxid};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::Caller;
 use quorate_core::watches::{WatcherId, Watches, rearm};
 
@@ -54,7 +54,7 @@ impl World {
         identities: &[Identity],
         (id, path, kind, since, with_value): (WatchId, String, WatchKind, Option<Position>, bool),
     ) -> Result<ReadResult, Error> {
-        quorate_core::path::validate(&path)?;
+        quorate_core::tree::path::validate(&path)?;
         let watcher =
             self.clients[name].connection.as_ref().expect("the caller checked the connection").watcher;
         let mut replayed = Vec::new();

@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Permissions};
-use quorate_core::change::{EventKind, Value, WatchEvent};
+use quorate_core::access::acl::{AclEntry, Permissions};
 use quorate_core::error::Error;
-use quorate_core::reply::{Attachment, Child, ReadResult, WriteReply, WriteResult};
-use quorate_core::request::WatchId;
-use quorate_core::znode::Stat;
+use quorate_core::operations::reply::{Attachment, Child, ReadResult, WriteReply, WriteResult};
+use quorate_core::operations::request::WatchId;
+use quorate_core::tree::znode::Stat;
+use quorate_core::watches::change::{EventKind, Value, WatchEvent};
 
 /// How much of a Stat to print.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::acl::{self, Identity, Permissions};
-use quorate_core::command::{Command, EntryHeader, Operation, Origin, RequestId};
+use quorate_core::access::acl::{self, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber};
-use quorate_core::reply::{Attachment, WriteReply, WriteResult};
+use quorate_core::operations::command::{Command, EntryHeader, Operation, Origin, RequestId};
+use quorate_core::operations::reply::{Attachment, WriteReply, WriteResult};
 use quorate_core::state::{Applied, CommandOutcome, ExpirableNode, State, StateLoader};
 use quorate_core::watches::{WatcherId, Watches, events_by_watcher};
 
@@ -174,7 +174,7 @@ impl World {
                 let operation = match verb.as_str() {
                     "close" => Some(Operation::CloseSession {
                         session: client.session,
-                        reason: quorate_core::command::CloseReason::ByOwner,
+                        reason: quorate_core::operations::command::CloseReason::ByOwner,
                     }),
                     "set-setting" => Some(Operation::Set(super::leader::setting(words))),
                     verb => operation(verb, words),

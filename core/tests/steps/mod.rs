@@ -9,14 +9,14 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_core::acl::{AclEntry, Identity, Permissions};
-use quorate_core::command::{
-    CloseReason, Command, Create, EntryHeader, Guard, MultiOperation, Operation, Origin, RequestId,
-};
+use quorate_core::access::acl::{AclEntry, Identity, Permissions};
+use quorate_core::cluster::settings::Setting;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber, Zxid};
-use quorate_core::settings::Setting;
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::{
+    CloseReason, Command, Create, EntryHeader, Guard, MultiOperation, Operation, Origin, RequestId,
+};
+use quorate_core::tree::znode::CreateMode;
 
 use crate::naive::{Kind, Model};
 

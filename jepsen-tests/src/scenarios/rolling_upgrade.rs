@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use quorate::recipes::{Lock, LockGuard};
 use quorate::{Client, CreateMode, SessionId};
-use quorate_core::cluster_version::NEWEST_VERSION;
+use quorate_core::cluster::version::NEWEST_VERSION;
 
 use super::failover::wait_for_successes;
 use super::load::Load;

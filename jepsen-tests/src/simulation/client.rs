@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_coordination::connection::Connect;
-use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
-use quorate_core::reply::{ReadReply, WriteReply};
-use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::{ReadReply, WriteReply};
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_state::sessions::inbox::Incoming;
 use quorate_state::sessions::outbox::Outgoing;
 use tokio::sync::{mpsc, oneshot};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use quorate_coordination::connection::{Connect, Connection};
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
-use quorate_core::reply::Attachment;
+use quorate_core::operations::reply::Attachment;
 use quorate_state::sessions::inbox::Incoming;
 use quorate_state::sessions::outbox::Outgoing;
 use tokio::sync::{mpsc, oneshot};

@@ -1,9 +1,9 @@
 //! A simulated client's recursive watch. After each reconnect, the watch resumes from the last position that
 //! the client has seen.
 
-use quorate_core::change::{EventKind, Value, WatchEvent};
 use quorate_core::id::{Position, Zxid};
-use quorate_core::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::watches::change::{EventKind, Value, WatchEvent};
 use tokio::sync::watch;
 
 use super::violations::Recorder;

@@ -11,13 +11,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_coordination::Coordinator;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Create, Guard, MultiOperation, Operation as Command};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
-use quorate_core::reply::{ReadReply, ReadResult, WriteReply, WriteResult};
-use quorate_core::request::{Consistency, ReadRequest};
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation as Command};
+use quorate_core::operations::reply::{ReadReply, ReadResult, WriteReply, WriteResult};
+use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_core::tree::znode::CreateMode;
 use tokio::sync::watch;
 use tokio::time::sleep;
 

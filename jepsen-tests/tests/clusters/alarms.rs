@@ -13,9 +13,9 @@ use jepsen_tests::cluster::network::namespaces;
 use jepsen_tests::cluster::{Cluster, NetworkConditions, Options, PortBlock};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command as Change, Create, EntryHeader, Operation, Origin};
-use quorate_core::znode::CreateMode;
+use quorate_core::access::acl::AclEntry;
+use quorate_core::operations::command::{Command as Change, Create, EntryHeader, Operation, Origin};
+use quorate_core::tree::znode::CreateMode;
 use quorate_storage::checkpoint::{CheckpointError, SledCheckpoints, load_state, store_state};
 use tokio::time::{Instant, sleep};
 

@@ -8,7 +8,7 @@ use jepsen_tests::cluster::{Binaries, Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
 use quorate::{AclEntry, Client, CreateMode, ErrorKind, Permissions};
-use quorate_core::bulk::{BulkOperation, NodeImage};
+use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_proto::v1;
 use quorate_proto::v1::bulk_client::BulkClient;
 use tonic::transport::{Channel, Endpoint};

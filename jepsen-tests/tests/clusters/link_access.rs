@@ -4,7 +4,7 @@
 use jepsen_tests::cluster::{Cluster, Options};
 use jepsen_tests::run_local;
 use jepsen_tests::scenarios::Failure;
-use quorate_core::acl::digest_id;
+use quorate_core::access::acl::digest_id;
 use serde_json::Value;
 
 use crate::links::{ids, run_json, wait};

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use flate2::read::GzDecoder;
-use quorate_core::acl::{AclEntry, Permissions};
+use quorate_core::access::acl::{AclEntry, Permissions};
 
 use super::snappy::SnappyReader;
 use crate::input::{Input, ReadError};

@@ -1,11 +1,11 @@
 //! Imports of files: complete, damaged and interrupted.
 
-use quorate_core::acl::AclEntry;
-use quorate_core::bulk::NodeKind;
-use quorate_core::command::{Create, Operation};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{MemberId, SessionId};
-use quorate_core::reply::WriteResult;
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::bulk::NodeKind;
+use quorate_core::operations::command::{Create, Operation};
+use quorate_core::operations::reply::WriteResult;
+use quorate_core::tree::znode::CreateMode;
 
 use super::support::{Failure, Fixture, Memory, Warnings, bodies};
 use crate::target::Target;

@@ -8,12 +8,12 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Mutex;
 
-use quorate_core::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
-use quorate_core::command::{Command, EntryHeader, Operation, Origin};
 use quorate_core::error::{Error as CoreError, ErrorKind};
 use quorate_core::id::{MemberId, Zxid};
-use quorate_core::reply::WriteResult;
-use quorate_core::reserve::{self, Shortage, Source};
+use quorate_core::operations::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
+use quorate_core::operations::command::{Command, EntryHeader, Operation, Origin};
+use quorate_core::operations::reply::WriteResult;
+use quorate_core::operations::reserve::{self, Shortage, Source};
 use quorate_core::state::{CommandOutcome, State, StateLoader};
 use tempfile::TempDir;
 

@@ -1,8 +1,8 @@
 //! Converts the types used for bulk imports to and from protobuf messages: bulk operations, and node images
 //! (a node with all of its metadata).
 
-use quorate_core::bulk::{BulkOperation, NodeImage, NodeKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
+use quorate_core::operations::bulk::{BulkOperation, NodeImage, NodeKind};
 
 use super::values::{acl_or_open, acl_to_wire, bytes16};
 use super::{WireError, required};

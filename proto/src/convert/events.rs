@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::change::{EventBody, EventKind, Value, WatchEvent};
-use quorate_core::request::WatchId;
+use quorate_core::operations::request::WatchId;
+use quorate_core::watches::change::{EventBody, EventKind, Value, WatchEvent};
 
 use super::{WireError, required};
 use crate::v1;

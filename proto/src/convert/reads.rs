@@ -1,7 +1,7 @@
 //! Converts read and watch requests to and from protobuf messages. [`super::requests`] wraps these messages
 //! for a session's gRPC stream.
 
-use quorate_core::request::{ReadRequest, WatchId};
+use quorate_core::operations::request::{ReadRequest, WatchId};
 
 use super::values::{watch_kind, watch_kind_or_any};
 use super::{WireError, required};

@@ -3,7 +3,7 @@
 
 use quorate_core::error::Error;
 use quorate_core::id::{WriteNumber, Zxid};
-use quorate_core::reply::{ReadReply, WriteReply};
+use quorate_core::operations::reply::{ReadReply, WriteReply};
 
 use super::{WireError, required};
 use crate::v1;

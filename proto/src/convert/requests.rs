@@ -2,9 +2,9 @@
 //! its sequence number, a read with its xid, or a credential to authenticate.
 
 use bytes::Bytes;
-use quorate_core::command::{CloseReason, Operation};
 use quorate_core::id::{SessionId, WriteNumber};
-use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::operations::command::{CloseReason, Operation};
+use quorate_core::operations::request::{Consistency, ReadRequest};
 
 use super::reads::inner_read;
 use super::values::{

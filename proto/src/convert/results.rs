@@ -1,10 +1,10 @@
 //! Converts the results of writes and reads to and from protobuf messages.
 
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::{AttachEpoch, MemberId, SessionId};
-use quorate_core::reply::{Attachment, Child, ReadResult, SessionInfo, WriteResult};
-use quorate_core::znode::Stat;
+use quorate_core::operations::reply::{Attachment, Child, ReadResult, SessionInfo, WriteResult};
+use quorate_core::tree::znode::Stat;
 
 use super::{WireError, required};
 use crate::v1;

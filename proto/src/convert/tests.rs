@@ -3,14 +3,14 @@
 
 use bytes::Bytes;
 use prost::Message;
-use quorate_core::acl::{AclEntry, Identity, Permissions};
-use quorate_core::change::{EventBody, EventKind, Value, WatchEvent};
-use quorate_core::command::{CloseReason, Create, Guard, MultiOperation, Operation, RequestId};
+use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, Position, SessionId, Timestamp, WriteNumber, Zxid};
-use quorate_core::reply::{Child, ReadReply, ReadResult, SessionInfo, WriteReply, WriteResult};
-use quorate_core::request::{Consistency, ReadRequest, WatchId, WatchKind};
-use quorate_core::znode::{CreateMode, Stat};
+use quorate_core::operations::command::{CloseReason, Create, Guard, MultiOperation, Operation, RequestId};
+use quorate_core::operations::reply::{Child, ReadReply, ReadResult, SessionInfo, WriteReply, WriteResult};
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
+use quorate_core::tree::znode::{CreateMode, Stat};
+use quorate_core::watches::change::{EventBody, EventKind, Value, WatchEvent};
 
 use super::*;
 use crate::v1;

@@ -2,11 +2,11 @@
 //! create modes, consistency levels and watch kinds.
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Identity, Permissions};
-use quorate_core::command::RequestId;
+use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::id::{Position, SessionId, Timestamp, Zxid};
-use quorate_core::request::{Consistency, WatchKind};
-use quorate_core::znode::{CreateMode, Stat};
+use quorate_core::operations::command::RequestId;
+use quorate_core::operations::request::{Consistency, WatchKind};
+use quorate_core::tree::znode::{CreateMode, Stat};
 
 use super::WireError;
 use crate::v1;

@@ -1,8 +1,8 @@
 //! Converts write operations, multi transactions and their guards (preconditions) to and from protobuf
 //! messages.
 
-use quorate_core::command::{Create, Guard, MultiOperation};
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::{Create, Guard, MultiOperation};
 
 use super::values::{
     acl_or_open, acl_to_wire, create_mode, create_mode_to_wire, expected_version, version_to_wire,

@@ -1,10 +1,10 @@
 //! The ZooKeeper records that both client and server need: the handshake, headers, events, ACLs and Stats.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use quorate_core::acl::{AclEntry, Permissions};
-use quorate_core::change::EventKind;
+use quorate_core::access::acl::{AclEntry, Permissions};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
-use quorate_core::znode::Stat;
+use quorate_core::tree::znode::Stat;
+use quorate_core::watches::change::EventKind;
 
 use super::jute::{Malformed, Reader, put_buffer, put_string, put_vector};
 

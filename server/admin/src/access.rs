@@ -8,17 +8,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::access::accounts::{self, TOKENS, Token, USERS};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::access::policy::{self, Policy};
+use quorate_core::access::roles::Role;
 use quorate_core::access::validation::require_support;
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{Create, Operation};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
+use quorate_core::operations::command::{Create, Operation};
+use quorate_core::operations::reply::{Child, ReadResult};
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::registry::names::check_range;
-use quorate_core::reply::{Child, ReadResult};
-use quorate_core::request::{Consistency, ReadRequest};
-use quorate_core::roles::Role;
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 
 use quorate_coordination::Coordinator;
 use quorate_runtime::environment::Environment;

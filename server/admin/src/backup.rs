@@ -8,15 +8,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Identity, Permissions};
-use quorate_core::cluster_version::ClusterVersion;
-use quorate_core::command::{Create, Operation};
+use quorate_core::access::acl::{AclEntry, Identity, Permissions};
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Timestamp, Zxid};
+use quorate_core::operations::command::{Create, Operation};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::names::check_label;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
 
@@ -227,7 +227,7 @@ impl Backups {
         else {
             return Vec::new();
         };
-        let progress = |child: quorate_core::reply::Child| {
+        let progress = |child: quorate_core::operations::reply::Child| {
             Some((child.name, serde_json::from_slice(&child.data?).ok()?))
         };
         children.into_iter().filter_map(progress).collect()

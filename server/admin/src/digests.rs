@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use prometheus::{IntCounterVec, IntGauge, Opts};
-use quorate_core::command::Operation;
 use quorate_core::error::Error;
 use quorate_core::id::{MemberId, Timestamp, Zxid};
+use quorate_core::operations::command::Operation;
 use tokio::time::sleep;
 
 use crate::ClusterAdmin;

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use quorate_consensus::membership::MembershipChange;
-use quorate_core::acl::Identity;
-use quorate_core::command::{CloseReason, Operation};
+use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::{MemberId, SessionId, Zxid};
+use quorate_core::operations::command::{CloseReason, Operation};
 use tokio::time::timeout;
 
 use crate::ClusterAdmin;

@@ -16,8 +16,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_consensus::membership::used_ids;
-use quorate_core::command::Operation;
 use quorate_core::error::Error;
+use quorate_core::operations::command::Operation;
 use quorate_core::state::published_version;
 
 use crate::ClusterAdmin;

@@ -5,11 +5,11 @@
 use std::time::Duration;
 
 use quorate_consensus::MemberVersion;
-use quorate_core::cluster_version::ClusterVersion;
-use quorate_core::command::Operation;
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
-use quorate_core::request::Consistency;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::request::Consistency;
 use tokio::time::sleep;
 
 use crate::ClusterAdmin;

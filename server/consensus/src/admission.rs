@@ -7,8 +7,8 @@
 //! Both checks read the replicated state. The thread that runs Raft must not lock that state, so the checks
 //! run on the thread that applies commands. They are skipped if no rate quota is set and no resource is low.
 
-use quorate_core::command::{Command, Operation};
-use quorate_core::reserve::{self, Shortage, Source};
+use quorate_core::operations::command::{Command, Operation};
+use quorate_core::operations::reserve::{self, Shortage, Source};
 
 use crate::proposer::{Capacity, Group};
 use crate::throttle::Throttle;

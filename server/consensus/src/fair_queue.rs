@@ -12,9 +12,9 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::command::{Command, Origin};
+use quorate_core::access::tenants::{Tenants, deepest};
 use quorate_core::id::SessionId;
-use quorate_core::tenants::{Tenants, deepest};
+use quorate_core::operations::command::{Command, Origin};
 
 /// The number of bytes that one queue may send per round. The queue's last command in a round may exceed the
 /// limit.
@@ -129,8 +129,8 @@ fn leave(session_queues: &mut HashMap<SessionId, (QueueKey, usize)>, session: Op
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::command::Operation;
     use quorate_core::id::{AttachEpoch, WriteNumber};
+    use quorate_core::operations::command::Operation;
 
     use super::*;
 

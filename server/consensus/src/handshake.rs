@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use prost::Message;
 use quorate_core::cluster::Boot;
-use quorate_core::cluster_version::{self, ClusterVersion};
+use quorate_core::cluster::version::{self as cluster_version, ClusterVersion};
 use quorate_proto::quorate::peer::v1 as wire;
 use quorate_proto::quorate::peer::v1::Address;
 pub use quorate_proto::quorate::peer::v1::Greeting;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::cluster_version::ClusterVersion;
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::id::MemberId;
 use quorate_transport::peer::PeerError;
 

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use quorate_core::access::tenants::Tenants;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::tenants::Tenants;
 use quorate_runtime::handoff::Handoff;
 use tokio::sync::mpsc::error::TryRecvError;
 use tokio::sync::{Semaphore, mpsc, watch};

@@ -9,8 +9,8 @@ use std::path::Path;
 
 use futures_util::FutureExt;
 use openraft::type_config::alias::LogIdOf;
-use quorate_core::batch::Batch;
 use quorate_core::id::{Timestamp, Zxid};
+use quorate_core::operations::batch::Batch;
 use quorate_core::state::State;
 use quorate_runtime::metrics::Metrics;
 use quorate_storage::bootstrap_file;

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::id::SessionId;
 use serde::{Deserialize, Serialize};
 

@@ -14,10 +14,10 @@ use std::sync::Arc;
 
 use openraft::SnapshotPolicy;
 use openraft::storage::RaftLogReader;
-use quorate_core::batch::Batch;
 use quorate_core::cluster::Boot;
-use quorate_core::command::Operation;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_core::operations::batch::Batch;
+use quorate_core::operations::command::Operation;
 use quorate_core::state::State;
 use quorate_runtime::metrics::Metrics;
 use quorate_state::local_state::LocalState;

@@ -10,12 +10,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_core::acl::Identity;
-use quorate_core::command::{Command, Origin};
+use quorate_core::access::acl::Identity;
+use quorate_core::access::tenants::{Tenants, covering, is_exempt_at_root};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::path::is_within;
+use quorate_core::operations::command::{Command, Origin};
 use quorate_core::registry::layout;
-use quorate_core::tenants::{Tenants, covering, is_exempt_at_root};
+use quorate_core::tree::path::is_within;
 use quorate_state::local_state::LocalState;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -100,11 +100,11 @@ impl Throttle {
 mod tests {
     use std::time::Duration;
 
-    use quorate_core::acl::AclEntry;
-    use quorate_core::command::{Create, EntryHeader, MultiOperation, Operation};
+    use quorate_core::access::acl::AclEntry;
     use quorate_core::id::MemberId;
+    use quorate_core::operations::command::{Create, EntryHeader, MultiOperation, Operation};
     use quorate_core::state::State;
-    use quorate_core::znode::CreateMode;
+    use quorate_core::tree::znode::CreateMode;
 
     use super::*;
 

@@ -4,8 +4,8 @@
 //! other members. It returns the result of the health monitor's most recent poll ([`quorate_admin::health`]).
 
 use axum::Json;
+use quorate_core::access::roles::Role;
 use quorate_core::health::{Finding, MemberState};
-use quorate_core::roles::Role;
 use quorate_discovery::links::record::StoredStatus;
 use quorate_frontends::Backend;
 use quorate_proto::convert::health::MemberSummary;

@@ -3,11 +3,11 @@
 
 use axum::Json;
 use axum::body::Bytes;
-use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::Child;
 use quorate_core::registry::configuration::{self, ROOT};
-use quorate_core::reply::Child;
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
 use crate::request::{JsonResult, Principal, WriteJson};

@@ -4,11 +4,11 @@
 use std::time::Duration;
 
 use axum::Json;
-use quorate_core::acl::{self, Permissions};
-use quorate_core::change::{Change, ChangeKind, Value};
+use quorate_core::access::acl::{self, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, Zxid};
-use quorate_core::path::{is_within, validate};
+use quorate_core::tree::path::{is_within, validate};
+use quorate_core::watches::change::{Change, ChangeKind, Value};
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;

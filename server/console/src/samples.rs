@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::Json;
 use prometheus::Histogram;
 use prometheus::core::Collector;
-use quorate_core::roles::Role;
+use quorate_core::access::roles::Role;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use axum::Json;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::reply::Child;
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::reply::Child;
+use quorate_core::operations::request::ReadRequest;
 use serde::{Deserialize, Serialize};
 use tokio::task::yield_now;
 use tokio::time::Instant;

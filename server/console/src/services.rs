@@ -7,10 +7,10 @@ use std::sync::Arc;
 use axum::Json;
 use axum::body::Bytes;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::instance::{Health, Mode};
 use quorate_core::registry::policy::{Balancing, Policy, Split};
 use quorate_core::registry::{Entry, PolicyEntry, ServiceName};
-use quorate_core::request::Consistency;
 use quorate_discovery::checks::CheckResult;
 use serde::{Deserialize, Serialize};
 

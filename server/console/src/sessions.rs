@@ -3,12 +3,12 @@
 
 use axum::Json;
 use quorate_admin::operators::SessionDetails;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
-use quorate_core::reply::{ReadResult, SessionInfo};
-use quorate_core::request::ReadRequest;
-use quorate_core::roles::Role;
+use quorate_core::operations::reply::{ReadResult, SessionInfo};
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 use serde::{Deserialize, Serialize};
 
@@ -141,7 +141,7 @@ fn locks_of(state: &State, sessions: &[SessionInfo]) -> Vec<Option<usize>> {
 fn display_name(identity: &Identity) -> String {
     match identity.scheme.as_str() {
         Identity::SUPER => "superuser".into(),
-        "digest" => quorate_core::acl::digest_user(&identity.id).unwrap_or("(malformed)").into(),
+        "digest" => quorate_core::access::acl::digest_user(&identity.id).unwrap_or("(malformed)").into(),
         _ => identity.id.clone(),
     }
 }

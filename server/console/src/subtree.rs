@@ -5,11 +5,11 @@ use axum::body::Bytes;
 use axum::http::{HeaderName, header};
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Create, MultiOperation, Operation};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::tree::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
 use crate::BODY_BYTES_MAX;

@@ -3,11 +3,11 @@
 use axum::Json;
 use axum::body::Bytes;
 use axum::http::{HeaderName, header};
+use quorate_core::access::roles::Role;
 use quorate_core::id::SessionId;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
-use quorate_core::roles::Role;
-use quorate_core::znode::Stat;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
+use quorate_core::tree::znode::Stat;
 use serde::{Deserialize, Serialize};
 
 use crate::request::{ApiError, JsonResult, Principal, unexpected};

@@ -4,8 +4,8 @@
 use std::collections::VecDeque;
 
 use quorate_core::error::Error;
-use quorate_core::path::join;
-use quorate_core::reply::Child;
+use quorate_core::operations::reply::Child;
+use quorate_core::tree::path::join;
 
 use crate::request::{Principal, skip_inaccessible};
 

@@ -2,9 +2,9 @@
 //! so they cannot overwrite a concurrent change.
 
 use axum::body::Bytes;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Create, Operation};
-use quorate_core::znode::CreateMode;
+use quorate_core::access::acl::AclEntry;
+use quorate_core::operations::command::{Create, Operation};
+use quorate_core::tree::znode::CreateMode;
 use serde::Deserialize;
 
 use crate::request::{JsonResult, Principal, WriteJson};

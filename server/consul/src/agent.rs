@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::response::{IntoResponse, Response};
 use quorate_coordination::serving::Serving;
+use quorate_core::access::roles::Role;
 use quorate_core::registry::layout;
-use quorate_core::roles::Role;
 use quorate_discovery::directory::Found;
 use serde_json::json;
 

@@ -34,7 +34,7 @@ use std::sync::{Arc, OnceLock};
 
 use quorate_coordination::auth::Authenticator;
 use quorate_coordination::client_memory::RequestBudget;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_frontends::hosts::AllowedHosts;

@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use axum::http::HeaderMap;
 use quorate_coordination::auth::ip_identity;
-use quorate_core::roles;
+use quorate_core::access::roles;
 use quorate_frontends::Backend;
 use xxhash_rust::xxh3::xxh3_128;
 

@@ -1,10 +1,10 @@
 //! The agent endpoints that change the registry. They find instances and checks by their ids on the caller's node,
 //! and never on another node. The discovery layer authorizes each change.
 
-use quorate_core::acl::Permissions;
+use quorate_core::access::acl::Permissions;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Alias, Entry, Health, HealthCheck, Instance, Mode, ServiceName};
-use quorate_core::request::Consistency;
 use quorate_discovery::directory::Found;
 use quorate_discovery::registrar::{Inheritance, Lifetime};
 

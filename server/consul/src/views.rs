@@ -20,7 +20,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_coordination::client_memory::SharedCharge;
 use quorate_core::access::Access;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{Entry, Service};
 use quorate_discovery::Discovery;

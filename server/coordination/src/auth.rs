@@ -12,10 +12,11 @@
 use std::net::IpAddr;
 
 use quorate_core::access::accounts::{TOKEN, Token, USER, User};
-use quorate_core::acl::{self, ID_BYTES_MAX, Identity};
+use quorate_core::access::acl::{self, ID_BYTES_MAX, Identity};
+use quorate_core::access::roles;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::request::Consistency;
-use quorate_core::{roles, text};
+use quorate_core::operations::request::Consistency;
+use quorate_core::text;
 use quorate_transport::security::socket::Caller;
 
 use crate::Coordinator;

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::serving::Serving;
-use quorate_core::acl::Identity;
-use quorate_core::command::{CloseReason, Operation, RequestId};
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
-use quorate_core::reply::{Attachment, ReadReply, ReadResult, WriteResult};
-use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::operations::command::{CloseReason, Operation, RequestId};
+use quorate_core::operations::reply::{Attachment, ReadReply, ReadResult, WriteResult};
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_runtime::tasks::TaskGuard;
 use quorate_state::client_memory::{IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES, client_of};
 use quorate_state::local_state::AttachParams;

@@ -11,9 +11,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use quorate_core::command::{CloseReason, Operation};
 use quorate_core::id::Zxid;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_core::operations::command::{CloseReason, Operation};
 use quorate_core::state::{Expirable, ExpirableNode, State};
 use tokio::time::{Instant, sleep, timeout};
 

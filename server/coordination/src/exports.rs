@@ -4,16 +4,16 @@
 //! An export is recorded in an ordinary znode, but it exposes a service or configuration values that are
 //! stored elsewhere. Writing that znode therefore also requires permission to change the exported data.
 
-use quorate_core::acl::{self, Identity, Permissions};
-use quorate_core::command::Operation;
+use quorate_core::access::acl::{self, Identity, Permissions};
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::path::is_within;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::configuration::ROOT as CONFIGURATION;
 use quorate_core::registry::layout::{self, RegistryPath};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
-use quorate_core::roles::Role;
+use quorate_core::tree::path::is_within;
 
 use crate::Coordinator;
 

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
+use quorate_core::access::acl::Identity;
 use quorate_core::access::validation;
-use quorate_core::acl::Identity;
-use quorate_core::cluster_version::ClusterVersion;
-use quorate_core::command::Operation;
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::Operation;
 use tokio::time::timeout;
 
 use crate::Coordinator;

@@ -4,8 +4,8 @@
 //! that names the field and the limit. Limits that the state machine enforces are replicated settings in
 //! [`quorate_core`].
 
-use quorate_core::command::{Create, MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
 
 use crate::check_targets::CheckTargets;
 

@@ -3,13 +3,13 @@
 //! Reads this member's local state, so it also works without a quorum.
 
 use bytes::Bytes;
-use quorate_core::acl::Identity;
-use quorate_core::command::queue_number;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Timestamp, Zxid};
-use quorate_core::path::join;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::command::queue_number;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
+use quorate_core::tree::path::join;
 
 use crate::Coordinator;
 

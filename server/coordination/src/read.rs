@@ -8,12 +8,12 @@
 
 use std::time::Duration;
 
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use quorate_core::reply::{ReadReply, ReadResult};
-use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::operations::reply::{ReadReply, ReadResult};
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_runtime::threads::long_work;
 use quorate_runtime::traces::TARGET;
 use tokio::time::{Instant, sleep, timeout};

@@ -2,13 +2,13 @@
 //! registry, of links to other clusters, and of status reports.
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{Create, Operation};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::operations::command::{Create, Operation};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::state::Caller;
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 
 use crate::Coordinator;
 

@@ -1,9 +1,9 @@
 //! Watches for callers without a session, such as a gRPC stream.
 
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::{Position, Zxid};
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::watches::WatcherId;
 use quorate_state::client_memory::client_of;
 use quorate_state::sessions::outbox::{OutboxReader, Outgoing, client_outbox};

@@ -13,13 +13,13 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use quorate_core::acl::Identity;
-use quorate_core::bulk::{BulkOperation, BulkWrite};
-use quorate_core::command::{Command, Operation, Origin, RequestId};
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::{self, Role};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use quorate_core::roles::{self, Role};
+use quorate_core::operations::bulk::{BulkOperation, BulkWrite};
+use quorate_core::operations::command::{Command, Operation, Origin, RequestId};
 use quorate_runtime::traces::TARGET;
 use quorate_state::local_state::{AttachParams, CallResult};
 use tokio::time::{Instant, sleep, timeout};

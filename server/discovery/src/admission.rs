@@ -1,6 +1,6 @@
 //! Checks that the cluster can store an instance, and that a caller may change it.
 
-use quorate_core::acl::{Identity, Permissions};
+use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::registry::{Entry, Instance, ServiceName, registration};
 

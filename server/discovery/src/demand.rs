@@ -4,14 +4,14 @@
 //! Each caller has a TTL node below `/quorate/demand/NAMESPACE/SERVICE`, so every member reports the same
 //! total.
 
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{Create, Operation};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::{Create, Operation};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::check_label;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::{Consistency, ReadRequest};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 
 use crate::Discovery;
 
@@ -116,7 +116,7 @@ impl Discovery {
             }
             Err(error) => return Err(error),
         };
-        let report = |child: quorate_core::reply::Child| {
+        let report = |child: quorate_core::operations::reply::Child| {
             let waiting = str::from_utf8(&child.data?).ok()?.parse().ok()?;
             Some((child.name, waiting, child.stat?.mtime.0))
         };

@@ -5,14 +5,14 @@
 //! node](ServiceName::maintenance_path).
 
 use bytes::Bytes;
-use quorate_core::acl::Identity;
-use quorate_core::command::Operation;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{Entry, Mode, ServiceName, registration};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
 
 use crate::Discovery;
 

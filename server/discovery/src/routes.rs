@@ -1,9 +1,9 @@
 //! Writes and removes a service's policy together with its routes.
 
-use quorate_core::acl::Identity;
-use quorate_core::command::{MultiOperation, Operation};
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::{MultiOperation, Operation};
 use quorate_core::registry::routes::{self, Route};
 use quorate_core::registry::{Policy, ServiceName};
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use hickory_proto::op::{Query, ResponseCode};
 use hickory_proto::rr::{DNSClass, RecordType};
 use quorate_coordination::serving::Serving;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_discovery::Discovery;
 use quorate_runtime::environment::Environment;
 

@@ -14,11 +14,11 @@ use std::sync::Arc;
 use hickory_proto::op::{Query, ResponseCode};
 use hickory_proto::rr::rdata::{CNAME, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::names::to_label;
 use quorate_core::registry::{Entry, Instance, Service, ServiceName};
-use quorate_core::roles;
 use quorate_discovery::Discovery;
 use quorate_runtime::environment::Environment;
 

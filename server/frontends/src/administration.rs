@@ -4,10 +4,10 @@
 use quorate_admin::access::AccessAdmin;
 use quorate_admin::audit::Audit;
 use quorate_coordination::Coordinator;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::request::Consistency;
-use quorate_core::roles::Role;
+use quorate_core::operations::request::Consistency;
 
 use crate::xds_clients::Clients;
 

@@ -13,7 +13,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use quorate_core::access::accounts::{TOKEN, TOKEN_PREFIX, USER};
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 
 use quorate_coordination::Coordinator;

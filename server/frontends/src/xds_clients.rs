@@ -10,7 +10,6 @@ use quorate_proto::v1;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 
-
 /// Text from a client is cut off after this many characters.
 const TEXT_CHARS_MAX: usize = 1000;
 

@@ -1,14 +1,14 @@
 //! The `Access` service: the access policy, users and tokens.
 
-use quorate_frontends::administration::Administration;
 use quorate_coordination::access::check_connection;
 use quorate_core::access::accounts::{Token, USER};
+use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::access::policy::Policy;
-use quorate_core::acl::{Identity, Permissions};
+use quorate_core::access::roles::{self, Role};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::request::Consistency;
-use quorate_core::roles::{self, Role};
+use quorate_core::operations::request::Consistency;
+use quorate_frontends::administration::Administration;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 
@@ -98,7 +98,7 @@ impl v1::access_server::Access for AccessService {
         coordinator
             .limits()
             .check_path(&path)
-            .and_then(|()| quorate_core::path::validate(&path))
+            .and_then(|()| quorate_core::tree::path::validate(&path))
             .map_err(to_status)?;
         let v1::Identity { scheme, id } = message.identity.unwrap_or_default();
         let identity = roles::parse(&format!("{scheme}:{id}")).map_err(to_status)?;

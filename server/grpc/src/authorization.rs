@@ -6,14 +6,14 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use quorate_frontends::credentials::{authenticate, has_credentials};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
 use http::{Request, Response};
 use quorate_coordination::Coordinator;
 use quorate_coordination::access::revocation::{Dependency, Grant};
 use quorate_coordination::auth::Authenticator;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
+use quorate_frontends::credentials::{authenticate, has_credentials};
 use quorate_transport::security::socket::Caller;
 use tokio::sync::watch;
 use tonic::body::Body;

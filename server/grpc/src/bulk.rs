@@ -1,16 +1,16 @@
 //! The `Bulk` service: reads and writes nodes together with their metadata, for administrators.
 
-use quorate_frontends::administration::Administration;
-use quorate_core::acl::Identity;
-use quorate_core::bulk::{self, BulkWrite};
-use quorate_core::change::ChangeKind;
-use quorate_core::command::Operation;
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::{self, Role};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, Zxid};
-use quorate_core::path::{self, is_within};
-use quorate_core::request::Consistency;
-use quorate_core::roles::{self, Role};
+use quorate_core::operations::bulk::{self, BulkWrite};
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::request::Consistency;
 use quorate_core::state::State;
+use quorate_core::tree::path::{self, is_within};
+use quorate_core::watches::change::ChangeKind;
+use quorate_frontends::administration::Administration;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 

@@ -3,7 +3,7 @@
 use quorate_coordination::Coordinator;
 use quorate_coordination::auth::{self, Authenticator};
 use quorate_core::access::accounts::USER;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_discovery::Discovery;
 use quorate_proto::convert::{status_from_error, status_with_code};

@@ -2,20 +2,20 @@
 
 use std::pin::Pin;
 
-use quorate_frontends::Backend;
-use quorate_frontends::administration::Administration;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt};
 use quorate_admin::backup::{BackupProgress, ClusterIds, LogPart};
 use quorate_admin::digests::{self, MemberDigest};
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::MembershipChange;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::SessionId;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::{Consistency, ReadRequest};
-use quorate_core::roles::Role;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_frontends::Backend;
+use quorate_frontends::administration::Administration;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 

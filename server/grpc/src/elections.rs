@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_core::command::{Guard, MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::{Guard, MultiOperation, Operation};
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 

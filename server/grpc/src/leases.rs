@@ -15,13 +15,13 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{CONTENDER, CloseReason, Create, Operation, RequestId, queue_number};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber, Zxid};
-use quorate_core::reply::{ReadReply, ReadResult, WriteResult};
-use quorate_core::request::{Consistency, ReadRequest, WatchId};
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::{CONTENDER, CloseReason, Create, Operation, RequestId, queue_number};
+use quorate_core::operations::reply::{ReadReply, ReadResult, WriteResult};
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchId};
+use quorate_core::tree::znode::CreateMode;
 use quorate_proto::convert::bytes16;
 use quorate_proto::v1;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -174,7 +174,7 @@ fn list_children(path: &str) -> ReadRequest {
 
 /// Creates a lock's node and its missing ancestors.
 async fn create_parents(coordinator: &Coordinator, path: &str, identities: &[Identity]) -> Result<(), Error> {
-    quorate_core::path::validate(path)?;
+    quorate_core::tree::path::validate(path)?;
     let exists = ReadRequest::Exists { path: path.into(), watch: None };
     if coordinator.read(identities, &exists, Consistency::Linearizable).await?.result.is_ok() {
         return Ok(());

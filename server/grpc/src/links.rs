@@ -4,18 +4,18 @@
 use std::collections::BTreeMap;
 use std::pin::Pin;
 
-use quorate_frontends::Backend;
-use quorate_frontends::administration::Administration;
 use futures_util::Stream;
 use prost::Message;
 use quorate_coordination::Coordinator;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
 use quorate_core::registry::ServiceName;
 use quorate_core::registry::names::check_label;
-use quorate_core::roles::Role;
 use quorate_discovery::links::exports::{ExportStream, Exported};
 use quorate_discovery::links::record::{Link, State, StoredStatus};
+use quorate_frontends::Backend;
+use quorate_frontends::administration::Administration;
 use quorate_proto::v1;
 use tonic::{Request, Response, Status};
 

@@ -6,10 +6,10 @@ use std::pin::Pin;
 use futures_util::Stream;
 use quorate_coordination::Coordinator;
 use quorate_coordination::watcher::Watcher;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
-use quorate_core::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
 use quorate_proto::v1;
 use tonic::Status;
 

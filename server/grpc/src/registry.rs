@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::extensions::{is_reserved_key, reserved_key_error};
 use quorate_core::registry::{Filter, Instance, Service, ServiceName};
-use quorate_core::request::Consistency;
 use quorate_discovery::Discovery;
 use quorate_discovery::checks::CheckResult;
 use quorate_discovery::registrar::{Lifetime, Registered};

@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::Status::Draining;
 use quorate_core::registry::{Service, ServiceName};
-use quorate_core::request::Consistency;
 use quorate_core::ring::{Ring as ConsistentRing, hash_key};
 use quorate_discovery::directory::build_rings;
 use quorate_proto::convert::consistency_or_default;

@@ -13,10 +13,10 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use futures_util::stream::{BoxStream, unfold};
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{Instance, Mode, ServiceName};
-use quorate_core::request::Consistency;
 use quorate_proto::keda;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};

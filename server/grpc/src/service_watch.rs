@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::id::Zxid;
 use quorate_core::registry::{Filter, Service, ServiceName};
 use quorate_discovery::Discovery;

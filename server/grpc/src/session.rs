@@ -6,8 +6,6 @@
 
 use std::pin::Pin;
 
-use quorate_frontends::administration::Administration;
-use quorate_frontends::requests::ResponseCounters;
 use bytes::Bytes;
 use futures_util::Stream;
 use prometheus::Histogram;
@@ -18,12 +16,14 @@ use quorate_coordination::client_memory::Backlog;
 use quorate_coordination::connection::{Connect, Connection, ConnectionGuard};
 use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{Encoding, Outbox, OutboxReader, Outgoing, SharedRead};
-use quorate_core::acl::Identity;
-use quorate_core::command::Operation;
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
-use quorate_core::request::ReadRequest;
-use quorate_core::roles::Role;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::request::ReadRequest;
+use quorate_frontends::administration::Administration;
+use quorate_frontends::requests::ResponseCounters;
 use quorate_proto::convert::results::connected;
 use quorate_proto::convert::{SessionRequest, bytes16, reply_to_read, reply_to_write};
 use quorate_proto::v1;
@@ -232,7 +232,7 @@ impl Reader {
                     Err(error) => {
                         self.closer.push(Outgoing::Read {
                             xid,
-                            reply: quorate_core::reply::ReadReply {
+                            reply: quorate_core::operations::reply::ReadReply {
                                 zxid: Zxid(0),
                                 result: Err(error.clone()),
                             },

@@ -14,20 +14,19 @@ pub mod targets;
 
 use std::sync::{Arc, OnceLock};
 
-use quorate_frontends::Backend;
-use quorate_frontends::hosts::{self, AllowedHosts};
-use quorate_zookeeper::{ZooKeeperFrontend, admin_server};
 use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use axum::routing::get;
 use axum::{Router, middleware};
+use quorate_frontends::Backend;
+use quorate_frontends::hosts::{self, AllowedHosts};
 use quorate_runtime::metrics::Metrics;
 use quorate_transport::http_server;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
+use quorate_zookeeper::{ZooKeeperFrontend, admin_server};
 use tokio::sync::watch;
-
 
 /// State shared by the HTTP handlers.
 #[derive(Clone)]

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::{Query, State};
 use axum::http::StatusCode;
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::Instance;
-use quorate_core::request::Consistency;
 use serde::{Deserialize, Serialize};
 
 use crate::HttpFrontend;

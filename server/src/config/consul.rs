@@ -1,7 +1,7 @@
 //! Validates the `consul_*` settings.
 
 use quorate_consul::ConsulSettings;
-use quorate_core::roles;
+use quorate_core::access::roles;
 use quorate_frontends::hosts::AllowedHosts;
 
 use super::addresses::is_loopback;

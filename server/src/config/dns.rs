@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_core::roles;
+use quorate_core::access::roles;
 use quorate_dns::responder::DnsSettings;
 
 use super::error::invalid;

@@ -28,8 +28,8 @@ use quorate_coordination::auth::Authenticator;
 use quorate_coordination::limits::Limits;
 use quorate_dns::responder::DnsSettings;
 use quorate_frontends::hosts::AllowedHosts;
-use quorate_zookeeper::settings::ZooKeeperSettings;
 use quorate_transport::security::AdminAccess;
+use quorate_zookeeper::settings::ZooKeeperSettings;
 
 pub use self::environment::unknown_variables;
 pub use self::error::ConfigError;

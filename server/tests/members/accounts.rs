@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use quorate_core::acl::digest_id;
+use quorate_core::access::acl::digest_id;
 use quorate_proto::v1;
 use quorate_proto::v1::bulk_client::BulkClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;

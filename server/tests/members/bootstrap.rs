@@ -13,7 +13,7 @@ use quorate_consensus::bootstrap::{BootstrapError, Bootstrapped, Hello, bootstra
 use quorate_consensus::cluster_id;
 use quorate_consensus::messages::{Envelope, MALFORMED, PeerRequest, PeerResponse, decode, encode};
 use quorate_consensus::startup::Disk;
-use quorate_core::cluster_version::NEWEST_VERSION;
+use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::threads::Threads;

@@ -99,7 +99,7 @@ async fn a_login_grants_its_permissions_until_logout() {
     let entry = AclEntry {
         permissions: 31,
         scheme: "digest".into(),
-        id: quorate_core::acl::digest_id(b"ann:secret").expect("an id"),
+        id: quorate_core::access::acl::digest_id(b"ann:secret").expect("an id"),
     };
     member.create("/closed", "hers", Some(Acl { entries: vec![entry] }), CreateMode::Persistent).await;
     let value = async |cookie: &str| member.request_with("GET", "/api/value?path=/closed", cookie, "").await;

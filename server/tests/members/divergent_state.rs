@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_consensus::startup::Disk;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
-use quorate_core::znode::CreateMode;
+use quorate_core::access::acl::AclEntry;
+use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::tree::znode::CreateMode;
 use quorate_grpc::peer_port;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;

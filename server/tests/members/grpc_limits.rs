@@ -1,11 +1,11 @@
 //! Tests the limits on gRPC requests and calls, and the large responses that bypass tonic's codec.
 
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Create, MultiOperation, Operation};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::WriteNumber;
-use quorate_core::request::{Consistency, ReadRequest};
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_core::tree::znode::CreateMode;
 use quorate_proto::convert::{error_from_status, read_request, write_request};
 use quorate_proto::v1::reply::Outcome;
 use quorate_proto::v1::session_client::SessionClient;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use prost::Message;
-use quorate_core::acl::digest_id;
+use quorate_core::access::acl::digest_id;
 use quorate_core::error::ErrorKind;
 use quorate_proto::convert::error_from_status;
 use quorate_proto::v1;

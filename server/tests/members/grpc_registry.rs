@@ -1,7 +1,7 @@
 //! Tests the gRPC `Registry` service of real member processes: leases, retries, and the health reports that
 //! clients send for service instances.
 
-use quorate_core::acl::digest_id;
+use quorate_core::access::acl::digest_id;
 use quorate_core::error::ErrorKind;
 use quorate_core::registry::ServiceName;
 use quorate_proto::convert::error_from_status;

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use quorate_core::acl::{AclEntry, digest_id};
-use quorate_core::command::{Create, MultiOperation, Operation as WriteOperation};
+use quorate_core::access::acl::{AclEntry, digest_id};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::{WriteNumber, Zxid};
-use quorate_core::request::{Consistency, ReadRequest, WatchId};
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::{Create, MultiOperation, Operation as WriteOperation};
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchId};
+use quorate_core::tree::znode::CreateMode;
 use quorate_proto::convert::{error_from_status, read_request, write_request};
 use quorate_proto::v1::reply::Outcome;
 use quorate_proto::v1::request::Operation;

@@ -137,8 +137,10 @@ async fn every_rpc_serves_the_holder_of_the_role() {
 async fn a_session_lists_all_sessions_only_for_an_operator() {
     let member = start().await;
     member.grant().await;
-    let ann =
-        format!("x509:CN=operator\ndigest:{}", quorate_core::acl::digest_id(b"ann:secret").expect("an id"));
+    let ann = format!(
+        "x509:CN=operator\ndigest:{}",
+        quorate_core::access::acl::digest_id(b"ann:secret").expect("an id")
+    );
     let set = message!(SetRequest, path: "/quorate/roles/operator", data: Bytes::from(ann));
     member.root().await.set(set).await.expect("set");
     for (who, authorization, may) in

@@ -1,7 +1,7 @@
 //! Tests watching a service over gRPC: what a watcher receives when it resumes, and which instances are
 //! hidden from it.
 
-use quorate_core::acl::digest_id;
+use quorate_core::access::acl::digest_id;
 use quorate_core::error::ErrorKind;
 use quorate_core::registry::ServiceName;
 use quorate_proto::convert::error_from_status;

@@ -191,7 +191,7 @@ async fn revoking_a_role_affects_open_connections() {
     let member = start().await;
     member.grant().await;
     let mut client = ClusterClient::new(member.channel_of("nobody").await);
-    let known = quorate_core::acl::digest_id(b"ann:secret").expect("a credential");
+    let known = quorate_core::access::acl::digest_id(b"ann:secret").expect("a credential");
     let mut root = member.root().await;
     let data = Some(format!("digest:{known}").into());
     let path = "/quorate/roles/operator".to_owned();

@@ -1,6 +1,6 @@
 //! Tests that credentials never appear in logs, even at trace level.
 
-use quorate_core::acl::digest_id;
+use quorate_core::access::acl::digest_id;
 use quorate_proto::v1::cluster_client::ClusterClient;
 use quorate_proto::v1::znodes_client::ZnodesClient;
 use quorate_proto::v1::{Credential, GetRequest, StatusRequest};

@@ -7,12 +7,12 @@
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
-use quorate_core::command::Operation;
 use quorate_core::id::SessionId;
-use quorate_core::request::ReadRequest;
-use quorate_zookeeper::requests::{self, DecodedRequest};
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::request::ReadRequest;
 use quorate_proto::zookeeper::jute::{Reader, take_frame};
 use quorate_proto::zookeeper::records::ConnectRequest;
+use quorate_zookeeper::requests::{self, DecodedRequest};
 
 /// The default number of frames per test.
 const FRAMES: u64 = 300_000;

@@ -2,7 +2,7 @@
 //! one with a certificate from an untrusted CA, one without a role that grants access to the path, and one
 //! with such a role. A test fails if an operation is missing from the table in `operations`.
 
-use quorate_core::acl::digest_id;
+use quorate_core::access::acl::digest_id;
 
 use crate::support::{Frame, Member, Session, Wire, create, has, put_bytes, read, set};
 use crate::zookeeper_tls::{self, CertificateAuthority, connect};

@@ -70,7 +70,7 @@ fn checkpoint(store: &SledCheckpoints, round: u32) {
         membership: StoredMembership::default(),
         zxid: Zxid(round.into()),
         digest: Digest(round.into()),
-        cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
+        cluster_version: quorate_core::cluster::version::ClusterVersion::FIRST,
     };
     store.commit(ticket, &meta).expect("the write succeeds");
 }

@@ -99,7 +99,7 @@ fn meta(index: u64) -> CheckpointMeta {
         membership: StoredMembership::default(),
         zxid: Zxid(index),
         digest: Digest(index.into()),
-        cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
+        cluster_version: quorate_core::cluster::version::ClusterVersion::FIRST,
     }
 }
 

@@ -189,7 +189,7 @@ fn meta(number: u64) -> CheckpointMeta {
         membership: StoredMembership::default(),
         zxid: Zxid(number),
         digest: Digest(u128::from(number)),
-        cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
+        cluster_version: quorate_core::cluster::version::ClusterVersion::FIRST,
     }
 }
 

@@ -5,12 +5,12 @@ use std::ops::ControlFlow;
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::{MemberId, Timestamp};
+use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::record::{Record, RecordWrite};
 use quorate_core::state::State;
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use quorate_storage::checkpoint::{CheckpointMeta, CheckpointStore, FrozenSource};
 use quorate_storage::types::StoredMembership;
 
@@ -96,7 +96,7 @@ impl Inner {
             membership: StoredMembership::default(),
             zxid: self.state.zxid(),
             digest: self.state.digest(),
-            cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
+            cluster_version: quorate_core::cluster::version::ClusterVersion::FIRST,
         }
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use prost::Message;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::id::Zxid;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Policy, ServiceName};

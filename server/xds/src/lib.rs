@@ -29,12 +29,14 @@ pub mod stream;
 pub mod subscriptions;
 pub mod variants;
 
+use futures_util::stream::unfold;
+use quorate_core::operations::request::Consistency;
 use quorate_frontends::xds_clients::Clients;
 use quorate_grpc::caller::{ServiceContext, caller_of, to_status};
 use quorate_grpc::large_responses::{Streamed, streaming};
-use futures_util::stream::unfold;
-use quorate_core::request::Consistency;
 use quorate_proto::xds;
+use quorate_proto::xds::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer;
+use tonic::service::Routes;
 use tonic::{Request, Response, Status, Streaming};
 
 use self::cache::{Cache, ClientCache};

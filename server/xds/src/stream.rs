@@ -6,11 +6,11 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_frontends::xds_clients::ClientHandle;
 use prost::Message;
 use quorate_coordination::client_memory::{Backlog, LARGE_MESSAGE_BYTES};
 use quorate_core::registry::ServiceName;
 use quorate_discovery::directory::RegistryChange;
+use quorate_frontends::xds_clients::ClientHandle;
 use tokio::sync::broadcast;
 use tokio::sync::broadcast::error::{RecvError, TryRecvError};
 use tokio::time::{Instant, sleep_until};

@@ -29,7 +29,10 @@ pub async fn list() -> Html<String> {
 }
 
 /// Runs one command. As in ZooKeeper, a member that is not serving reports that in the field `error`.
-pub async fn run(State(frontend): State<Arc<OnceLock<ZooKeeperFrontend>>>, Path(name): Path<String>) -> impl IntoResponse {
+pub async fn run(
+    State(frontend): State<Arc<OnceLock<ZooKeeperFrontend>>>,
+    Path(name): Path<String>,
+) -> impl IntoResponse {
     let command = COMMANDS.iter().find(|names| names.contains(&name.as_str())).map(|names| names[0]);
     let (status, fields) = match (command, frontend.get()) {
         (None, _) => (StatusCode::NOT_FOUND, Err("Unknown command: see /commands")),

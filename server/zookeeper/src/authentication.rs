@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering;
 
 use bytes::{Bytes, BytesMut};
 use quorate_coordination::auth::merge_identities;
-use quorate_core::acl::{ID_BYTES_MAX, Identity};
+use quorate_core::access::acl::{ID_BYTES_MAX, Identity};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::text::escape;
 use quorate_proto::zookeeper::jute::put_buffer;

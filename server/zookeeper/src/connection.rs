@@ -10,19 +10,19 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_frontends::requests::ResponseCounters;
 use bytes::{Bytes, BytesMut};
 use quorate_coordination::client_memory::Charge;
 use quorate_coordination::connection::{Connect, Connection};
 use quorate_coordination::inbox::{InboxSender, Incoming};
 use quorate_coordination::outbox::{OutboxReader, Outgoing};
 use quorate_coordination::serving::Serving;
-use quorate_core::acl::Identity;
-use quorate_core::command::Operation;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{WriteNumber, Zxid};
-use quorate_core::reply::Attachment;
-use quorate_core::request::Consistency;
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::Attachment;
+use quorate_core::operations::request::Consistency;
+use quorate_frontends::requests::ResponseCounters;
 use quorate_proto::zookeeper::jute::{Reader as Jute, take_frame};
 use quorate_proto::zookeeper::records::{
     ConnectRequest, ConnectResponse, XID_PING, begin_frame, end_frame, put_event, put_reply_header,

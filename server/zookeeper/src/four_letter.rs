@@ -6,11 +6,11 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 
 use quorate_coordination::serving::Serving;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::id::SessionId;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
-use quorate_core::roles::Role;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::Caller;
 use quorate_core::text::escape;
 use tokio::io::{AsyncWrite, AsyncWriteExt};

@@ -12,11 +12,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::{Consistency, ReadRequest};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::state::Caller;
 use quorate_proto::zookeeper::jute::Reader as Jute;
 use quorate_proto::zookeeper::records::{

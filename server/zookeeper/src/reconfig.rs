@@ -19,9 +19,9 @@ use std::time::Duration;
 use quorate_admin::membership::MemberAddress;
 use quorate_admin::membership::check_quorum;
 use quorate_admin::membership::{Member, MembershipChange, PUBLISHED};
-use quorate_core::acl::{Identity, Permissions};
+use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{State, published_version};
 use tokio::time::timeout;
 

@@ -5,7 +5,7 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_coordination::outbox::{Encoding, SharedRead};
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::reply::{ReadResult, WriteResult};
+use quorate_core::operations::reply::{ReadResult, WriteResult};
 use quorate_proto::zookeeper::jute::{put_buffer, put_string, put_vector};
 use quorate_proto::zookeeper::records::{
     begin_frame, end_frame, opcode, put_acl, put_reply_header, put_stat,

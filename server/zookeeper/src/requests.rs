@@ -4,11 +4,11 @@
 //! protocol adds: operation codes, flags, watch modes and record formats.
 
 use bytes::Bytes;
-use quorate_core::command::{CloseReason, Create, MultiOperation, Operation};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, Zxid};
-use quorate_core::request::{ReadRequest, WatchId, WatchKind};
-use quorate_core::znode::CreateMode;
+use quorate_core::operations::command::{CloseReason, Create, MultiOperation, Operation};
+use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::tree::znode::CreateMode;
 use quorate_proto::zookeeper::jute::{Malformed, Reader};
 use quorate_proto::zookeeper::records::{opcode, read_acl};
 

@@ -9,12 +9,12 @@ use std::path::Path;
 
 use bytes::Bytes;
 use indicatif::ProgressBar;
-use quorate_core::acl::AclEntry;
-use quorate_core::batch::BatchBuilder;
-use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::id::Timestamp;
+use quorate_core::operations::batch::BatchBuilder;
+use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::state::{Digest, State};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::objects::{Archive, ClusterIds, Entries, EntriesMeta, Object};

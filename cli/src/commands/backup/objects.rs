@@ -17,8 +17,8 @@ use std::path::Path;
 
 use bytes::Bytes;
 use quorate_core::cluster::ClusterRecord;
-use quorate_core::record_file::{
-    self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader, meta_length,
+use quorate_core::record::file::{
+    self as record_file, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader, meta_length,
 };
 use serde::{Deserialize, Serialize};
 

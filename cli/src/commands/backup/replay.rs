@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use indicatif::ProgressBar;
-use quorate_core::batch::Batch;
-use quorate_core::command::{Command, EntryHeader};
+use quorate_core::operations::batch::Batch;
+use quorate_core::operations::command::{Command, EntryHeader};
 use quorate_core::state::State;
 
 use super::load::{Damage, intact, load_segment, load_snapshot};

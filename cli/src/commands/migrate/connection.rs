@@ -3,9 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::bulk::{BulkOperation, NodeImage};
 use quorate_core::error::ErrorKind;
 use quorate_core::id::Zxid;
+use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_migrate::Cluster;
 use quorate_proto::v1;
 

@@ -1,9 +1,9 @@
 //! A read-only tree restored from a backup.
 
 use quorate::ErrorKind;
-use quorate_core::acl::Identity;
-use quorate_core::reply::{Child, ReadResult};
-use quorate_core::request::ReadRequest;
+use quorate_core::access::acl::Identity;
+use quorate_core::operations::reply::{Child, ReadResult};
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 
 use super::tree_handle::Node;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_core::path::join;
+use quorate_core::tree::path::join;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::copy::is_user_path;

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use indicatif::ProgressBar;
-use quorate_core::change::EventKind;
-use quorate_core::path::join;
+use quorate_core::tree::path::join;
+use quorate_core::watches::change::EventKind;
 use serde::Serialize;
 
 use super::tree_handle::TreeHandle;

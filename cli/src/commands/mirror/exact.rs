@@ -1,9 +1,9 @@
 //! The shared steps of an exact copy, which preserves node metadata as well as data and ACLs. The steps are
 //! to read the target, apply a [`Plan`] with bulk writes, and report any remaining differences.
 
-use quorate_core::bulk::BulkOperation;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::path::is_within;
+use quorate_core::operations::bulk::BulkOperation;
+use quorate_core::tree::path::is_within;
 use xxhash_rust::xxh3::Xxh3;
 
 use super::Progress;

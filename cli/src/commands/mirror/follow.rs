@@ -10,7 +10,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use indicatif::ProgressBar;
-use quorate_core::change::EventKind;
+use quorate_core::watches::change::EventKind;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::compare::paths_of;

@@ -7,10 +7,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use quorate_core::bulk::{BulkOperation, IMPORTS_MAX};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::path::{is_within, parent};
+use quorate_core::operations::bulk::{BulkOperation, IMPORTS_MAX};
+use quorate_core::tree::path::{is_within, parent};
 
 use super::copy::{SYSTEM_ROOT, is_user_path};
 use super::exact::{self, Target};

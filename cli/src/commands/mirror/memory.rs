@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate::{AclEntry, Permissions};
-use quorate_core::path::parent;
+use quorate_core::tree::path::parent;
 
 use super::tree_handle::Node;
 

@@ -136,7 +136,8 @@ struct CopyOptions {
 
 impl CopyOptions {
     fn new(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<CopyOptions> {
-        quorate_core::path::validate(&path).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
+        quorate_core::tree::path::validate(&path)
+            .map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
         Ok(CopyOptions { path, delete, dry_run, follow: false })
     }
 }

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, HashSet};
 
-use quorate_core::bulk::{BulkOperation, NodeImage, NodeKind};
 use quorate_core::id::{Timestamp, Zxid};
-use quorate_core::path::{self, is_within, parent};
+use quorate_core::operations::bulk::{BulkOperation, NodeImage, NodeKind};
+use quorate_core::tree::path::{self, is_within, parent};
 use tokio::task::coop::consume_budget;
 
 use super::copy::is_user_path;

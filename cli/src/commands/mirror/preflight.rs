@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use quorate::{Client, Identity, Permissions};
-use quorate_core::acl;
-use quorate_core::cluster_version::ClusterVersion;
+use quorate_core::access::acl;
+use quorate_core::access::roles;
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::path::parent;
-use quorate_core::roles;
+use quorate_core::tree::path::parent;
 
 use super::CopyOptions;
 use super::compare::read_tree;

@@ -1,11 +1,11 @@
 //! Restores a subtree exactly: with its Stats, sequence counters, kinds and ACLs.
 
-use quorate_core::bulk::{NodeImage, later, next_version, sequence_of};
+use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::id::Zxid;
-use quorate_core::path::{self, is_within};
+use quorate_core::operations::bulk::{NodeImage, later, next_version, sequence_of};
 use quorate_core::state::State;
-use quorate_core::tenants::QUOTA_ROOT;
-use quorate_core::znode::Stat;
+use quorate_core::tree::path::{self, is_within};
+use quorate_core::tree::znode::Stat;
 
 use super::copy::SYSTEM_ROOT;
 use super::exact::{self, Target};

@@ -1,9 +1,9 @@
 //! Selects the nodes that an import or a subtree restore copies: one subtree and, optionally, its quota
 //! nodes. The rest of `/zookeeper` is never copied.
 
-use quorate_core::path::{self, is_within};
-use quorate_core::roles::admin_only_below;
-use quorate_core::tenants::QUOTA_ROOT;
+use quorate_core::access::roles::admin_only_below;
+use quorate_core::access::tenants::QUOTA_ROOT;
+use quorate_core::tree::path::{self, is_within};
 
 use super::copy::is_user_path;
 

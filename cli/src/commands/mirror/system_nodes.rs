@@ -1,6 +1,6 @@
 //! Warns about the nodes that users have created in `/zookeeper`, which a copy leaves out.
 
-use quorate_core::path::{self, is_within};
+use quorate_core::tree::path::{self, is_within};
 
 use super::copy::SYSTEM_ROOT;
 use super::{Progress, report};

@@ -3,9 +3,9 @@
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use indicatif::ProgressBar;
-use quorate_core::bulk::NodeImage;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::path;
+use quorate_core::operations::bulk::NodeImage;
+use quorate_core::tree::path;
 
 use super::copy::is_user_path;
 use super::plan::Nodes;

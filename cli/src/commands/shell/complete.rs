@@ -1,7 +1,7 @@
 //! Tab completion for the shell: commands, subcommands, options, and node paths read from the cluster.
 
 use clap::CommandFactory;
-use quorate_core::path::join;
+use quorate_core::tree::path::join;
 
 use super::Line;
 use super::reader::Candidates;

@@ -1,8 +1,8 @@
 //! Every ephemeral node belongs to a session that exists.
 
 use quorate_core::id::SessionId;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 
 /// Checks that no ephemeral child of `parent` belongs to a session that has ended.

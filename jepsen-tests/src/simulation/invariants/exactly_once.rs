@@ -6,9 +6,9 @@
 
 use std::collections::BTreeMap;
 
-use quorate_core::command::{Command, Origin};
 use quorate_core::id::{AttachEpoch, SessionId, WriteNumber};
-use quorate_core::reply::{WriteReply, WriteResult};
+use quorate_core::operations::command::{Command, Origin};
+use quorate_core::operations::reply::{WriteReply, WriteResult};
 use quorate_core::state::{Applied, CommandOutcome};
 
 /// The current epoch and the last applied write number of each session.
@@ -78,9 +78,9 @@ impl ExactlyOnce {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_core::command::Operation;
     use quorate_core::id::{MemberId, Zxid};
-    use quorate_core::reply::Attachment;
+    use quorate_core::operations::command::Operation;
+    use quorate_core::operations::reply::Attachment;
 
     const SESSION: SessionId = SessionId(9);
 

@@ -2,9 +2,9 @@
 //! older version, and never disappears.
 
 use bytes::Bytes;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::{Import, ServiceName, configuration};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
 use quorate_core::state::{Caller, State};
 
 use crate::simulation::linked_cluster::{EXPORTED, LINK};

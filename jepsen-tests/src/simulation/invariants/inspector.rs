@@ -3,8 +3,8 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_core::command::{CloseReason, Command, Operation};
 use quorate_core::id::{MemberId, SessionId};
+use quorate_core::operations::command::{CloseReason, Command, Operation};
 use quorate_core::state::{Applied, State};
 use quorate_state::local_state::ApplyObserver;
 

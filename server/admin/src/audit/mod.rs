@@ -17,13 +17,13 @@ use std::sync::{Arc, Mutex, PoisonError};
 use prometheus::IntCounter;
 use quorate_coordination::access::Auditor;
 use quorate_core::access::Access;
-use quorate_core::acl::Identity;
-use quorate_core::bulk::BulkOperation;
-use quorate_core::command::{CloseReason, Command, Create, MultiOperation, Operation, Origin};
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{MemberId, SessionId, Timestamp};
-use quorate_core::reply::ReadReply;
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::bulk::BulkOperation;
+use quorate_core::operations::command::{CloseReason, Command, Create, MultiOperation, Operation, Origin};
+use quorate_core::operations::reply::ReadReply;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Applied, CommandOutcome, State};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
@@ -405,9 +405,9 @@ mod tests {
     use std::path::PathBuf;
 
     use bytes::Bytes;
-    use quorate_core::acl::AclEntry;
-    use quorate_core::command::EntryHeader;
-    use quorate_core::znode::CreateMode;
+    use quorate_core::access::acl::AclEntry;
+    use quorate_core::operations::command::EntryHeader;
+    use quorate_core::tree::znode::CreateMode;
     use serde_json::Value;
 
     use super::*;

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use quorate_core::access::acl::{self, Identity};
+use quorate_core::access::roles::{self, Line};
 use quorate_core::access::{Access, policy};
-use quorate_core::acl::{self, Identity};
-use quorate_core::change::Change;
-use quorate_core::roles::{self, Line};
+use quorate_core::watches::change::Change;
 use serde::Serialize;
 
 /// The caller of a request.

@@ -1,7 +1,7 @@
 //! Updates the gauges just before each scrape.
 
 use prometheus::IntGaugeVec;
-use quorate_core::cluster_version;
+use quorate_core::cluster::version as cluster_version;
 use quorate_discovery::links::record::State;
 use quorate_runtime::open_files;
 use rustix::process::{Resource, getrlimit};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use quorate_core::command::Operation;
 use quorate_core::health::STALL_MS;
 use quorate_core::id::MemberId;
+use quorate_core::operations::command::Operation;
 use quorate_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 

@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use quorate_consensus::health_report::HealthReporter;
 use quorate_consensus::messages::MemberStatus;
 use quorate_consensus::serving::{Serving, StaleReason};
-use quorate_core::cluster_version;
+use quorate_core::cluster::version as cluster_version;
 use quorate_core::id::MemberId;
 use quorate_proto::quorate::peer::v1::ReportRequest;
 use quorate_proto::v1;

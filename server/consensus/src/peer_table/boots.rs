@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::cluster::Boot;
-use quorate_core::command::{Command, Operation, Origin};
+use quorate_core::operations::command::{Command, Operation, Origin};
 use quorate_storage::boot_counter_file::BootCounter;
 use tokio::time::{sleep, timeout};
 

@@ -18,7 +18,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
 use quorate_core::cluster::Boot;
-use quorate_core::cluster_version::ClusterVersion;
+use quorate_core::cluster::version::ClusterVersion;
 use quorate_storage::boot_counter_file::BootCounter;
 use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;

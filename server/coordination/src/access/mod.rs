@@ -14,10 +14,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use quorate_core::access::Access;
+use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::access::policy::Connections;
-use quorate_core::acl::{Identity, Permissions};
-use quorate_core::command::Operation;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::Operation;
 use quorate_transport::security::socket::Caller;
 use tokio::sync::watch;
 

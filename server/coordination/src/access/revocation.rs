@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::access::{Access, accounts};
-use quorate_core::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
-use quorate_core::roles::Role;
 use quorate_transport::security::socket::Caller;
 use tokio::time::sleep;
 

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::{CheckState, Entry, Health, HealthCheck, ServiceName, registration};
-use quorate_core::request::Consistency;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep, timeout};
 

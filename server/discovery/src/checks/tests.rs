@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use quorate_core::registry::{Catalog, Health, Instance, Mode, Probe};
-use quorate_core::znode::Stat;
+use quorate_core::tree::znode::Stat;
 
 use super::scheduler::{DueProbe, jitter};
 use super::*;

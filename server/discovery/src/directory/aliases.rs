@@ -106,7 +106,7 @@ fn find(index: &Index, node: &str, id: &str) -> Vec<Found> {
 #[cfg(test)]
 mod tests {
     use quorate_core::registry::{Alias, Catalog, HealthCheck, Instance, Probe};
-    use quorate_core::znode::Stat;
+    use quorate_core::tree::znode::Stat;
 
     use super::*;
 

@@ -22,16 +22,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::acl::{Identity, Permissions};
-use quorate_core::change::{EventKind, Value};
+use quorate_core::access::acl::{Identity, Permissions};
 use quorate_core::error::Error;
 use quorate_core::id::Zxid;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchId, WatchKind};
 use quorate_core::registry::{Catalog, Delta, Entry, Service, ServiceName, layout};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::{Consistency, ReadRequest, WatchId, WatchKind};
 use quorate_core::state::{Caller, State};
+use quorate_core::tree::znode::Stat;
 use quorate_core::watches::WatcherId;
-use quorate_core::znode::Stat;
+use quorate_core::watches::change::{EventKind, Value};
 use tokio::sync::{Notify, broadcast, watch};
 
 pub use self::aliases::Found;

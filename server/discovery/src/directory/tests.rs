@@ -1,12 +1,12 @@
 //! Tests that the directory, a member's in-memory copy of the service registry, follows the writes that the
 //! member applies.
 
-use quorate_core::acl::AclEntry;
-use quorate_core::command::{Command, Create, EntryHeader, Operation, Origin};
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::ErrorKind;
 use quorate_core::id::MemberId;
+use quorate_core::operations::command::{Command, Create, EntryHeader, Operation, Origin};
 use quorate_core::registry::{Instance, registration};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 
 use super::*;
 

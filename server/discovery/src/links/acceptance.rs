@@ -17,13 +17,13 @@ use std::fmt;
 use std::time::Duration;
 
 use quorate_coordination::exports::is_under;
-use quorate_core::acl::{AclEntry, Identity, Permissions};
-use quorate_core::command::Operation;
+use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::Operation;
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{ServiceName, configuration};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
 use quorate_proto::v1;
 use tokio::time::Instant;
 

@@ -8,14 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::acl::{AclEntry, Identity, Permissions};
-use quorate_core::command::{Create, Operation};
+use quorate_core::access::acl::{AclEntry, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::{Create, Operation};
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::names::check_label;
 use quorate_core::registry::{Entry, Service, ServiceName, configuration};
-use quorate_core::request::Consistency;
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use tokio::sync::broadcast;
 use tokio::time::{Instant, sleep, sleep_until};
 

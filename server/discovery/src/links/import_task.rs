@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{Create, Guard, MultiOperation, Operation};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::Error;
+use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
 use quorate_core::registry::{Import, Imported, Instance, ServiceName};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until};

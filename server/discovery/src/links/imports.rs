@@ -7,15 +7,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{Create, MultiOperation, Operation};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::catalog::ImportState;
 use quorate_core::registry::import::{node_name, parse_node_name};
 use quorate_core::registry::{Import, ServiceName};
-use quorate_core::reply::ReadResult;
-use quorate_core::request::ReadRequest;
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 
 use super::{Links, delete, parts};
 

@@ -34,13 +34,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_coordination::Coordinator;
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{Create, MultiOperation, Operation};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::command::{Create, MultiOperation, Operation};
+use quorate_core::operations::reply::ReadResult;
+use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::registry::layout::LINKS;
-use quorate_core::reply::ReadResult;
-use quorate_core::request::{Consistency, ReadRequest};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use quorate_runtime::tasks::TaskGuard;
 use tokio::time::{Instant, sleep};
 

@@ -8,9 +8,9 @@
 use http::Uri;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
-use quorate_core::pem::{CERTIFICATE, diagnose};
 use quorate_core::registry::layout::LINKS;
 use quorate_core::registry::names::check_label;
+use quorate_core::text::pem::{CERTIFICATE, diagnose};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

@@ -9,17 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use quorate_coordination::exports::{CONFIGURATION_EXPORTS as EXPORTS, is_under};
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{MultiOperation, Operation};
+use quorate_core::access::acl::{AclEntry, Identity};
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::Zxid;
+use quorate_core::operations::command::{MultiOperation, Operation};
+use quorate_core::operations::reply::{Child, ReadResult};
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::registry::configuration::{self, MirrorStep, ROOT};
 use quorate_core::registry::names::check_label;
-use quorate_core::reply::{Child, ReadResult};
-use quorate_core::request::ReadRequest;
-use quorate_core::roles::Role;
 use quorate_core::state::{Caller, State};
-use quorate_core::znode::CreateMode;
+use quorate_core::tree::znode::CreateMode;
 use quorate_proto::v1;
 
 use super::acceptance::{Item, marker};

@@ -23,11 +23,11 @@ use linkerd2_proxy_api::destination::{
 use linkerd2_proxy_api::net::TcpAddress;
 use linkerd2_proxy_api::outbound::outbound_policies_server::OutboundPolicies;
 use linkerd2_proxy_api::outbound::{OutboundPolicy, TrafficSpec, traffic_spec};
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::request::Consistency;
 use quorate_core::registry::locality::Locale;
 use quorate_core::registry::{Entry, Instance, Policy, Service, ServiceName};
-use quorate_core::request::Consistency;
 use tokio::sync::watch;
 use tonic::{Request, Response, Status};
 

@@ -7,11 +7,11 @@
 
 use std::sync::Arc;
 
-use quorate_core::acl::{self, AclEntry, Identity, Permissions};
-use quorate_core::change::{Change, EventBody, Value, WatchEvent};
+use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
 use quorate_core::state::State;
+use quorate_core::tree::znode::Stat;
+use quorate_core::watches::change::{Change, EventBody, Value, WatchEvent};
 use quorate_core::watches::{MatchedWatch, WatcherId, events_by_watcher};
-use quorate_core::znode::Stat;
 use rustc_hash::FxHashMap;
 
 use super::Inner;
@@ -147,12 +147,14 @@ fn without_child(body: &EventBody) -> Arc<EventBody> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::change::EventKind;
-    use quorate_core::command::{Command, Create, EntryHeader, MultiOperation, Operation, Origin};
     use quorate_core::error::ErrorKind;
     use quorate_core::id::{MemberId, Position};
-    use quorate_core::request::{ReadRequest, WatchId, WatchKind};
-    use quorate_core::znode::CreateMode;
+    use quorate_core::operations::command::{
+        Command, Create, EntryHeader, MultiOperation, Operation, Origin,
+    };
+    use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
+    use quorate_core::tree::znode::CreateMode;
+    use quorate_core::watches::change::EventKind;
 
     use super::*;
     use crate::local_state::LocalState;

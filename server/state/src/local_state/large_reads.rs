@@ -9,12 +9,12 @@ use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard, OnceLock, PoisonError};
 
 use bytes::Bytes;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
-use quorate_core::reply::{ReadReply, ReadResult};
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::reply::{ReadReply, ReadResult};
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Caller, State};
-use quorate_core::znode::Stat;
+use quorate_core::tree::znode::Stat;
 
 use super::LocalState;
 use crate::client_memory::{Backlog, BacklogShare};

@@ -1,7 +1,7 @@
 //! Disconnects clients whose credentials are no longer valid.
 
 use quorate_core::access::accounts;
-use quorate_core::acl::Identity;
+use quorate_core::access::acl::Identity;
 use quorate_core::error::Error;
 use quorate_core::state::State;
 

@@ -10,12 +10,12 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 
-use quorate_core::acl::Identity;
-use quorate_core::command::{Command, Origin};
+use quorate_core::access::acl::Identity;
+use quorate_core::access::roles::Role;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{SessionId, WriteNumber};
-use quorate_core::reply::{WriteReply, WriteResult};
-use quorate_core::roles::Role;
+use quorate_core::operations::command::{Command, Origin};
+use quorate_core::operations::reply::{WriteReply, WriteResult};
 use quorate_core::state::{Applied, CommandOutcome, State};
 use rustc_hash::FxHashMap;
 
@@ -185,8 +185,8 @@ impl SessionOwners {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::command::{CloseReason, EntryHeader, Operation};
     use quorate_core::id::{AttachEpoch, MemberId};
+    use quorate_core::operations::command::{CloseReason, EntryHeader, Operation};
 
     use super::*;
 

@@ -4,11 +4,11 @@
 //! takes longer than applying a few ordinary writes. The consensus thread may therefore apply such writes
 //! itself, but only if it need not wait for a lock and the work is bounded.
 
-use quorate_core::command::{Command, EntryHeader, Operation};
-use quorate_core::path::is_within;
-use quorate_core::roles::is_admin_only;
+use quorate_core::access::roles::is_admin_only;
+use quorate_core::access::tenants::QUOTA_ROOT;
+use quorate_core::operations::command::{Command, EntryHeader, Operation};
 use quorate_core::state::State;
-use quorate_core::tenants::QUOTA_ROOT;
+use quorate_core::tree::path::is_within;
 
 use super::{Inner, LocalState};
 

@@ -8,13 +8,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use quorate_core::acl::Identity;
-use quorate_core::command::{Command, Operation, Origin};
+use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, MemberId, Position, SessionId, WriteNumber};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
-use quorate_core::reply::{Attachment, WriteReply, WriteResult};
-use quorate_core::request::ReadRequest;
+use quorate_core::operations::command::{Command, Operation, Origin};
+use quorate_core::operations::reply::{Attachment, WriteReply, WriteResult};
+use quorate_core::operations::request::ReadRequest;
 use quorate_core::state::{Applied, CommandOutcome, State};
 use quorate_core::watches::WatcherId;
 use tokio::sync::{Notify, oneshot, watch};

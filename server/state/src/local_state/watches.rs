@@ -6,13 +6,13 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use quorate_core::acl::{self, Identity, Permissions};
-use quorate_core::change::{EventBody, Value, WatchEvent};
+use quorate_core::access::acl::{self, Identity, Permissions};
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{AttachEpoch, Position, SessionId, Zxid};
-use quorate_core::reply::{ReadReply, ReadResult};
-use quorate_core::request::{ReadRequest, WatchId, WatchKind};
+use quorate_core::operations::reply::{ReadReply, ReadResult};
+use quorate_core::operations::request::{ReadRequest, WatchId, WatchKind};
 use quorate_core::state::{Caller, State};
+use quorate_core::watches::change::{EventBody, Value, WatchEvent};
 use quorate_core::watches::{WatcherId, Watches, rearm};
 
 use super::fan_out::filter_by_roles;
@@ -341,7 +341,7 @@ impl Inner {
         }
         match request {
             ReadRequest::AddWatch { id, path, kind, since, with_value } => {
-                quorate_core::path::validate(path)?;
+                quorate_core::tree::path::validate(path)?;
                 state.authorize_watch(path, &reader.identities)?;
                 self.check_new_watch(watcher, *id, path, *kind)?;
                 if let Some(since) = since

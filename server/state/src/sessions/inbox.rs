@@ -7,11 +7,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::acl::{AclEntry, Identity};
-use quorate_core::command::{Create, Guard, MultiOperation, Operation};
+use quorate_core::access::acl::{AclEntry, Identity};
 use quorate_core::error::Error;
 use quorate_core::id::{WriteNumber, Zxid};
-use quorate_core::request::{Consistency, ReadRequest, WatchKind};
+use quorate_core::operations::command::{Create, Guard, MultiOperation, Operation};
+use quorate_core::operations::request::{Consistency, ReadRequest, WatchKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::client_memory::{Backlog, BacklogShare, SHORT_QUEUE_BYTES};

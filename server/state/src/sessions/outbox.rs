@@ -11,10 +11,10 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use prometheus::IntCounter;
-use quorate_core::change::WatchEvent;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::{Position, WriteNumber, Zxid};
-use quorate_core::reply::{Child, ReadReply, ReadResult, WriteReply, WriteResult};
+use quorate_core::operations::reply::{Child, ReadReply, ReadResult, WriteReply, WriteResult};
+use quorate_core::watches::change::WatchEvent;
 use tokio::sync::Notify;
 
 use super::shared_events::{EventCursor, weight_of_event};

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use quorate_core::change::{EventBody, Value, WatchEvent};
-use quorate_core::request::WatchId;
+use quorate_core::operations::request::WatchId;
+use quorate_core::watches::change::{EventBody, Value, WatchEvent};
 
 use super::outbox::MESSAGE_BYTES;
 use crate::client_memory::{Backlog, BacklogShare};

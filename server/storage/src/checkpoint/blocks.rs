@@ -12,7 +12,7 @@
 
 use quorate_core::record::RecordWrite;
 
-use quorate_core::record_file::{self, PieceError};
+use quorate_core::record::file::{self as record_file, PieceError};
 
 /// Target size of a new block, in bytes.
 const FILL: usize = 3 << 10;

@@ -37,7 +37,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use quorate_core::record_file::PieceError;
+use quorate_core::record::file::PieceError;
 
 use super::blocks::{self, BlockWrite};
 use super::error::CheckpointError;

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use quorate_core::cluster_version::VersionPrefixError;
+use quorate_core::cluster::version::VersionPrefixError;
 
 /// Recovery advice for a corrupt checkpoint that cannot be rebuilt.
 const ADVICE: &str = "The member cannot start: rebuilding its state requires either the full log, or a \

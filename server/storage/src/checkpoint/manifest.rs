@@ -121,7 +121,7 @@ mod tests {
             membership: StoredMembership::default(),
             zxid: Zxid(9),
             digest: Digest(5),
-            cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
+            cluster_version: quorate_core::cluster::version::ClusterVersion::FIRST,
         };
         let manifest = Manifest { checkpoint: 2, runs: 7..19, meta };
         manifest.write(directory.path()).expect("written");

@@ -1,6 +1,6 @@
 //! Checkpoint metadata and its encoding.
 
-use quorate_core::cluster_version::{self, ClusterVersion, VersionPrefixError};
+use quorate_core::cluster::version::{self as cluster_version, ClusterVersion, VersionPrefixError};
 use quorate_core::id::Zxid;
 use quorate_core::state::Digest;
 

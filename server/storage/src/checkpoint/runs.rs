@@ -15,8 +15,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_core::record::RecordWrite;
-use quorate_core::record_file::{
-    self, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
+use quorate_core::record::file::{
+    self as record_file, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
 };
 
 use super::database::sync_directory;

@@ -513,7 +513,7 @@ mod tests {
             membership: StoredMembership::default(),
             zxid: Zxid(index),
             digest: Digest(index.into()),
-            cluster_version: quorate_core::cluster_version::ClusterVersion::FIRST,
+            cluster_version: quorate_core::cluster::version::ClusterVersion::FIRST,
         }
     }
 

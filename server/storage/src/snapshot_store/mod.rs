@@ -1,7 +1,7 @@
 //! Snapshots: complete copies of the state, for peers that are too far behind to catch up from the log.
 //!
 //! A snapshot file holds the sorted records of a checkpoint (the state stored on disk) in checksummed chunks;
-//! see [`quorate_core::record_file`]. The thread that writes checkpoints builds the file
+//! see [`quorate_core::record::file`]. The thread that writes checkpoints builds the file
 //! ([`SnapshotStore::build`]). The sender reads its header, chunks and footer one piece at a time
 //! ([`SnapshotReader`]), and `quorate_consensus::network` transfers these pieces. The receiver writes them to
 //! a new checkpoint ([`SnapshotReceiver`]), which atomically replaces its current one.
@@ -26,7 +26,7 @@ pub use receiver::{ReceivedSnapshot, SnapshotReceiver};
 
 use crate::checkpoint::{CheckpointError, CheckpointMeta, CheckpointStore, try_visit};
 use crate::files::{self, Files, TEMPORARY_ENDING};
-use quorate_core::record_file::{self, ChunkWriter, Kind};
+use quorate_core::record::file::{self as record_file, ChunkWriter, Kind};
 
 /// Approximate chunk size in bytes.
 const CHUNK: usize = 1 << 20;

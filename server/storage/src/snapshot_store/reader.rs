@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_core::record_file::{self, CHUNK_HEADER, HEADER, Kind, PieceReader};
+use quorate_core::record::file::{self as record_file, CHUNK_HEADER, HEADER, Kind, PieceReader};
 
 use crate::checkpoint::{CheckpointError, CheckpointMeta, MetaError, piece_error};
 use crate::files::{self, File, Files};

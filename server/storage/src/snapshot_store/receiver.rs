@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
-use quorate_core::record_file::{self, Piece, PieceReader};
+use quorate_core::record::file::{self as record_file, Piece, PieceReader};
 use quorate_core::state::{State, StateLoader};
 
 use super::reader;

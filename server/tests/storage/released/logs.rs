@@ -7,7 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use bytes::Bytes;
-use quorate_core::batch::{self, BatchBuilder};
+use quorate_core::operations::batch::{self, BatchBuilder};
 use quorate_core::state::State;
 use quorate_storage::log_store::format::{
     Batch, BatchHeader, Control, Record, SEGMENT_HEADER, SegmentHeader, SegmentHeaderRead, decode_entry,

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_core::record_file::{HEADER, Kind, decode_header, meta_length};
+use quorate_core::record::file::{HEADER, Kind, decode_header, meta_length};
 use quorate_storage::checkpoint::CheckpointMeta;
 
 use super::{RELEASES, released};

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_core::id::Timestamp;
-use quorate_core::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
 use quorate_core::text::decode;
+use quorate_core::text::pem::{CERTIFICATE, PRIVATE_KEY, diagnose};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

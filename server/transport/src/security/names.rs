@@ -4,7 +4,7 @@
 
 use std::net::IpAddr;
 
-use quorate_core::acl::{ID_BYTES_MAX, Identity};
+use quorate_core::access::acl::{ID_BYTES_MAX, Identity};
 use x509_parser::asn1_rs::{Any, Tag, ToDer};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;

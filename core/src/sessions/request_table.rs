@@ -17,12 +17,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::acl::Identity;
-use crate::codec::DecodeError;
-use crate::command::RequestId;
+use crate::access::acl::Identity;
 use crate::id::Timestamp;
+use crate::operations::command::RequestId;
+use crate::operations::reply::WriteReply;
+use crate::record::codec::DecodeError;
 use crate::record::{RecordId, element_hash};
-use crate::reply::WriteReply;
 use crate::tree::node::Mark;
 
 /// The estimated overhead of a table entry in bytes. It counts towards the table's size limit, in addition to

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use sha1::{Digest, Sha1};
 
 use crate::access::accounts;
-use crate::cluster_version::ClusterVersion;
+use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 
 /// A set of permissions, with ZooKeeper's bits.
@@ -366,13 +366,13 @@ fn too_many() -> Error {
 }
 
 fn excerpt(text: &str) -> &str {
-    crate::path::excerpt(text)
+    crate::tree::path::excerpt(text)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_version::NEWEST_VERSION;
+    use crate::cluster::version::NEWEST_VERSION;
 
     fn entry(permissions: u8, scheme: &str, id: &str) -> AclEntry {
         AclEntry { permissions: Permissions(permissions), scheme: scheme.into(), id: id.into() }

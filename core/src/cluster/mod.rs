@@ -1,17 +1,20 @@
 //! Replicated cluster metadata, such as the cluster version, the cluster id, and how often each member has
 //! started.
 //!
-//! The metadata is stored as a list of [`ClusterField`]s. A later [cluster version](crate::cluster_version)
+//! The metadata is stored as a list of [`ClusterField`]s. A later [cluster version](crate::cluster::version)
 //! can therefore add a new kind of field, and still load what older versions stored. At cluster version 1,
 //! the metadata is not stored at all.
+
+pub mod settings;
+pub mod version;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use crate::cluster_version::ClusterVersion;
-use crate::codec::DecodeError;
+use crate::cluster::version::ClusterVersion;
+use crate::record::codec::DecodeError;
 
 /// Identifies one boot of a member from its data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,7 +43,7 @@ pub struct ClusterRecord {
     pub ancestors: Vec<u128>,
     /// The latest known boot of each member, by member id.
     pub boots: BTreeMap<u64, Boot>,
-    /// The root paths of the subtrees that a [bulk write](crate::bulk) has started to copy into this cluster.
+    /// The root paths of the subtrees that a [bulk write](crate::operations::bulk) has started to copy into this cluster.
     /// Clients cannot access these subtrees until the copy is complete. Since cluster version 3.
     pub imports: BTreeSet<String>,
 }
@@ -124,7 +127,7 @@ pub(crate) fn unique_id_from(entropy: &[u8; 16]) -> u128 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster_version::NEWEST_VERSION;
+    use crate::cluster::version::NEWEST_VERSION;
 
     #[test]
     fn a_record_round_trips_in_the_documented_format() {

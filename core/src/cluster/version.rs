@@ -12,7 +12,7 @@
 
 use std::fmt;
 
-use crate::command::{Command, Operation};
+use crate::operations::command::{Command, Operation};
 
 /// The newest cluster version that this build supports. All older versions are supported too.
 pub const NEWEST_VERSION: ClusterVersion = ClusterVersion(3);
@@ -39,12 +39,12 @@ impl ClusterVersion {
     }
 
     /// Returns whether role-based access control is enforced: only admins may write certain nodes
-    /// ([`crate::roles::is_admin_only`]), and roles can restrict access to subtrees. Since version 2.
+    /// ([`crate::access::roles::is_admin_only`]), and roles can restrict access to subtrees. Since version 2.
     pub fn supports_roles(self) -> bool {
         self.0 >= 2
     }
 
-    /// Returns whether per-subtree limits on the number of sessions ([`crate::tenants`]) are enforced, and
+    /// Returns whether per-subtree limits on the number of sessions ([`crate::access::tenants`]) are enforced, and
     /// whether a quota error says which quota was exceeded. Since version 2.
     pub fn supports_tenants(self) -> bool {
         self.0 >= 2
@@ -252,7 +252,7 @@ pub(crate) fn check(commands: &[Command]) -> Result<(), UnsupportedClusterVersio
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::Origin;
+    use crate::operations::command::Origin;
 
     #[test]
     fn a_version_prefix_round_trips_or_names_the_required_release() {

@@ -9,14 +9,14 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::acl::{AclEntry, Identity};
-use crate::bulk::BulkWrite;
+use crate::access::acl::{AclEntry, Identity};
 use crate::cluster::Boot;
-use crate::codec::DecodeError;
+use crate::cluster::settings::Setting;
 use crate::error::Error;
 use crate::id::{AttachEpoch, MemberId, SessionId, Timestamp, WriteNumber, Zxid};
-use crate::settings::Setting;
-use crate::znode::CreateMode;
+use crate::operations::bulk::BulkWrite;
+use crate::record::codec::DecodeError;
+use crate::tree::znode::CreateMode;
 
 /// The header of a log entry: the time and randomness that the leader supplies for the entry's commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -176,7 +176,7 @@ pub enum Operation {
     /// A no-op that makes every member record a digest (hash) of its state at the same log index. The digests
     /// are then compared to detect divergence.
     DigestMark,
-    /// Raise the [cluster version](crate::cluster_version). The encoding of this variant must never change, so that an
+    /// Raise the [cluster version](crate::cluster::version). The encoding of this variant must never change, so that an
     /// older member can report which release it needs.
     Upgrade {
         /// The new cluster version. The command is a no-op if the cluster is already at this version.

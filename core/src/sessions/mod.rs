@@ -5,13 +5,15 @@
 //! - the cached replies belong to consecutive writes, and the newest belongs to the write `last_applied`;
 //! - `ephemerals` lists exactly the nodes that the session owns.
 
+pub(crate) mod request_table;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::codec::{DecodeError, Reader, put_bytes, put_u64};
 use crate::id::{AttachEpoch, MemberId, SessionId, WriteNumber};
 use crate::injected_bugs::{InjectedBug, is_injected};
+use crate::operations::reply::WriteReply;
+use crate::record::codec::{DecodeError, Reader, put_bytes, put_u64};
 use crate::record::{ELEMENT_REPLY, RecordId, element_hash};
-use crate::reply::WriteReply;
 use crate::tree::node::{Mark, Slot};
 
 /// The maximum number of cached replies per session. Above this limit the oldest replies are dropped, even if

@@ -12,14 +12,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::acl_table::{AclId, AclTable};
-use crate::change::{Change, ChangeKind, Value};
-use crate::codec::{DecodeError, Reader, VarintBuffer, put_bytes, put_u64};
+use crate::access::acl_table::{AclId, AclTable};
 use crate::id::{Position, SessionId, Timestamp, Zxid};
 use crate::injected_bugs::{InjectedBug, is_injected};
-use crate::path::PATH_BYTES_MAX;
 use crate::record::PART_BYTES;
-use crate::znode::Stat;
+use crate::record::codec::{DecodeError, Reader, VarintBuffer, put_bytes, put_u64};
+use crate::tree::path::PATH_BYTES_MAX;
+use crate::tree::znode::Stat;
+use crate::watches::change::{Change, ChangeKind, Value};
 
 /// The size in bytes at which a block is full.
 const BLOCK_BYTES: usize = 16 * 1024;
@@ -370,7 +370,7 @@ fn decode<'a>(reader: &mut Reader<'a>) -> Result<Encoded<'a>, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::AclEntry;
+    use crate::access::acl::AclEntry;
 
     fn change(zxid: u64, ordinal: u32) -> Change {
         let zxids = (Zxid(zxid), Zxid(zxid.saturating_sub(200)), Zxid(zxid + 1));

@@ -13,12 +13,12 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::acl::{self, AclEntry, Identity, Permissions};
-use crate::cluster_version::{ClusterVersion, NEWEST_VERSION};
-use crate::command::Operation;
+use crate::access::acl::{self, AclEntry, Identity, Permissions};
+use crate::cluster::version::{ClusterVersion, NEWEST_VERSION};
 use crate::error::{Error, ErrorKind};
-use crate::path::{self, is_within};
+use crate::operations::command::Operation;
 use crate::registry::layout::LINKS;
+use crate::tree::path::{self, is_within};
 
 /// The parent of all roles.
 pub const ROOT: &str = "/quorate/roles";
@@ -165,7 +165,7 @@ pub fn touches_admin_only(operation: &Operation) -> bool {
 
 /// Returns whether a write may change a quota.
 pub fn touches_quotas(operation: &Operation) -> bool {
-    operation.paths().any(|path| is_within(path, crate::tenants::QUOTA_ROOT))
+    operation.paths().any(|path| is_within(path, crate::access::tenants::QUOTA_ROOT))
 }
 
 /// Parses `SCHEME:ID`.

@@ -1,4 +1,4 @@
-//! Reads and watch requests. Writes are [`crate::command::Operation`]s.
+//! Reads and watch requests. Writes are [`crate::operations::command::Operation`]s.
 
 use crate::id::{Position, Zxid};
 

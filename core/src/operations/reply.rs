@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::acl::{AclEntry, Identity};
-use crate::codec::{put_bytes, put_u64};
+use crate::access::acl::{AclEntry, Identity};
 use crate::error::Error;
 use crate::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
-use crate::znode::Stat;
+use crate::record::codec::{put_bytes, put_u64};
+use crate::tree::znode::Stat;
 
 /// The reply to a write. The state machine caches it, so that a retry of the write gets the same reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,6 +1,9 @@
 //! Handles untrusted text: escapes it for terminals and logs, and decodes text files that may have a byte-order
 //! mark, UTF-16 encoding, or any style of line ending.
 
+pub mod human;
+pub mod pem;
+
 use std::borrow::Cow;
 
 use thiserror::Error;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::acl::AclEntry;
+use crate::access::acl::AclEntry;
 use crate::tree::slab::FreeSlots;
 
 /// The id of an interned ACL.
@@ -140,7 +140,7 @@ impl AclTable {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::Permissions;
+    use crate::access::acl::Permissions;
 
     fn list(id: &str) -> Vec<AclEntry> {
         vec![AclEntry { permissions: Permissions::ALL, scheme: "digest".into(), id: id.into() }]

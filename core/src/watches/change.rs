@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::acl::AclEntry;
+use crate::access::acl::AclEntry;
 use crate::id::Position;
-use crate::request::WatchId;
-use crate::znode::Stat;
+use crate::operations::request::WatchId;
+use crate::tree::znode::Stat;
 
 /// The kind of change to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

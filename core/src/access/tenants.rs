@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
-use crate::acl::Identity;
+use crate::access::acl::Identity;
+use crate::access::roles;
 use crate::error::{Error, ErrorKind};
-use crate::path::is_within;
-use crate::roles;
+use crate::tree::path::is_within;
 use crate::watches::ancestors;
 
 /// The parent of all quotas.
@@ -106,7 +106,7 @@ pub fn is_exempt_at_root(path: &str, identities: &[Identity]) -> bool {
 
 /// Returns the `QuotaExceeded` error for the subtree at `path`, whose quota limits `resource` to `max`.
 pub fn exceeded(path: &str, max: u64, resource: &str) -> Error {
-    let path = crate::path::excerpt(path);
+    let path = crate::tree::path::excerpt(path);
     Error::new(ErrorKind::QuotaExceeded, format!("the quota of {path} allows {max} {resource}"))
 }
 

@@ -8,13 +8,13 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::acl::{self, AclEntry};
-use crate::cluster_version::ClusterVersion;
+use crate::access::acl::{self, AclEntry};
+use crate::cluster::version::ClusterVersion;
 use crate::error::{Error, ErrorKind};
 use crate::id::{SessionId, Timestamp, Zxid};
-use crate::path;
-use crate::reply::WriteResult;
-use crate::znode::Stat;
+use crate::operations::reply::WriteResult;
+use crate::tree::path;
+use crate::tree::znode::Stat;
 
 /// The highest zxid that a bulk write may contain. The limit leaves enough zxids for all later transactions.
 pub const ZXID_MAX: Zxid = Zxid(1 << 62);

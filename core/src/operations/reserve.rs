@@ -13,20 +13,20 @@
 
 use bytes::Bytes;
 
-use crate::acl::Identity;
-use crate::bulk::{BulkOperation, BulkWrite};
-use crate::command::{Command, Create, MultiOperation, Operation};
+use crate::access::acl::Identity;
+use crate::access::roles::{Role, is_admin_only};
+use crate::access::tenants::QUOTA_ROOT;
 use crate::error::{Error, ErrorKind};
-use crate::path::{is_reserved, is_within};
+use crate::operations::bulk::{BulkOperation, BulkWrite};
+use crate::operations::command::{Command, Create, MultiOperation, Operation};
+use crate::operations::reply::ReadResult;
+use crate::operations::request::ReadRequest;
 use crate::registry::instance::TEXT_BYTES_MAX;
 use crate::registry::layout::{RegistryPath, classify};
 use crate::registry::registration::is_status_change;
-use crate::reply::ReadResult;
-use crate::request::ReadRequest;
-use crate::roles::{Role, is_admin_only};
 use crate::state::{Caller, State};
-use crate::tenants::QUOTA_ROOT;
-use crate::znode::CreateMode;
+use crate::tree::path::{is_reserved, is_within};
+use crate::tree::znode::CreateMode;
 
 const LOW_DISK: &str = "disk: free space on the leader is below its reserve (disk_reserve_mb); delete data or free up disk space there";
 const LOW_MEMORY: &str =
@@ -158,9 +158,9 @@ fn changes_only_status(state: &State, command: &Command) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::acl::AclEntry;
-    use crate::command::Origin;
+    use crate::access::acl::AclEntry;
     use crate::id::MemberId;
+    use crate::operations::command::Origin;
 
     #[test]
     fn the_cluster_can_mark_imports_stale_while_memory_is_low() {

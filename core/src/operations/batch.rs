@@ -5,10 +5,10 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::cluster_version::{self, UnsupportedClusterVersion};
-use crate::codec::{DecodeError, Reader};
-use crate::command::{Command, EntryHeader};
+use crate::cluster::version::{self as cluster_version, UnsupportedClusterVersion};
 use crate::id::Timestamp;
+use crate::operations::command::{Command, EntryHeader};
+use crate::record::codec::{DecodeError, Reader};
 
 /// The payload format version that this code writes, and the only one it reads.
 const VERSION: u8 = 1;
@@ -129,7 +129,7 @@ fn split_command(rest: &mut Bytes) -> Result<Bytes, DecodeError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::command::{Operation, Origin};
+    use crate::operations::command::{Operation, Origin};
 
     fn command(path: &str) -> Command {
         let operation = Operation::Delete { path: path.into(), version: -1 };

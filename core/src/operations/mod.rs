@@ -1,0 +1,12 @@
+//! What the state machine takes and returns.
+//!
+//! A log entry is a [`batch`] of [`command`]s, of which the [`bulk`] write is one kind. Reads and watches are
+//! [`request`]s. Both get a [`reply`]. [`reserve`] decides which commands a leader accepts when it is low on
+//! disk space or memory.
+
+pub mod batch;
+pub mod bulk;
+pub mod command;
+pub mod reply;
+pub mod request;
+pub mod reserve;
