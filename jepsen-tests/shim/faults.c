@@ -3,7 +3,8 @@
  * It intercepts clock_gettime, fsync and fdatasync, and applies the faults set in the control page:
  * a file shared with the harness (src/cluster/faults.rs writes the same fields in the same order).
  * It is not part of the server: the member runs the unmodified binary.
- * If QUORATE_FAIL_FIRST_SYNC is set, the process's first sync fails with EIO. That needs no control page.
+ * If QUORATE_FAIL_FIRST_SYNC is set, the process's first sync fails with EIO. SYNC_DELAY_US slows every sync,
+ * and SYNC_STALL_US blocks syncs for that long once in every 30 seconds. These need no control page.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -35,15 +36,23 @@ struct control {
 
 static struct control *control;
 static int next_sync_fails;
+static int64_t steady_delay_us, stall_us;
 static int (*real_clock_gettime)(clockid_t, struct timespec *);
 static int (*real_fsync)(int);
 static int (*real_fdatasync)(int);
+
+static int64_t number_in(const char *variable) {
+    const char *text = getenv(variable);
+    return text == NULL ? 0 : atoll(text);
+}
 
 __attribute__((constructor)) static void begin(void) {
     real_clock_gettime = (int (*)(clockid_t, struct timespec *))dlsym(RTLD_NEXT, "clock_gettime");
     real_fsync = (int (*)(int))dlsym(RTLD_NEXT, "fsync");
     real_fdatasync = (int (*)(int))dlsym(RTLD_NEXT, "fdatasync");
     next_sync_fails = getenv("QUORATE_FAIL_FIRST_SYNC") != NULL;
+    steady_delay_us = number_in("SYNC_DELAY_US");
+    stall_us = number_in("SYNC_STALL_US");
     const char *path = getenv("QUORATE_FAULTS");
     if (path == NULL) return;
     int file = open(path, O_RDONLY | O_CLOEXEC);
@@ -88,12 +97,25 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     return 0;
 }
 
+/* Waits for the end of the current stall, if any. Its start differs for each process and period. */
+static void wait_for_stall(void) {
+    const int64_t period_us = 30000000;
+    struct timespec now;
+    real_clock_gettime(CLOCK_MONOTONIC, &now);
+    int64_t now_us = nanoseconds(&now) / 1000;
+    unsigned seed = (unsigned)getpid() * (unsigned)(now_us / period_us + 1);
+    int64_t elapsed_us = now_us % period_us - rand_r(&seed) % (period_us - stall_us);
+    if (elapsed_us >= 0 && elapsed_us < stall_us) usleep((useconds_t)(stall_us - elapsed_us));
+}
+
 /* Applies the configured hang and delay, then returns whether the sync must fail. */
 static int sync_fails(void) {
     if (__sync_lock_test_and_set(&next_sync_fails, 0)) {
         errno = EIO;
         return 1;
     }
+    if (stall_us > 0) wait_for_stall();
+    if (steady_delay_us > 0) usleep((useconds_t)steady_delay_us);
     if (control == NULL) return 0;
     while (control->sync_hangs != 0) usleep(5000);
     int64_t delay = control->sync_delay_us;

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use clap::{Parser, Subcommand, ValueEnum};
 use jepsen_tests::checkers::{Finding, Verdict, check_all};
-use jepsen_tests::cluster::{self, Release, Released};
+use jepsen_tests::cluster::{self, Profile, Release, Released};
 use jepsen_tests::history::History;
 use jepsen_tests::run::{self, LongFaults, Outcome, Plan, RunError};
-use jepsen_tests::scenarios::{self, Failure, Measured, many_services};
+use jepsen_tests::scenarios::{self, Failure, Measured, lifecycle, many_services};
 use jepsen_tests::workloads::Protocol;
 use jepsen_tests::zookeeper::calibrate;
 use jepsen_tests::{differential, nemesis, parse_duration, run_local, series, simulation, workloads};
@@ -23,6 +23,9 @@ struct Arguments {
     /// upgrade tests: the `versions` nemesis and the `rolling-upgrade` scenario.
     #[arg(long, global = true, env = cluster::RELEASED)]
     released: Option<PathBuf>,
+    /// Network and disks of all clusters of real processes. Default: the machine's own.
+    #[arg(long, global = true, env = cluster::PROFILE_VARIABLE)]
+    profile: Option<Profile>,
     #[command(subcommand)]
     command: Command,
 }
@@ -150,23 +153,44 @@ enum Command {
     /// Send the same random requests to a real ZooKeeper and to Quorate, and show differences.
     Differential(differential::Plan),
     /// Run a scripted scenario. The test suite runs shorter versions of these.
-    Scenario {
-        /// Scenario to run.
-        name: Scenario,
-        /// Size of the scenario. Depending on the scenario, this is the number of kills (failover,
-        /// crash-recovery), idle connections (bad-input), seconds (overload, high-latency), service instances
-        /// (many-services), complete upgrades (rolling-upgrade), or network partitions (linked).
-        #[arg(long)]
-        times: Option<u32>,
-        /// Random seed for crash-recovery, or the first seed for rolling-upgrade.
-        #[arg(long, default_value_t = 1)]
-        seed: u64,
-    },
+    Scenario(ScenarioArguments),
+}
+
+#[derive(clap::Args)]
+struct ScenarioArguments {
+    /// Scenario to run.
+    name: Scenario,
+    /// Size of the scenario: the number of faults (failover, crash-recovery), idle connections (bad-input),
+    /// seconds (overload, steady), service instances (many-services), upgrades (rolling-upgrade), or
+    /// partitions (linked).
+    #[arg(long)]
+    times: Option<u32>,
+    /// Random seed for crash-recovery, or the first seed for rolling-upgrade.
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+    /// For failover: how the leader fails.
+    #[arg(long, default_value = "kill")]
+    fault: scenarios::failover::Fault,
+    /// For lifecycle and steady: number of members.
+    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u64).range(3..=9))]
+    members: u64,
+    /// For lifecycle: round trip between members.
+    #[arg(long, value_parser = parse_duration)]
+    round_trip: Option<Duration>,
+    /// For lifecycle: round trip to member 3, if it is further away.
+    #[arg(long, value_parser = parse_duration)]
+    far: Option<Duration>,
+    /// For lifecycle: time added to each sync.
+    #[arg(long, value_parser = parse_duration)]
+    sync: Option<Duration>,
+    /// For lifecycle: use TLS.
+    #[arg(long)]
+    tls: bool,
 }
 
 #[derive(Clone, Copy, ValueEnum)]
 enum Scenario {
-    /// Kill the leader repeatedly under write load.
+    /// Kill or freeze the leader repeatedly under write load.
     Failover,
     /// Kill a member at random moments while it writes.
     CrashRecovery,
@@ -178,8 +202,10 @@ enum Scenario {
     LaggingMember,
     /// Send far more writes than the members can process.
     Overload,
-    /// Check that 100 ms of latency between members causes no election or disconnect.
-    HighLatency,
+    /// Bootstrap, write, kill the leader and add an observer, on a given network and disk.
+    Lifecycle,
+    /// Check that a light load with idle periods causes no election, disconnect or alert.
+    Steady,
     /// Send malformed, oversized and too deeply nested requests, and open many idle connections.
     BadInput,
     /// Check that thousands of service instances and their subscribers survive a rolling restart.
@@ -193,7 +219,10 @@ enum Scenario {
 }
 
 fn main() -> ExitCode {
-    let Arguments { released, command } = Arguments::parse();
+    let Arguments { released, profile, command } = Arguments::parse();
+    if let Some(profile) = profile {
+        profile.select();
+    }
     if let Some(dir) = released {
         Released::set_dir(dir);
     }
@@ -249,7 +278,7 @@ fn main() -> ExitCode {
             return simulation::injected_bugs::show(&names, &seeds, jobs, time);
         }
         Command::Differential(plan) => return differential::main(&plan),
-        Command::Scenario { name, times, seed } => return scenario(name, times, seed),
+        Command::Scenario(arguments) => return scenario(arguments),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -347,12 +376,13 @@ fn list() {
     }
 }
 
-fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
+fn scenario(arguments: ScenarioArguments) -> ExitCode {
+    let ScenarioArguments { name, times, seed, fault, members, round_trip, far, sync, tls } = arguments;
     // With RUST_LOG=quorate=info, the clients log why they reconnect.
     quorate_runtime::logging::install(false, "off");
     let started = std::time::Instant::now();
     let result: Result<Measured, Failure> = match name {
-        Scenario::Failover => run_local(scenarios::failover::run(times.unwrap_or(20))),
+        Scenario::Failover => run_local(scenarios::failover::run(times.unwrap_or(20), fault)),
         Scenario::CrashRecovery => run_local(scenarios::crash_recovery::run(times.unwrap_or(50), seed)),
         Scenario::SessionMove => run_local(scenarios::session_move::run()),
         Scenario::LostDisk => run_local(scenarios::lost_disk::run()),
@@ -360,8 +390,15 @@ fn scenario(name: Scenario, times: Option<u32>, seed: u64) -> ExitCode {
         Scenario::Overload => {
             run_local(scenarios::overload::run(Duration::from_secs(times.unwrap_or(1_200).into())))
         }
-        Scenario::HighLatency => {
-            run_local(scenarios::stability::run(Duration::from_secs(times.unwrap_or(300).into())))
+        Scenario::Lifecycle => {
+            let mut environment = Profile::selected().map(Profile::environment).unwrap_or_default();
+            environment.round_trip = round_trip.unwrap_or(environment.round_trip);
+            environment.far_round_trip = far.or(environment.far_round_trip);
+            environment.sync = sync.unwrap_or(environment.sync);
+            run_local(lifecycle::run(lifecycle::Layout { members, environment, tls }))
+        }
+        Scenario::Steady => {
+            run_local(scenarios::steady::run(members, Duration::from_secs(times.unwrap_or(1_200).into())))
         }
         Scenario::ManyServices => {
             let instances = times.unwrap_or(10_000) as usize;

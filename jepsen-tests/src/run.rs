@@ -11,7 +11,7 @@ use crate::checkers::availability::Availability;
 use crate::checkers::digest::Digest;
 use crate::checkers::during_fault::{self, Bounds};
 use crate::checkers::{Checker, Finding, check_all};
-use crate::cluster::{Cluster, ClusterError, Options, admin};
+use crate::cluster::{Cluster, ClusterError, Options, Profile, admin};
 use crate::history::{HARNESS_PROCESS, History, HistoryError, NEMESIS, Operation, Recorder};
 use crate::nemesis::{self, Nemesis, Schedule};
 use crate::workloads::probes::Topology;
@@ -97,7 +97,9 @@ impl Plan {
         let long =
             [("--fault-time", is_custom.then_some(self.long.fault_ms)), ("--bound", self.long.bound_ms)];
         let long = long.into_iter().filter_map(|(name, value)| Some((name, format!("{}ms", value?))));
-        let values = values.into_iter().chain(long).flat_map(|(name, value)| [name.to_owned(), value]);
+        let profile = Profile::selected().map(|profile| ("--profile", profile.name()));
+        let values =
+            values.into_iter().chain(long).chain(profile).flat_map(|(name, value)| [name.to_owned(), value]);
         ["run".to_owned()].into_iter().chain(values).collect()
     }
 }
@@ -242,7 +244,10 @@ pub async fn run(plan: &Plan, dir: &Path) -> Result<Outcome, RunError> {
     let history = recorder.finish()?;
     let outcome = Outcome {
         plan: plan.clone(),
-        network_description: cluster.network_description().to_owned(),
+        network_description: match Profile::selected() {
+            Some(profile) => format!("{}; profile {}", cluster.network_description(), profile.name()),
+            None => cluster.network_description().to_owned(),
+        },
         findings: check_all(&checkers(plan)?, &history),
         panics: cluster.panics(),
         operations: recorder.completed(),

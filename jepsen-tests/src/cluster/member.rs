@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Build, ClusterError, Faults};
+use super::{Build, ClusterError, Environment, Faults};
 
 /// One member of a [`super::Cluster`].
 #[derive(Debug)]
@@ -37,6 +37,7 @@ pub struct Member {
     pub(super) namespace: Option<String>,
     pub(super) library: Option<PathBuf>,
     pub(super) faults: Option<Faults>,
+    pub(super) environment: Environment,
     pub(super) child: Option<Child>,
     pub(super) paused: bool,
     /// Whether the member was removed from the cluster. Its process may still be running.
@@ -69,6 +70,8 @@ impl Member {
         };
         if let (Some(library), Some(faults)) = (&self.library, &self.faults) {
             command.env("LD_PRELOAD", library).env("QUORATE_FAULTS", faults.page());
+            command.env("SYNC_DELAY_US", self.environment.sync.as_micros().to_string());
+            command.env("SYNC_STALL_US", self.environment.sync_stall.as_micros().to_string());
         }
         let child = command
             .args(arguments)

@@ -8,6 +8,7 @@
 //! - [`PortBlock`] reserves a range of TCP ports;
 //! - guard.rs cleans up if the test process itself is killed;
 //! - [`Network`] is a virtual network with fault injection, and [`Faults`] injects clock and fsync faults;
+//! - [`Environment`] is the steady delay of network and disks, and [`Profile`] names the usual ones;
 //! - [`admin`] sends status requests to members.
 //!
 //! The client operations of a test are defined in workloads/, and its faults in nemesis/.
@@ -15,6 +16,7 @@
 pub mod admin;
 mod binaries;
 pub mod disk;
+mod environment;
 mod error;
 mod faults;
 mod guard;
@@ -26,6 +28,7 @@ mod partial;
 mod ports;
 mod processes;
 mod released;
+mod tls;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -35,6 +38,7 @@ use std::time::Duration;
 use tempfile::TempDir;
 
 pub use binaries::Binaries;
+pub use environment::{Environment, PROFILE_VARIABLE, Profile};
 pub use error::ClusterError;
 pub use faults::Faults;
 pub use member::Member;
@@ -43,6 +47,7 @@ pub use network::{ConnectionKind, Network, NetworkConditions};
 pub use options::Options;
 pub use ports::PortBlock;
 pub use released::{Build, Release, Released, VARIABLE as RELEASED};
+pub use tls::Certificates;
 
 pub(crate) use guard::Guard;
 
@@ -76,6 +81,7 @@ pub struct Cluster {
     /// first; the guard then cleans up whatever remains.
     network: Option<Network>,
     library: Option<PathBuf>,
+    environment: Environment,
     disk_mb: Option<u64>,
     zookeeper: bool,
     /// Descriptions of unexpected member exits, in the order in which they were detected.
@@ -100,15 +106,22 @@ impl Cluster {
     /// log.
     pub async fn start(options: Options) -> Result<Cluster, ClusterError> {
         let mut cluster = Cluster::prepare(options)?;
-        for id in cluster.ids() {
-            cluster.launch(id)?;
-        }
-        if cluster.guest().is_some() {
-            cluster.launch(GUEST)?;
-            cluster.wait_ready(GUEST).await?;
-        }
-        cluster.wait_all_ready().await?;
+        cluster.launch_all().await?;
         Ok(cluster)
+    }
+
+    /// Starts the members of a prepared cluster and waits until all are ready.
+    ///
+    /// # Errors
+    /// Fails if a member does not become ready.
+    pub async fn launch_all(&mut self) -> Result<(), ClusterError> {
+        for id in self.ids() {
+            self.launch(id)?;
+        }
+        if self.guest().is_some() {
+            self.restart(GUEST).await?;
+        }
+        self.wait_all_ready().await
     }
 
     /// Reserves ports and creates directories, without starting any member.
@@ -138,11 +151,12 @@ impl Cluster {
         };
         std::fs::create_dir_all(&dir).map_err(|source| ClusterError::Files { path: dir.clone(), source })?;
         disk::sweep(ports.first());
-        let network = match options.network {
-            true => Some(Network::create(ports.first(), ports.number())?),
+        let is_slowed = options.environment != Environment::default();
+        let network = match options.network || is_slowed {
+            true => Some(Network::create(ports.first(), ports.number(), options.environment)?),
             false => None,
         };
-        let library = match options.faults {
+        let library = match options.faults || is_slowed {
             true if !Faults::are_possible() => {
                 return Err(ClusterError::Unsupported(
                     "no C compiler was found to build the fault shim".into(),
@@ -164,6 +178,7 @@ impl Cluster {
             highest: 0,
             network,
             library,
+            environment: options.environment,
             disk_mb: options.disk_mb,
             zookeeper: options.zookeeper,
             ended: Vec::new(),
@@ -297,12 +312,18 @@ impl Cluster {
             build: Build::Current,
             namespace,
             library: self.library.clone(),
+            environment: self.environment,
             faults,
             child: None,
             paused: false,
             is_removed: false,
         });
         Ok(self.member(id))
+    }
+
+    /// Returns the IP address that a member advertises, or will advertise once it is added.
+    pub fn host(&self, id: u64) -> String {
+        self.network.as_ref().map_or_else(|| "127.0.0.1".into(), |network| network.hosts_of(id).advertised)
     }
 
     /// Returns the members' virtual network.

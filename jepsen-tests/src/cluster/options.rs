@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use super::Build;
+use super::{Build, Environment, Profile};
 
 /// The size, flags and fault injection capabilities of a test cluster.
 #[derive(Clone, Debug)]
@@ -32,6 +32,8 @@ pub struct Options {
     pub zookeeper: bool,
     /// The build that the initial members start with.
     pub build: Build,
+    /// The steady conditions of the network and the disks. The default is that of the selected [`Profile`].
+    pub environment: Environment,
 }
 
 impl Options {
@@ -48,6 +50,7 @@ impl Options {
             disk_mb: None,
             zookeeper: false,
             build: Build::Current,
+            environment: Profile::selected().map(Profile::environment).unwrap_or_default(),
         }
     }
 

@@ -29,6 +29,8 @@ impl Cluster {
             ("--http-listen", member.http.clone()),
             // Keep the disk reserve small, because test machines may have little free space.
             ("--disk-reserve-mb", "16".into()),
+            // Several threads expose races even on a machine with few cores.
+            ("--worker-threads", "4".into()),
         ]
         .into_iter()
         .filter(|(name, _)| !self.flags.iter().any(|flag| flag == name))
@@ -257,6 +259,7 @@ mod tests {
             highest: 0,
             network: None,
             library: None,
+            environment: Default::default(),
             disk_mb: None,
             zookeeper: false,
             ended: Vec::new(),

@@ -4,19 +4,17 @@
 //! No acknowledged write may be lost, and no call of a TLS client may fail.
 
 use std::cell::Cell;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use quorate::Client;
 use quorate::tls::TlsFiles;
-use quorate_ca::{CaError, CertificateAuthority, Owner, Pair};
 use tokio::time::{Instant, sleep};
 
 use super::failover::wait_for_successes;
 use super::load::Load;
 use super::{Failure, Measured, STEP_TIMEOUT, ensure, with_timeout};
-use crate::cluster::{Cluster, Options};
+use crate::cluster::{Certificates, Cluster, Options};
 use crate::history::Recorder;
 
 const MEMBERS: u64 = 3;
@@ -24,7 +22,6 @@ const MEMBERS: u64 = 3;
 const WRITES_PER_STEP: u64 = 20;
 /// The time to wait for new certificates to take effect. Members reload the files every ten seconds.
 const RELOAD_DELAY: Duration = Duration::from_secs(12);
-const DAYS: u32 = 1;
 
 /// Runs the scenario. `seed` determines the order of the restarts.
 ///
@@ -33,20 +30,16 @@ const DAYS: u32 = 1;
 pub async fn run(seed: u64) -> Result<Measured, Failure> {
     let mut random = fastrand::Rng::with_seed(seed);
     let directory = tempfile::tempdir()?;
-    let files = Files { directory: directory.path().to_owned() };
-    let (first, first_own) = ca("first")?;
-    files.put("ca.pem", &first_own.certificate)?;
-    files.certify(&first)?;
-    let options = Options::members(MEMBERS)
-        .flag("--tls-certificate", files.path("member.pem").display())
-        .flag("--tls-key", files.path("member.pem").display())
-        .flag("--tls-client-ca", files.path("ca.pem").display())
-        .flag("--client-tls", "both")
-        .flag("--peer-tls", "off");
-    let mut cluster = Cluster::start(options).await?;
+    let first = Certificates::new("first", directory.path())?;
+    let options = Options { flags: first.flags(), ..Options::members(MEMBERS) };
+    let mut cluster = Cluster::prepare(options.flag("--peer-tls", "off"))?;
+    let hosts: Vec<String> = (1..=MEMBERS).map(|id| cluster.host(id)).collect();
+    first.trust(None)?;
+    first.issue(hosts.clone())?;
+    cluster.launch_all().await?;
     let recorder = Recorder::start(None)?;
     let load = Load::start(&cluster, &recorder, 2).await?;
-    let encrypted = Encrypted::start(&cluster, &files);
+    let encrypted = Encrypted::start(&cluster, first.client());
 
     let mut measured = Measured::default();
     for mode in ["both", "required", "both", "off"] {
@@ -60,7 +53,7 @@ pub async fn run(seed: u64) -> Result<Measured, Failure> {
         }
         wait_for_successes(&recorder, WRITES_PER_STEP).await?;
         if mode == "required" {
-            rotate_ca(&files, &first_own).await?;
+            rotate_ca(&first, &Certificates::new("second", directory.path())?, &hosts).await?;
             measured.note("the certificates and the CA were rotated without a restart");
         }
     }
@@ -73,59 +66,14 @@ pub async fn run(seed: u64) -> Result<Measured, Failure> {
 }
 
 /// Rotates the CA without downtime: trusts both CAs, reissues the certificates, then removes the old CA.
-async fn rotate_ca(files: &Files, old: &Pair) -> Result<(), Failure> {
-    let (second, second_own) = ca("second")?;
-    files.put("ca.pem", &format!("{}{}", old.certificate, second_own.certificate))?;
+async fn rotate_ca(old: &Certificates, new: &Certificates, hosts: &[String]) -> Result<(), Failure> {
+    old.trust(Some(new))?;
     sleep(RELOAD_DELAY).await;
-    files.certify(&second)?;
+    new.issue(hosts.to_vec())?;
     sleep(RELOAD_DELAY).await;
-    files.put("ca.pem", &second_own.certificate)?;
+    new.trust(None)?;
     sleep(RELOAD_DELAY).await;
     Ok(())
-}
-
-fn ca(name: &str) -> Result<(CertificateAuthority, Pair), Failure> {
-    CertificateAuthority::create(name, DAYS).map_err(broken)
-}
-
-fn broken(error: CaError) -> Failure {
-    Failure::Broken(error.to_string())
-}
-
-/// The directory with the certificate files, which all members share.
-#[derive(Clone, Debug)]
-struct Files {
-    directory: PathBuf,
-}
-
-impl Files {
-    fn path(&self, name: &str) -> PathBuf {
-        self.directory.join(name)
-    }
-
-    /// Replaces a file atomically, so that no reader sees a partial write.
-    fn put(&self, name: &str, contents: &str) -> Result<(), Failure> {
-        let new = self.path("new");
-        std::fs::write(&new, contents)?;
-        Ok(std::fs::rename(&new, self.path(name))?)
-    }
-
-    /// Issues new certificates for the members and the client. Each certificate is stored in one file with
-    /// its private key, so that the two are replaced atomically.
-    fn certify(&self, ca: &CertificateAuthority) -> Result<(), Failure> {
-        let hosts = vec!["127.0.0.1".to_owned()];
-        let member = Owner::Member { cluster: "quorate".into(), id: 1, hosts };
-        for (name, owner) in [("member", member), ("client", Owner::Client("load".into()))] {
-            let pair = ca.issue(&owner, DAYS).map_err(broken)?;
-            self.put(&format!("{name}.pem"), &format!("{}{}", pair.certificate, pair.key))?;
-        }
-        Ok(())
-    }
-
-    fn tls(&self) -> TlsFiles {
-        let own = self.path("client.pem");
-        TlsFiles::new().ca_certificate(self.path("ca.pem")).certificate(&own, &own)
-    }
 }
 
 /// A TLS client that writes continuously and reconnects every second.
@@ -135,10 +83,10 @@ struct Encrypted {
 }
 
 impl Encrypted {
-    fn start(cluster: &Cluster, files: &Files) -> Encrypted {
+    fn start(cluster: &Cluster, files: TlsFiles) -> Encrypted {
         let stop = Rc::new(Cell::new(false));
         let endpoints = cluster.endpoints();
-        let writer = tokio::task::spawn_local(write(endpoints, files.tls(), stop.clone()));
+        let writer = tokio::task::spawn_local(write(endpoints, files, stop.clone()));
         Encrypted { stop, writer }
     }
 

@@ -1,5 +1,5 @@
-//! Kills the leader repeatedly under a constant write load. No acknowledged write may be lost or applied
-//! twice, and writes must resume.
+//! Kills or freezes the leader repeatedly under a constant write load. No acknowledged write may be lost or
+//! applied twice, and writes must resume.
 
 use std::time::Duration;
 
@@ -9,34 +9,49 @@ use crate::checkers::availability;
 use crate::cluster::{Cluster, Options};
 use crate::history::{NEMESIS, Operation, Recorder};
 
-/// Runs the scenario with `times` kills.
+/// How the leader fails.
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+pub enum Fault {
+    /// SIGKILL, which closes its connections.
+    Kill,
+    /// SIGSTOP, which leaves them open.
+    Freeze,
+}
+
+/// Runs the scenario with `times` faults.
 ///
 /// # Errors
 /// Returns a [`Failure`] that describes the first failed check.
-pub async fn run(times: u32) -> Result<Measured, Failure> {
+pub async fn run(times: u32, kind: Fault) -> Result<Measured, Failure> {
     let mut cluster = Cluster::start(Options::members(3)).await?;
     let recorder = Recorder::start(None)?;
     let load = Load::start(&cluster, &recorder, 4).await?;
     for _ in 0..times {
-        // Let the load reach a steady state before the next kill.
+        // Let the load reach a steady state before the next fault.
         wait_for_successes(&recorder, 50).await?;
         let leader = cluster.leader().await?;
-        let fault =
-            |healed| Operation::Fault { nemesis: "kill-leader".into(), healed, members: vec![leader] };
+        let fault = |healed| Operation::Fault { nemesis: format!("{kind:?}"), healed, members: vec![leader] };
         recorder.info(NEMESIS, fault(false), None);
-        cluster.kill(leader)?;
+        match kind {
+            Fault::Kill => cluster.kill(leader)?,
+            Fault::Freeze => cluster.pause(leader)?,
+        }
         wait_for_successes(&recorder, 20).await?;
         recorder.info(NEMESIS, fault(true), None);
-        cluster.restart(leader).await?;
+        match kind {
+            Fault::Kill => cluster.launch(leader)?,
+            Fault::Freeze => cluster.resume(leader)?,
+        }
+        cluster.wait_ready(leader).await?;
     }
     wait_for_successes(&recorder, 20).await?;
     let mut measured = load.finish(&cluster).await?;
     let outages = availability::outages(&recorder.finish()?);
     ensure(outages.len() == times as usize, || {
-        format!("recorded {} outages for {times} kills", outages.len())
+        format!("recorded {} outages for {times} faults", outages.len())
     })?;
     measured.note(format!(
-        "kill -9 of the leader to the next acknowledged write: {}",
+        "{kind:?} of the leader to the next acknowledged write: {}",
         median_and_worst(&outages)
     ));
     cluster.wait_digests_agree(Duration::from_secs(30)).await?;

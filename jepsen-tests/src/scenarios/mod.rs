@@ -6,7 +6,8 @@
 //! - [`crash_recovery`]: a member is killed at random moments while it writes;
 //! - [`lagging_member`]: a member installs a snapshot while its clients have requests pending;
 //! - [`overload`]: a write load far above capacity causes no election or disconnect;
-//! - [`stability`]: high latency causes no election or disconnect;
+//! - [`lifecycle`]: bootstrap, failover and a new observer on a given network and disk;
+//! - [`steady`]: a light load with idle periods causes no election, disconnect or alert;
 //! - [`bad_input`]: no client input crashes a member;
 //! - [`many_services`]: thousands of instances and subscribers survive a rolling restart;
 //! - [`rolling_upgrade`]: upgrade from the last release, roll back, upgrade again and raise the cluster
@@ -23,6 +24,7 @@ pub mod crash_recovery;
 pub mod encryption;
 pub mod failover;
 pub mod lagging_member;
+pub mod lifecycle;
 pub mod linked;
 pub mod load;
 pub mod lost_disk;
@@ -31,12 +33,13 @@ pub mod mixed_snapshots;
 pub mod overload;
 pub mod rolling_upgrade;
 pub mod session_move;
-pub mod stability;
+mod stability;
+pub mod steady;
 
 use std::time::Duration;
 
 use crate::checkers::Verdict;
-use crate::cluster::ClusterError;
+use crate::cluster::{Cluster, ClusterError};
 use crate::history::HistoryError;
 
 /// The timeout for any single step of a scenario.
@@ -96,6 +99,15 @@ pub(crate) async fn with_timeout<T>(what: &str, future: impl Future<Output = T>)
     tokio::time::timeout(STEP_TIMEOUT, future)
         .await
         .map_err(|_| Failure::Broken(format!("timed out after {STEP_TIMEOUT:?} waiting for {what}")))
+}
+
+/// Runs the CLI once, and fails the scenario unless it succeeds.
+async fn run_command(cluster: &Cluster, arguments: &[&str]) -> Result<(), Failure> {
+    let output = cluster.quorate(arguments).await?;
+    ensure(output.status.success(), || {
+        let text = [output.stdout, output.stderr].concat();
+        format!("quorate {}: {}", arguments.join(" "), String::from_utf8_lossy(&text))
+    })
 }
 
 /// Formats the median and the maximum of `times`.

@@ -1,44 +1,15 @@
-//! Checks that failure detection raises no false alarms: a healthy cluster must hold no election and
-//! disconnect no client.
-//!
-//! [`Monitor`] detects elections and disconnects. [`run`] uses the monitor on a cluster with high latency,
-//! and [`overload`](super::overload) uses it under load.
+//! Detects false alarms: a healthy cluster must hold no election and disconnect no client.
 
 use std::time::Duration;
 
-use super::{Failure, Measured, ensure};
-use crate::cluster::{Cluster, NetworkConditions, Options, admin};
+use super::{Failure, ensure};
+use crate::cluster::{Cluster, admin};
 use crate::history::{Operation, Recorder};
 use crate::observation::Observation;
 use crate::workloads::probes::{ProbeSet, Scope, Topology};
 
-/// The one-way delay between members.
-const LATENCY_MS: u64 = 100;
 /// The session timeout of the monitor's ZooKeeper clients. It is the SDK's default.
-const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// Runs a cluster with high latency between members, using the heartbeat and election timeouts that the
-/// documentation recommends for such networks.
-///
-/// # Errors
-/// Returns a [`Failure`] that describes the election or the disconnect.
-pub async fn run(time: Duration) -> Result<Measured, Failure> {
-    let options = Options { network: true, ..Options::members(3).zookeeper() };
-    let options =
-        options.flag("--heartbeat-ms", 200).flag("--election-min-ms", 600).flag("--election-max-ms", 1000);
-    let cluster = Cluster::start(options).await?;
-    let delayed = NetworkConditions { delay_ms: (LATENCY_MS, LATENCY_MS), ..NetworkConditions::default() };
-    for from in cluster.ids() {
-        for to in cluster.ids() {
-            cluster.network()?.set(from, to, delayed);
-        }
-    }
-    let monitor = Monitor::start(&cluster).await?;
-    tokio::time::sleep(time).await;
-    let summary = monitor.finish(&cluster).await?;
-    ensure(cluster.panics().is_empty(), || format!("{:?}", cluster.panics()))?;
-    Ok(Measured(vec![summary]))
-}
+pub(super) const SESSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Keeps gRPC sessions, streams and a ZooKeeper connection open on every member.
 pub(super) struct Monitor {
@@ -88,7 +59,7 @@ impl Monitor {
     }
 }
 
-async fn terms(cluster: &Cluster) -> Result<Vec<u64>, Failure> {
+pub(super) async fn terms(cluster: &Cluster) -> Result<Vec<u64>, Failure> {
     let mut terms = Vec::new();
     for id in cluster.ids() {
         terms.push(admin::status(&cluster.member(id).client).await.map_err(Failure::Broken)?.term);

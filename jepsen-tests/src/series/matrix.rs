@@ -10,7 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::Build;
+use crate::cluster::{Build, Profile};
 use crate::nemesis::Nemesis;
 use crate::run::{Plan, RunError, find_nemesis, find_workload};
 use crate::workloads::{Protocol, Workload};
@@ -65,6 +65,7 @@ struct Row {
     time_ms: u64,
     /// The maximum number of operations per second.
     rate: u32,
+    profile: Option<String>,
     /// A description of the network between the members.
     #[serde(rename = "wires")]
     network_description: String,
@@ -170,6 +171,7 @@ impl Matrix {
             seed: plan.seed,
             time_ms: plan.time_ms,
             rate: plan.rate,
+            profile: Profile::selected().map(Profile::name),
             network_description,
             at,
             operations,
@@ -239,6 +241,7 @@ fn missing(rows: &[Row], arguments: &Arguments) -> Vec<(String, String)> {
                     row.workload == workload.name()
                         && row.nemesis == nemesis.name()
                         && row.members == arguments.members
+                        && row.profile == Profile::selected().map(Profile::name)
                 })
             };
             let is_done = |row: &Row| {

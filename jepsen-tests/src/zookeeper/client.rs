@@ -24,6 +24,7 @@ const GET: i32 = 4;
 const SET: i32 = 5;
 const LIST: i32 = 8;
 const SYNC: i32 = 9;
+const PING: i32 = 11;
 const CHECK: i32 = 13;
 const MULTI: i32 = 14;
 const CLOSE: i32 = -11;
@@ -193,6 +194,11 @@ impl Client {
         Ok(zxid)
     }
 
+    /// Sends a heartbeat.
+    pub async fn ping(&self) -> Result<()> {
+        self.call(PING, BytesMut::new()).await.map(drop)
+    }
+
     /// Closes the session.
     pub async fn close(self) -> Result<()> {
         self.call(CLOSE, BytesMut::new()).await.map(drop)
@@ -204,7 +210,7 @@ impl Client {
         // stream is dropped, so that no later call reads half a response.
         let Some(mut stream) = connection.stream.take() else { return Err(Error::SessionExpired) };
         connection.xid += 1;
-        let xid = connection.xid;
+        let xid = if kind == PING { -2 } else { connection.xid };
         let mut request = BytesMut::new();
         request.put_i32(8 + body.len() as i32);
         request.put_i32(xid);

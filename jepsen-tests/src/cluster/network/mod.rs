@@ -19,6 +19,7 @@ mod bandwidth;
 mod connections;
 pub mod namespaces;
 mod proxies;
+mod routes;
 pub mod switch;
 
 use std::collections::HashMap;
@@ -28,10 +29,11 @@ use std::sync::MutexGuard;
 pub use connections::ConnectionKind;
 pub use switch::NetworkConditions;
 
-use super::ClusterError;
+use super::{ClusterError, Environment};
 use connections::Connections;
 use namespaces::Namespace;
 use proxies::Proxies;
+use routes::Routes;
 use switch::Switch;
 
 /// The environment variable that selects the network backend. The value `proxies` selects TCP proxies. If it
@@ -79,7 +81,7 @@ impl Network {
     ///
     /// # Errors
     /// [`ClusterError::Network`] if the backend cannot be set up.
-    pub(super) fn create(block: u16, number: u16) -> Result<Network, ClusterError> {
+    pub(super) fn create(block: u16, number: u16, environment: Environment) -> Result<Network, ClusterError> {
         let why = match std::env::var(BACKEND_VARIABLE).as_deref() {
             Ok("proxies") => Some(format!("selected by {BACKEND_VARIABLE}")),
             Ok(other) => {
@@ -105,7 +107,9 @@ impl Network {
                 (Backend::Proxies(proxies), format!("loopback, with a proxy in front of each member ({why})"))
             }
         };
-        Ok(Network { backend, moved: HashMap::new(), about })
+        let network = Network { backend, moved: HashMap::new(), about };
+        network.routes().environment = environment;
+        Ok(network)
     }
 
     /// Returns a human-readable description of the backend in use.
@@ -167,19 +171,19 @@ impl Network {
     /// Sets the network conditions from one member to another, in that direction only. Pass
     /// `NetworkConditions::default()` to clear the faults.
     pub fn set(&self, from: u64, to: u64, conditions: NetworkConditions) {
-        self.set_route(self.host(from), self.host(to), conditions);
+        self.routes().faults.insert((self.host(from), self.host(to)), conditions);
     }
 
     /// Sets the network conditions between a member and all clients, in both directions.
     pub fn set_clients(&self, id: u64, conditions: NetworkConditions) {
-        self.set_route(HARNESS, self.host(id), conditions);
-        self.set_route(self.host(id), HARNESS, conditions);
+        self.routes().faults.insert((HARNESS, self.host(id)), conditions);
+        self.routes().faults.insert((self.host(id), HARNESS), conditions);
     }
 
-    fn set_route(&self, from: u8, to: u8, conditions: NetworkConditions) {
+    fn routes(&self) -> MutexGuard<'_, Routes> {
         match &self.backend {
-            Backend::TapNetwork(taps) => taps.switch.set(from, to, conditions),
-            Backend::Proxies(proxies) => proxies.set(from, to, conditions),
+            Backend::TapNetwork(taps) => taps.switch.routes(),
+            Backend::Proxies(proxies) => proxies.routes(),
         }
     }
 
@@ -217,10 +221,7 @@ impl Network {
     /// Clears all network faults.
     pub fn clear_faults(&self) {
         self.connections().heal();
-        match &self.backend {
-            Backend::TapNetwork(taps) => taps.switch.clear_faults(),
-            Backend::Proxies(proxies) => proxies.clear_faults(),
-        }
+        self.routes().faults.clear();
     }
 
     /// Returns the number that identifies a member's host on the virtual network. This is the member id,

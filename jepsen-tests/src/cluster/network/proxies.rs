@@ -32,6 +32,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::bandwidth::Uplinks;
 use super::connections::{ConnectionId, Connections};
+use super::routes::Routes;
 use super::{HARNESS, NetworkConditions};
 
 /// The IP address on which members listen.
@@ -58,7 +59,7 @@ const REORDER_DELAY: Duration = Duration::from_millis(30);
 
 #[derive(Debug, Default)]
 struct Shared {
-    routes: Mutex<HashMap<(u8, u8), NetworkConditions>>,
+    routes: Mutex<Routes>,
     /// The process id of the member that runs on each simulated host. Used to find out which member opened a
     /// connection.
     processes: Mutex<HashMap<u8, u32>>,
@@ -111,16 +112,12 @@ impl Proxies {
         lock(&self.shared.processes).insert(host, pid);
     }
 
-    pub(super) fn set(&self, from: u8, to: u8, conditions: NetworkConditions) {
-        lock(&self.shared.routes).insert((from, to), conditions);
+    pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
+        lock(&self.shared.routes)
     }
 
     pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
         lock(&self.shared.connections)
-    }
-
-    pub(super) fn clear_faults(&self) {
-        lock(&self.shared.routes).clear();
     }
 }
 
@@ -137,7 +134,7 @@ impl Drop for Proxies {
 
 impl Shared {
     fn conditions(&self, route: (u8, u8)) -> NetworkConditions {
-        lock(&self.routes).get(&route).copied().unwrap_or_default()
+        lock(&self.routes).conditions(route)
     }
 
     /// Waits until a packet of this size can pass on this connection in this direction.
@@ -347,12 +344,12 @@ mod tests {
         assert!(echoes(&mut stream, Duration::from_secs(10)));
         // A partition of another route has no effect. A partition of this route, in either direction, blocks
         // the echo.
-        proxies.set(HARNESS, 1, NetworkConditions::cut());
+        proxies.routes().faults.insert((HARNESS, 1), NetworkConditions::cut());
         assert!(echoes(&mut stream, Duration::from_secs(10)));
         for route in [(2, 1), (1, 2)] {
-            proxies.set(route.0, route.1, NetworkConditions::cut());
+            proxies.routes().faults.insert(route, NetworkConditions::cut());
             assert!(!echoes(&mut stream, Duration::from_millis(100)));
-            proxies.clear_faults();
+            proxies.routes().faults.clear();
             stream.set_read_timeout(Some(Duration::from_secs(10))).expect("set the read timeout");
             stream.read_exact(&mut [0]).expect("held-back data arrives after healing");
         }

@@ -20,6 +20,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use super::HARNESS;
 use super::bandwidth::Uplinks;
 use super::connections::{Connections, ETHERNET_BYTES};
+use super::routes::Routes;
 
 /// The longest time that a frame may be queued because of its sender's bandwidth limit. A frame that would
 /// wait longer is dropped.
@@ -69,7 +70,7 @@ impl NetworkConditions {
 
 #[derive(Debug, Default)]
 struct Shared {
-    routes: Mutex<HashMap<(u8, u8), NetworkConditions>>,
+    routes: Mutex<Routes>,
     taps: Mutex<Vec<(u8, Arc<File>)>>,
     connections: Mutex<Connections>,
     stop: AtomicBool,
@@ -94,16 +95,12 @@ impl Switch {
         lock(&self.shared.taps).push((host, Arc::new(device)));
     }
 
-    pub(super) fn set(&self, from: u8, to: u8, conditions: NetworkConditions) {
-        lock(&self.shared.routes).insert((from, to), conditions);
+    pub(super) fn routes(&self) -> MutexGuard<'_, Routes> {
+        lock(&self.shared.routes)
     }
 
     pub(super) fn connections(&self) -> MutexGuard<'_, Connections> {
         lock(&self.shared.connections)
-    }
-
-    pub(super) fn clear_faults(&self) {
-        lock(&self.shared.routes).clear();
     }
 }
 
@@ -178,7 +175,7 @@ fn serve(shared: &Shared) {
                     if is_between_members && !lock(&shared.connections).admit((*from, to), &frame[..length]) {
                         continue;
                     }
-                    let conditions = lock(&shared.routes).get(&(*from, to)).copied().unwrap_or_default();
+                    let conditions = lock(&shared.routes).conditions((*from, to));
                     forward(&taps, &mut waiting, &mut random, conditions, (*from, to), &frame[..length]);
                 }
             }
