@@ -4,10 +4,12 @@
 //! [`api`], which sends individual RPCs without a session. They avoid sessions because opening a session
 //! needs a quorum, and administration must work even when the quorum is lost. Commands for ephemeral nodes,
 //! locks and elections open a session through the SDK.
+//!
+//! Backups, copies and migrations are libraries. [`libraries`] gives them connections, and [`reporter`] shows
+//! their progress.
 
 mod api;
 mod arguments;
-mod bulk;
 mod child;
 mod clusters;
 mod commands;
@@ -16,16 +18,15 @@ mod failure;
 mod fence;
 mod home;
 mod job;
+mod libraries;
 mod outage;
 mod output;
 pub mod parsers;
-mod partial_file;
-mod snapshot_file;
+mod reporter;
 mod supervisor;
 mod transaction_file;
 mod values;
 mod words;
-mod zookeeper;
 
 use std::process::ExitCode;
 

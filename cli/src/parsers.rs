@@ -1,9 +1,9 @@
 //! Exposes the CLI's parsers to the fuzz targets.
 
 use bytes::Bytes;
+use quorate_backup::objects::{Entries, Object};
 
-use crate::commands::backup::objects::{Entries, Object};
-use crate::commands::backup::restore_point::RestorePoint;
+use crate::commands::backup::restore::parse_restore_point;
 use crate::transaction_file;
 
 /// Returns whether `text` is valid input for `quorate txn`.
@@ -14,7 +14,7 @@ pub fn is_transaction(text: &str) -> bool {
 /// Returns whether `text` is a valid restore point: the point in a backup's history that `quorate backup
 /// restore` restores.
 pub fn is_restore_point(text: &str) -> bool {
-    text.parse::<RestorePoint>().is_ok()
+    parse_restore_point(text).is_ok()
 }
 
 /// Returns whether `name` is a valid name for a backup file.

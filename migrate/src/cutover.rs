@@ -13,12 +13,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_tooling::{Error, Report};
 use tokio::time::{Instant, sleep};
 
-use crate::Report;
 use crate::cluster::Cluster;
 use crate::ensemble::Ensemble;
-use crate::error::Error;
 use crate::files::{ServerFiles, read_number};
 use crate::import::{Summary, complete, status};
 use crate::record::{Phase, Record};
@@ -56,7 +55,7 @@ pub async fn cut_over<C: Cluster>(
     servers: &[ServerFiles],
     options: CutoverOptions,
     report: &dyn Report,
-) -> Result<Summary, C::Error> {
+) -> Result<Summary, Error> {
     let mut record = status(cluster).await?.ok_or_else(no_migration)?;
     let ensemble = record.ensemble.clone().ok_or_else(|| {
         Error::conflict("the cluster is not following a ZooKeeper ensemble")
@@ -80,7 +79,7 @@ pub async fn cut_over<C: Cluster>(
         replica.check_digest()?;
         if passed.is_some() && passed != record.complete {
             let problem = "these files are not from the ensemble that the cluster has followed";
-            return Err(Error::in_file(files.data_dir(), problem).into());
+            return Err(Error::in_file(files.data_dir(), problem));
         }
     }
     // If the files pass through the position of the copy, only the nodes that changed later are written.

@@ -5,9 +5,8 @@ use std::net::{IpAddr, SocketAddr, TcpStream, ToSocketAddrs};
 use std::thread;
 use std::time::Duration;
 
+use quorate_tooling::Error;
 use serde::{Deserialize, Serialize};
-
-use crate::error::Error;
 
 /// A server that does not accept or refuse a connection within this time is unreachable.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

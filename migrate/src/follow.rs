@@ -7,15 +7,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_tooling::{Error, Report};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::Cluster;
-use crate::error::Error;
 use crate::observer::{Event, Observer};
 use crate::record::Phase;
 use crate::replica::Replica;
 use crate::target::{Target, check_available, check_nodes};
-use crate::{Report, Stage};
 
 /// How long transactions are collected before they are written.
 const BATCH_DELAY: Duration = Duration::from_millis(50);
@@ -51,13 +50,13 @@ pub async fn follow<C: Cluster>(
     cluster: &mut C,
     options: FollowOptions,
     report: Arc<dyn Report>,
-) -> Result<(), C::Error> {
+) -> Result<(), Error> {
     check_available(cluster).await?;
     let mut observer = Observer::start(options.addresses, options.timeout, report.clone());
     let first = observer.next().await;
-    match &first {
-        Event::Synchronized { replica, .. } => check_replica(cluster, replica, options.ignore_digest)?,
-        Event::Failed(error) => return Err(error.clone().into()),
+    match first {
+        Event::Synchronized { ref replica, .. } => check_replica(cluster, replica, options.ignore_digest)?,
+        Event::Failed(error) => return Err(error),
         other => unreachable!("the observer starts with a snapshot or a failure, not {other:?}"),
     }
     let target = Target::begin(cluster, &*report).await?;
@@ -84,7 +83,7 @@ struct Follower<'a, C> {
 }
 
 impl<C: Cluster> Follower<'_, C> {
-    async fn run(mut self) -> Result<(), C::Error> {
+    async fn run(mut self) -> Result<(), Error> {
         loop {
             let is_stopped = self.target.record.phase == Phase::Stopped;
             match timeout(if is_stopped { TAKEOVER_POLL } else { HEARTBEAT }, self.observer.next()).await {
@@ -104,7 +103,7 @@ impl<C: Cluster> Follower<'_, C> {
         }
     }
 
-    async fn handle(&mut self, event: Event) -> Result<(), C::Error> {
+    async fn handle(&mut self, event: Event) -> Result<(), Error> {
         match event {
             Event::Synchronized { mut replica, ensemble, epoch, leader } => {
                 let record = &mut self.target.record;
@@ -142,14 +141,14 @@ impl<C: Cluster> Follower<'_, C> {
                 self.target.save().await?;
                 self.report.note("the ensemble has stopped; run `quorate migrate cutover`");
             }
-            Event::Failed(error) => return Err(error.into()),
+            Event::Failed(error) => return Err(error),
         }
         Ok(())
     }
 
     /// Updates the Quorate cluster with the nodes and sessions that have changed since the previous call.
     /// Also stores the migration's progress in the cluster.
-    async fn write_changes(&mut self) -> Result<(), C::Error> {
+    async fn write_changes(&mut self) -> Result<(), Error> {
         let seen = self.target.record.seen;
         let Some(replica) = self.replica.as_mut().filter(|replica| replica.zxid > seen) else {
             return Ok(());
@@ -165,7 +164,7 @@ impl<C: Cluster> Follower<'_, C> {
         self.target.copy_dirty(&replica.tree, &dirty).await?;
         let lag = self.observer.backlog() as u64;
         (self.target.record.complete, self.target.record.lag) = (Some(replica.position()), lag);
-        self.report.progress(Stage::Following, lag);
+        self.report.set_status(&format!("following ZooKeeper, {lag} transactions behind"));
         self.target.save().await
     }
 }

@@ -2,11 +2,10 @@
 //! or aborts that migration.
 
 use quorate_core::id::Zxid;
+use quorate_tooling::{Error, Report};
 use serde::Serialize;
 
-use crate::Report;
 use crate::cluster::Cluster;
-use crate::error::Error;
 use crate::files::ServerFiles;
 use crate::record::{Phase, Record};
 use crate::replica::{DigestCheck, Replica, epoch_of};
@@ -46,12 +45,10 @@ pub async fn import_files<C: Cluster>(
     files: &ServerFiles,
     options: ImportOptions,
     report: &dyn Report,
-) -> Result<Summary, C::Error> {
+) -> Result<Summary, Error> {
     if check_available(cluster).await?.is_some_and(|record| record.ensemble.is_some()) {
         let error = Error::conflict("the cluster is following a running ZooKeeper ensemble");
-        return Err(error
-            .with_hint("run `quorate migrate cutover`, or `quorate migrate abort` first")
-            .into());
+        return Err(error.with_hint("run `quorate migrate cutover`, or `quorate migrate abort` first"));
     }
     let replica =
         if options.snapshot_only { files.load_snapshot(report)? } else { files.load(None, report)?.0 };
@@ -80,7 +77,7 @@ pub(crate) async fn complete<C: Cluster>(
     replica: &Replica,
     epoch: u64,
     report: &dyn Report,
-) -> Result<Summary, C::Error> {
+) -> Result<Summary, Error> {
     let tree = &replica.tree;
     let orphans = tree.orphans().inspect(|path| {
         report.warn(&format!("left out the ephemeral node {path}, because its session does not exist"));
@@ -100,7 +97,7 @@ pub(crate) async fn complete<C: Cluster>(
 ///
 /// # Errors
 /// Fails if the cluster cannot be read.
-pub async fn status<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, C::Error> {
+pub async fn status<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, Error> {
     Ok(read_record(cluster).await?.map(|(record, _)| record))
 }
 
@@ -108,7 +105,7 @@ pub async fn status<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, C::Er
 ///
 /// # Errors
 /// Fails if no migration is in progress.
-pub async fn abort<C: Cluster>(cluster: &mut C, report: &dyn Report) -> Result<(), C::Error> {
+pub async fn abort<C: Cluster>(cluster: &mut C, report: &dyn Report) -> Result<(), Error> {
     let mut target = Target::take_over(cluster, report).await?;
     let record = &mut target.record;
     (record.phase, record.complete, record.ensemble) = (Phase::Aborting, None, None);

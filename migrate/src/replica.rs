@@ -1,9 +1,9 @@
 //! An in-memory replica of ZooKeeper's state: a [`Tree`] and its last applied zxid. It checks that
 //! transactions arrive without gaps, and verifies the tree against ZooKeeper's digests.
 
+use quorate_tooling::Error;
 use serde::{Deserialize, Serialize};
 
-use crate::error::Error;
 use crate::transaction::{Change, Transaction};
 use crate::tree::Tree;
 
@@ -86,7 +86,7 @@ impl Replica {
         let starts_epoch = epoch_of(zxid) > epoch_of(self.zxid) && zxid as u32 == 1;
         if zxid != self.zxid + 1 && !starts_epoch {
             let last = self.zxid;
-            return Err(Error::invalid(format!(
+            return Err(Error::other(format!(
                 "the transactions between {last:#x} and {zxid:#x} are missing"
             )));
         }
@@ -112,7 +112,7 @@ impl Replica {
             return Ok(());
         }
         let error =
-            Error::invalid(format!("the tree at zxid {:#x} does not match ZooKeeper's digest", self.zxid));
+            Error::other(format!("the tree at zxid {:#x} does not match ZooKeeper's digest", self.zxid));
         Err(error.with_hint(
             "a log may be missing, or the files may be from different servers. If ZooKeeper itself reports \
              a digest mismatch, --ignore-digest imports the tree as it is",

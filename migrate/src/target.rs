@@ -7,19 +7,18 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use quorate_core::access::acl::AclEntry;
+use quorate_core::error::ErrorKind;
 use quorate_core::id::{SessionId, Zxid};
 use quorate_core::operations::bulk::{BulkOperation, NodeImage};
 use quorate_core::tree::path::{is_reserved, is_within};
+use quorate_tooling::{Error, Report};
 
 use crate::cluster::Cluster;
-use crate::error::Error;
 use crate::password::password_of;
 use crate::record::{RECORD_PATH, Record};
 use crate::tree::{Dirty, Entry, Tree};
-use crate::{Report, Stage};
 
 /// The maximum number of rejected nodes that one error message lists.
 const LISTED_MAX: usize = 20;
@@ -50,7 +49,7 @@ struct Difference<'a> {
 }
 
 /// Returns the record of the unfinished migration and the version of its node, if there is one.
-pub async fn read_record<C: Cluster>(cluster: &mut C) -> Result<Option<(Record, i32)>, C::Error> {
+pub async fn read_record<C: Cluster>(cluster: &mut C) -> Result<Option<(Record, i32)>, Error> {
     // Without the mark, a node at this path is a client's.
     if !cluster.imports().iter().any(|root| root == "/") {
         return Ok(None);
@@ -63,23 +62,23 @@ pub async fn read_record<C: Cluster>(cluster: &mut C) -> Result<Option<(Record, 
 }
 
 /// Fails unless the cluster is empty or has an unfinished migration. Returns that migration's record.
-pub async fn check_available<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, C::Error> {
+pub async fn check_available<C: Cluster>(cluster: &mut C) -> Result<Option<Record>, Error> {
     if let Some((record, _)) = read_record(cluster).await? {
         return Ok(Some(record));
     }
     if let Some(root) = cluster.imports().first() {
         let error = Error::conflict(format!("another import of {root} is not complete"));
-        return Err(error.with_hint("migrate to a new cluster").into());
+        return Err(error.with_hint("migrate to a new cluster"));
     }
     match first_content(cluster, &[]).await? {
-        Some(content) => Err(not_empty(&content).into()),
+        Some(content) => Err(not_empty(&content)),
         None => Ok(None),
     }
 }
 
 /// Returns a description of the first node or session that makes the cluster non-empty, or `None` if it is
 /// empty. Built-in nodes and the `ignored` paths do not count.
-async fn first_content<C: Cluster>(cluster: &mut C, ignored: &[&str]) -> Result<Option<String>, C::Error> {
+async fn first_content<C: Cluster>(cluster: &mut C, ignored: &[&str]) -> Result<Option<String>, Error> {
     let mut cursor = C::Cursor::default();
     while let Some(NodeImage { path, data, .. }) = cluster.next_node(&mut cursor).await? {
         let is_own = is_within(&path, "/quorate") || path == "/zookeeper/config" || ignored.contains(&&*path);
@@ -107,7 +106,7 @@ pub fn check_nodes<'a>(cluster: &impl Cluster, nodes: impl Iterator<Item = Entry
         return Ok(());
     }
     let count = listed.len() + rejections.count();
-    Err(Error::invalid(format!("the cluster cannot store {count} of the nodes:\n  {}", listed.join("\n  ")))
+    Err(Error::other(format!("the cluster cannot store {count} of the nodes:\n  {}", listed.join("\n  ")))
         .with_hint(
             "raise the members' limits or change these nodes in ZooKeeper, then run the command again",
         ))
@@ -120,7 +119,7 @@ fn is_clusters_own(path: &str) -> bool {
 
 impl<'a, C: Cluster> Target<'a, C> {
     /// Takes over the unfinished migration, or starts one if the cluster is empty.
-    pub async fn begin(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, C::Error> {
+    pub async fn begin(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, Error> {
         if check_available(cluster).await?.is_some() {
             report.note("resuming the unfinished migration");
             return Target::take_over(cluster, report).await;
@@ -131,7 +130,7 @@ impl<'a, C: Cluster> Target<'a, C> {
         }
         // A random first version keeps a command of an aborted migration from matching a later one.
         let random = getrandom::u32()
-            .map_err(|error| Error::invalid(format!("cannot generate a random number: {error}")))?;
+            .map_err(|error| Error::other(format!("cannot generate a random number: {error}")))?;
         let mut target = Target { cluster, report, record, version: (random >> 2).cast_signed() };
         target.cluster.set_guard(BulkOperation::Check { path: RECORD_PATH.into(), version: None });
         target.cluster.push(BulkOperation::BeginImport { path: "/".into() }).await?;
@@ -139,25 +138,24 @@ impl<'a, C: Cluster> Target<'a, C> {
         // A client may have come between the check and the mark.
         if let Some(content) = first_content(target.cluster, &[RECORD_PATH]).await? {
             target.finish(Zxid(0)).await?;
-            return Err(not_empty(&content).into());
+            return Err(not_empty(&content));
         }
         Ok(target)
     }
 
     /// Takes over the unfinished migration from the command that owns it.
-    pub async fn take_over(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, C::Error> {
+    pub async fn take_over(cluster: &'a mut C, report: &'a dyn Report) -> Result<Target<'a, C>, Error> {
         let mut target = Target { cluster, report, record: Record::default(), version: 0 };
         for _ in 0..TAKEOVER_ATTEMPTS {
             (target.record, target.version) = read_record(target.cluster).await?.ok_or_else(no_migration)?;
             target.guard();
             match target.write_record().await {
-                Err(error) if C::is_guard_failure(&error) => {}
+                Err(error) if error.is(ErrorKind::BadVersion) => {}
                 written => return written.map(|()| target),
             }
         }
         Err(Error::conflict("another `quorate migrate` command is importing into this cluster")
-            .with_hint("stop the other command first")
-            .into())
+            .with_hint("stop the other command first"))
     }
 
     pub fn cluster(&self) -> &C {
@@ -165,25 +163,25 @@ impl<'a, C: Cluster> Target<'a, C> {
     }
 
     /// Returns whether another command has taken over or finished the migration.
-    pub async fn is_taken_over(&mut self) -> Result<bool, C::Error> {
+    pub async fn is_taken_over(&mut self) -> Result<bool, Error> {
         Ok(self.cluster.node(RECORD_PATH).await?.is_none_or(|node| node.version != self.version))
     }
 
     /// Sends the queued operations to the cluster, followed by a write of the migration record.
-    pub async fn save(&mut self) -> Result<(), C::Error> {
+    pub async fn save(&mut self) -> Result<(), Error> {
         let saved = self.write_record().await;
-        saved.map_err(explain::<C>)
+        saved.map_err(explain)
     }
 
     /// Makes the cluster's contents equal to `tree`, regardless of what the cluster held before. Then reads
     /// them back to verify the copy.
-    pub async fn copy_all(&mut self, tree: &Tree) -> Result<(), C::Error> {
+    pub async fn copy_all(&mut self, tree: &Tree) -> Result<(), Error> {
         let difference = self.compare(tree).await?;
         if difference.written.is_empty() && difference.deleted.is_empty() && difference.sessions.is_empty() {
             return Ok(());
         }
         let queued = self.write(tree, difference).await;
-        queued.map_err(explain::<C>)?;
+        queued.map_err(explain)?;
         self.save().await?;
         let left = self.compare(tree).await?;
         let path = left.written.first().map(|entry| entry.path.to_owned()).or(left.deleted.first().cloned());
@@ -193,16 +191,14 @@ impl<'a, C: Cluster> Target<'a, C> {
                 let error = Error::conflict(format!(
                     "verification failed: {what} differs between ZooKeeper and the Quorate cluster"
                 ));
-                Err(error
-                    .with_hint("another client may be writing to the cluster; run the command again")
-                    .into())
+                Err(error.with_hint("another client may be writing to the cluster; run the command again"))
             }
         }
     }
 
     /// Queues writes that copy the nodes and sessions listed in `dirty` from `tree` to the cluster, or delete
     /// them if `tree` no longer has them. Call [`Target::save`] afterwards to flush the queue.
-    pub async fn copy_dirty(&mut self, tree: &Tree, dirty: &Dirty) -> Result<(), C::Error> {
+    pub async fn copy_dirty(&mut self, tree: &Tree, dirty: &Dirty) -> Result<(), Error> {
         let mut difference = Difference { sessions: dirty.sessions.clone(), ..Difference::default() };
         for path in &dirty.paths {
             match tree.entry(path) {
@@ -212,14 +208,14 @@ impl<'a, C: Cluster> Target<'a, C> {
             }
         }
         let queued = self.write(tree, difference).await;
-        queued.map_err(explain::<C>)
+        queued.map_err(explain)
     }
 
     /// Removes everything that the migration has written, and opens the cluster to clients again.
-    pub async fn roll_back(mut self) -> Result<(), C::Error> {
+    pub async fn roll_back(mut self) -> Result<(), Error> {
         self.copy_all(&Tree::initial()).await?;
         for node in self.record.originals.clone() {
-            self.cluster.push(BulkOperation::Replace { node }).await.map_err(explain::<C>)?;
+            self.cluster.push(BulkOperation::Replace { node }).await.map_err(explain)?;
         }
         self.save().await?;
         self.finish(Zxid(0)).await
@@ -227,16 +223,16 @@ impl<'a, C: Cluster> Target<'a, C> {
 
     /// Ends the migration in one transaction, which deletes the migration record, raises the cluster's zxid
     /// above `zxid_floor` and opens the cluster to clients. The caller must have sent all queued operations.
-    pub async fn finish(self, zxid_floor: Zxid) -> Result<(), C::Error> {
+    pub async fn finish(self, zxid_floor: Zxid) -> Result<(), Error> {
         self.cluster.push(BulkOperation::Delete { path: RECORD_PATH.into(), updates_parent: false }).await?;
         self.cluster.push(BulkOperation::EndImport { path: "/".into() }).await?;
-        self.cluster.flush(zxid_floor).await.map(drop).map_err(explain::<C>)
+        self.cluster.flush(zxid_floor).await.map(drop).map_err(explain)
     }
 
     /// Queues the writes and deletes in `difference`, which make the cluster equal to `tree`. Parents are
     /// created before their children and deleted after them. Likewise, sessions are created before their
     /// ephemeral nodes and deleted after them.
-    async fn write(&mut self, tree: &Tree, difference: Difference<'_>) -> Result<(), C::Error> {
+    async fn write(&mut self, tree: &Tree, difference: Difference<'_>) -> Result<(), Error> {
         let Difference { written, deleted, sessions } = difference;
         for (id, timeout_ms) in sessions.iter().filter_map(|id| Some((*id, *tree.sessions().get(id)?))) {
             let (session, password) = (SessionId(id), password_of(id));
@@ -248,7 +244,7 @@ impl<'a, C: Cluster> Target<'a, C> {
         for (count, entry) in (1_u64..).zip(written) {
             self.cluster.push(BulkOperation::Replace { node: entry.image() }).await?;
             if count.is_multiple_of(PROGRESS_NODES) {
-                self.report.progress(Stage::Writing, count);
+                self.report.set_status(&format!("wrote {count} nodes"));
             }
         }
         for id in sessions.iter().filter(|id| !tree.sessions().contains_key(id)) {
@@ -259,7 +255,7 @@ impl<'a, C: Cluster> Target<'a, C> {
 
     /// Returns the changes that would make the cluster equal to `tree`. It scans both in the same path order,
     /// which avoids a separate lookup for each node.
-    async fn compare<'t>(&mut self, tree: &'t Tree) -> Result<Difference<'t>, C::Error> {
+    async fn compare<'t>(&mut self, tree: &'t Tree) -> Result<Difference<'t>, Error> {
         let mut entries: Vec<Entry<'t>> = tree.entries().collect();
         // The entries are almost in this order already, so a stable sort takes about one pass.
         entries.sort_by(|first, second| depth_first(first.path, second.path));
@@ -268,7 +264,7 @@ impl<'a, C: Cluster> Target<'a, C> {
         while let Some(node) = self.cluster.next_node(&mut cursor).await? {
             count += 1;
             if count.is_multiple_of(PROGRESS_NODES) {
-                self.report.progress(Stage::Comparing, count);
+                self.report.set_status(&format!("compared {count} nodes"));
             }
             while let Some(missing) = entries.next_if(|entry| depth_first(entry.path, &node.path).is_lt()) {
                 difference.written.push(missing);
@@ -286,9 +282,8 @@ impl<'a, C: Cluster> Target<'a, C> {
         Ok(difference)
     }
 
-    async fn write_record(&mut self) -> Result<(), C::Error> {
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        self.record.updated_ms = now.as_millis() as i64;
+    async fn write_record(&mut self) -> Result<(), Error> {
+        self.record.updated_ms = quorate_tooling::now_ms();
         let data = serde_json::to_vec(&self.record).expect("the record has no maps");
         let version = self.version.wrapping_add(1);
         let (path, acl) = (RECORD_PATH.into(), AclEntry::open());
@@ -305,7 +300,7 @@ impl<'a, C: Cluster> Target<'a, C> {
         let error = Error::conflict(format!(
             "cannot write {path}: it conflicts with the nodes that are in the cluster"
         ));
-        Err(error.with_hint("another client may be writing to the cluster; run the command again").into())
+        Err(error.with_hint("another client may be writing to the cluster; run the command again"))
     }
 
     fn guard(&mut self) {
@@ -334,9 +329,9 @@ pub fn no_migration() -> Error {
 
 /// Converts a failed version check on the migration record into an error that says that another command has
 /// taken over. Returns other errors unchanged.
-fn explain<C: Cluster>(error: C::Error) -> C::Error {
-    match C::is_guard_failure(&error) {
-        true => Error::conflict("another command has taken over the migration").into(),
+fn explain(error: Error) -> Error {
+    match error.is(ErrorKind::BadVersion) {
+        true => Error::conflict("another command has taken over the migration"),
         false => error,
     }
 }

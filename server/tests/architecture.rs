@@ -1,4 +1,4 @@
-//! Checks project rules that the compiler does not enforce: the dependency order of the server's crates,
+//! Checks project rules that the compiler does not enforce: the dependency order of the crates,
 //! which crates may use which libraries, that every file starts with a description, and that links in
 //! documents resolve.
 
@@ -26,8 +26,10 @@ const LAYERS: [&str; 16] = [
 ];
 /// The layers that serve clients.
 const FRONTENDS: [&str; 8] = ["frontends", "grpc", "xds", "zookeeper", "dns", "http", "console", "consul"];
-/// The maximum number of lines in one crate. A larger crate should be split.
-const CRATE_LINES_MAX: usize = 15_000;
+/// The SDK and the crates of the command-line tool, from the bottom up.
+const CLIENT_LAYERS: [&str; 5] = ["client", "tooling", "backup", "migrate", "cli"];
+/// The maximum number of lines of production code in one crate. A larger crate should be split.
+const CRATE_LINES_MAX: usize = 12_000;
 
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("server/ is in the workspace").into()
@@ -58,14 +60,31 @@ fn code(path: &Path) -> String {
     read(path).lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n")
 }
 
+/// Counts a file's lines without comments, blank lines, tests and generated code.
+fn production_lines(path: &Path) -> usize {
+    let name = path.strip_prefix(root()).expect("a file of the workspace").to_string_lossy();
+    if ["/generated/", "/tests/", "tests.rs"].iter().any(|part| name.contains(part)) {
+        return 0;
+    }
+    code(path)
+        .lines()
+        .take_while(|line| *line != "mod tests {")
+        .filter(|line| !line.trim().is_empty())
+        .count()
+}
+
+fn directory(layer: &str) -> PathBuf {
+    if LAYERS.contains(&layer) { root().join("server").join(layer) } else { root().join(layer) }
+}
+
 fn sources(layer: &str) -> Vec<PathBuf> {
-    let files = files_below(&root().join("server").join(layer).join("src"), ".rs");
-    assert!(!files.is_empty(), "server/{layer} has no sources");
+    let files = files_below(&directory(layer).join("src"), ".rs");
+    assert!(!files.is_empty(), "{layer} has no sources");
     files
 }
 
 fn depends_on(layer: &str, package: &str) -> bool {
-    let manifest = read(&root().join("server").join(layer).join("Cargo.toml"));
+    let manifest = read(&directory(layer).join("Cargo.toml"));
     manifest.lines().any(|line| line.split(['.', ' ']).next() == Some(package))
 }
 
@@ -79,10 +98,30 @@ fn crates_depend_only_on_lower_layers() {
 }
 
 #[test]
+fn the_tools_depend_only_on_lower_layers_and_not_on_the_server() {
+    for (position, layer) in CLIENT_LAYERS.iter().enumerate() {
+        for other in CLIENT_LAYERS[position + 1..].iter().chain(&LAYERS).chain(&["server"]) {
+            assert!(!depends_on(layer, &format!("quorate-{other}")), "{layer} depends on {other}");
+        }
+    }
+}
+
+#[test]
+fn only_the_cli_parses_arguments_and_draws_progress() {
+    for package in ["clap", "indicatif"] {
+        let users: Vec<_> = CLIENT_LAYERS.into_iter().filter(|layer| depends_on(layer, package)).collect();
+        assert_eq!(users, ["cli"], "{package}");
+    }
+}
+
+#[test]
 fn no_crate_is_too_large() {
-    for layer in LAYERS {
-        let lines: usize = sources(layer).iter().map(|path| read(path).lines().count()).sum();
-        assert!(lines <= CRATE_LINES_MAX, "{layer} has {lines} lines");
+    for manifest in files_below(&root(), "Cargo.toml") {
+        let sources = manifest.with_file_name("src");
+        if !sources.ends_with("core/src") && !sources.ends_with("jepsen-tests/src") {
+            let lines: usize = files_below(&sources, ".rs").iter().map(|path| production_lines(path)).sum();
+            assert!(lines <= CRATE_LINES_MAX, "{} has {lines} lines", sources.display());
+        }
     }
 }
 
@@ -130,19 +169,10 @@ fn the_core_is_pure() {
 
 #[test]
 fn every_source_file_starts_with_a_description() {
-    let directories = [
-        "core/src",
-        "proto/src",
-        "server/src",
-        "client/src",
-        "cli/src",
-        "migrate/src",
-        "jepsen-tests/src",
-        "bench/src",
-    ];
+    let directories = ["core/src", "proto/src", "server/src", "jepsen-tests/src", "bench/src"];
     let files = directories.into_iter().flat_map(|directory| files_below(&root().join(directory), ".rs"));
     let missing: Vec<PathBuf> = files
-        .chain(LAYERS.into_iter().flat_map(sources))
+        .chain(LAYERS.into_iter().chain(CLIENT_LAYERS).flat_map(sources))
         .filter(|path| !read(path).starts_with("//!"))
         .collect();
     assert!(missing.is_empty(), "these files do not start with //!: {missing:#?}");

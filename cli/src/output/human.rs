@@ -1,17 +1,10 @@
 //! Formats times, sizes and data for human-readable output. Control characters in stored data are escaped, so
 //! they never reach a terminal.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use quorate_core::id::Timestamp;
 pub use quorate_core::text::human::{duration, size};
 use quorate_core::text::{escape, escape_bytes};
-
-/// Returns the local time in milliseconds since the Unix epoch.
-pub fn now_ms() -> i64 {
-    let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(elapsed.as_millis()).unwrap_or(i64::MAX)
-}
+pub use quorate_tooling::now_ms;
 
 /// Formats a timestamp with its age, as in "2026-11-21 08:46:54 UTC (3m 20s ago)".
 pub fn time(at: Timestamp, now_ms: i64) -> String {

@@ -11,14 +11,14 @@ use std::io::ErrorKind::NotFound;
 use std::io::Seek;
 use std::path::{Path, PathBuf};
 
+use quorate_tooling::{Error, Report};
+
 use self::log::{LogEntry, LogReader};
 use self::snapshot::Compression;
-use crate::error::Error;
 use crate::input::Input;
 use crate::replica::{Position, Replica, is_transaction};
 use crate::transaction::Transaction;
 use crate::tree::Tree;
-use crate::{Report, Stage};
 
 /// The number of replayed transactions between two progress reports.
 const PROGRESS_TRANSACTIONS: u64 = 4096;
@@ -163,7 +163,7 @@ impl ServerFiles {
             let end = read_log(&log.path, |transaction| {
                 (last, count) = (transaction.zxid, count + 1);
                 if count.is_multiple_of(PROGRESS_TRANSACTIONS) {
-                    report.progress(Stage::Replaying, count);
+                    report.set_status(&format!("replayed {count} transactions"));
                 }
                 note_position(&mut replica, transaction.zxid);
                 replica
@@ -260,7 +260,7 @@ fn list(directory: &Path, prefix: &str) -> Result<Vec<NumberedFile>, Error> {
 
 fn read_snapshot(snapshot: &NumberedFile, report: &dyn Report) -> Result<Replica, Error> {
     let file = File::open(&snapshot.path).map_err(|error| Error::in_file(&snapshot.path, error))?;
-    let progress = |nodes: usize| report.progress(Stage::Reading, nodes as u64);
+    let progress = |nodes: usize| report.set_status(&format!("read {nodes} nodes"));
     snapshot::read_file(file, snapshot.compression, snapshot.zxid, &progress)
         .map_err(|error| Error::in_file(&snapshot.path, error))
 }

@@ -11,14 +11,13 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use quorate_tooling::{Error, Report};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use self::protocol::{Connection, Interruption};
 use crate::ensemble::{Ensemble, connect};
-use crate::error::Error;
 use crate::replica::Replica;
 use crate::transaction::Transaction;
-use crate::{Report, Stage};
 
 /// The memory that queued transactions may take.
 const QUEUE_BYTES: usize = 512 << 20;
@@ -117,7 +116,7 @@ impl ObserverThread {
                 };
                 if self.ensemble.is_none() && started.elapsed() > timeout {
                     let error =
-                        Error::unreachable(format!("found no ZooKeeper leader ({})", failures.join("; ")));
+                        Error::unavailable(format!("found no ZooKeeper leader ({})", failures.join("; ")));
                     return self.send(Event::Failed(error.with_hint(
                         "--from takes the first port of each server.N line of zoo.cfg, usually 2888. A standalone \
                          server, sslQuorum and quorum.auth need `quorate migrate files` instead",
@@ -161,9 +160,9 @@ impl ObserverThread {
         self.leader = self.leader.filter(|(_, known)| *known == epoch);
         self.is_stopped = false;
         let (replica, configuration) =
-            connection.synchronize(&|nodes| self.report.progress(Stage::Reading, nodes as u64))?;
+            connection.synchronize(&|nodes| self.report.set_status(&format!("read {nodes} nodes")))?;
         let ensemble = Ensemble::parse(&configuration, address.ip()).ok_or_else(|| {
-            let error = Error::invalid(
+            let error = Error::other(
                 "the ZooKeeper leader did not send the ensemble's server list: following an ensemble \
                  requires ZooKeeper 3.5 or later",
             );

@@ -13,8 +13,8 @@ use std::io::{Read, Write};
 
 use bytes::{BufMut, BytesMut};
 use quorate_proto::zookeeper::jute::put_buffer;
+use quorate_tooling::Error;
 
-use crate::error::Error;
 use crate::files::snapshot::read_tree;
 use crate::input::{Input, ReadError};
 use crate::replica::{Replica, epoch_of};
@@ -61,7 +61,7 @@ impl From<ReadError> for Interruption {
 }
 
 fn unexpected(problem: impl std::fmt::Display) -> Interruption {
-    Interruption::Fatal(Error::invalid(format!("cannot follow the ZooKeeper leader: {problem}")))
+    Interruption::Fatal(Error::other(format!("cannot follow the ZooKeeper leader: {problem}")))
 }
 
 struct Packet {

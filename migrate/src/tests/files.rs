@@ -6,8 +6,9 @@ use quorate_core::operations::bulk::NodeKind;
 use quorate_core::operations::command::{Create, Operation};
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::tree::znode::CreateMode;
+use quorate_tooling::Error;
 
-use super::support::{Failure, Fixture, Memory, Warnings, bodies};
+use super::support::{Fixture, Memory, Warnings, bodies};
 use crate::target::Target;
 use crate::tree::{Node, Tree};
 use crate::{DigestCheck, ImportOptions, ServerFiles, Summary, abort, import_files};
@@ -18,13 +19,13 @@ async fn import_with(
     cluster: &mut Memory,
     fixture: &Fixture,
     options: ImportOptions,
-) -> Result<(Summary, String), Failure> {
+) -> Result<(Summary, String), Error> {
     let (files, warnings) = (ServerFiles::open(fixture.data_dir(), None)?, Warnings::default());
     let summary = import_files(cluster, &files, options, &warnings).await?;
     Ok((summary, warnings.0.into_inner().expect("not poisoned")))
 }
 
-async fn import(cluster: &mut Memory, fixture: &Fixture) -> Result<(Summary, String), Failure> {
+async fn import(cluster: &mut Memory, fixture: &Fixture) -> Result<(Summary, String), Error> {
     import_with(cluster, fixture, ImportOptions::default()).await
 }
 

@@ -8,28 +8,21 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Mutex;
 
-use quorate_core::error::{Error as CoreError, ErrorKind};
+use quorate_core::error::Error as CoreError;
 use quorate_core::id::{MemberId, Zxid};
 use quorate_core::operations::bulk::{self, BulkOperation, BulkWrite, NodeImage, NodeKind};
 use quorate_core::operations::command::{Command, EntryHeader, Operation, Origin};
 use quorate_core::operations::reply::WriteResult;
 use quorate_core::operations::reserve::{self, Shortage, Source};
 use quorate_core::state::{CommandOutcome, State, StateLoader};
+use quorate_tooling::{Error, Report};
 use tempfile::TempDir;
 
-use crate::{Cluster, Error, Report, Stage};
+use crate::Cluster;
 
 /// The maximum number of operations per request. It is small, so that even the small fixtures need several
 /// requests.
 const REQUEST_OPERATIONS: usize = 4;
-
-#[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    #[error(transparent)]
-    Migration(#[from] Error),
-    #[error(transparent)]
-    Cluster(#[from] CoreError),
-}
 
 /// A connection to a fake cluster that consists of one in-memory state machine.
 pub struct Memory {
@@ -130,11 +123,12 @@ impl Memory {
         lines.concat()
     }
 
-    fn send(&mut self, zxid_floor: Zxid) -> Result<(), Failure> {
-        let lost = || CoreError::new(ErrorKind::Unavailable, "the connection is lost");
+    fn send(&mut self, zxid_floor: Zxid) -> Result<(), Error> {
+        let lost = || Error::unavailable("the connection is lost");
         self.requests_left = self.requests_left.checked_sub(1).ok_or_else(lost)?;
         let operations: Vec<_> = self.guard.iter().cloned().chain(self.queued.drain(..)).collect();
-        let result = self.apply(Operation::Bulk(BulkWrite { zxid_floor, operations: operations.clone() }))?;
+        let result = self.apply(Operation::Bulk(BulkWrite { zxid_floor, operations: operations.clone() }));
+        let result = result.map_err(|error| Error::from_cluster(&error, ""))?;
         self.skipped
             .extend(bulk::skipped(&result).into_iter().map(|index| operations[index as usize].path().into()));
         Ok(())
@@ -142,12 +136,7 @@ impl Memory {
 }
 
 impl Cluster for Memory {
-    type Error = Failure;
     type Cursor = Option<String>;
-
-    fn is_guard_failure(error: &Failure) -> bool {
-        matches!(error, Failure::Cluster(error) if error.kind == ErrorKind::BadVersion)
-    }
 
     fn imports(&self) -> &[String] {
         &self.imports
@@ -162,7 +151,7 @@ impl Cluster for Memory {
         (self.guard, self.queued) = (Some(guard), Vec::new());
     }
 
-    async fn push(&mut self, operation: BulkOperation) -> Result<(), Failure> {
+    async fn push(&mut self, operation: BulkOperation) -> Result<(), Error> {
         if self.queued.len() == REQUEST_OPERATIONS {
             self.send(Zxid(0))?;
         }
@@ -170,23 +159,23 @@ impl Cluster for Memory {
         Ok(())
     }
 
-    async fn flush(&mut self, zxid_floor: Zxid) -> Result<Vec<String>, Failure> {
+    async fn flush(&mut self, zxid_floor: Zxid) -> Result<Vec<String>, Error> {
         self.send(zxid_floor)?;
         Ok(std::mem::take(&mut self.skipped))
     }
 
-    async fn node(&mut self, path: &str) -> Result<Option<NodeImage>, Failure> {
+    async fn node(&mut self, path: &str) -> Result<Option<NodeImage>, Error> {
         Ok(self.state.borrow().node_image(path))
     }
 
-    async fn next_node(&mut self, cursor: &mut Option<String>) -> Result<Option<NodeImage>, Failure> {
+    async fn next_node(&mut self, cursor: &mut Option<String>) -> Result<Option<NodeImage>, Error> {
         let node = self.state.borrow().scan("/", cursor.as_deref()).next();
         *cursor = node.as_ref().map(|node| node.path.clone());
         self.scanned += 1;
         Ok(node)
     }
 
-    async fn sessions(&mut self) -> Result<BTreeMap<u64, u32>, Failure> {
+    async fn sessions(&mut self) -> Result<BTreeMap<u64, u32>, Error> {
         Ok(self.state.borrow().sessions().map(|session| (session.session.0, session.timeout_ms)).collect())
     }
 }
@@ -196,8 +185,6 @@ impl Cluster for Memory {
 pub struct Warnings(pub Mutex<String>);
 
 impl Report for Warnings {
-    fn progress(&self, _: Stage, _: u64) {}
-
     fn note(&self, _: &str) {}
 
     fn warn(&self, text: &str) {

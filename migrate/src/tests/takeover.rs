@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
 use quorate_proto::zookeeper::jute::{put_buffer, put_string};
+use quorate_tooling::Error;
 use tokio::time::{sleep, timeout};
 
-use super::support::{Failure, Fixture, Memory, Warnings, bodies};
+use super::support::{Fixture, Memory, Warnings, bodies};
 use crate::{CutoverOptions, FollowOptions, Phase, Record, ServerFiles, abort, cut_over, follow, status};
 
 const CONFIRMED: CutoverOptions = CutoverOptions { is_stop_confirmed: true, ignore_digest: false };
@@ -136,7 +137,7 @@ async fn try_cutover(
     cluster: &mut Memory,
     servers: &[&Fixture],
     options: CutoverOptions,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let open = |fixture: &&Fixture| ServerFiles::open(fixture.data_dir(), None).expect("there are files");
     let servers: Vec<_> = servers.iter().map(open).collect();
     cut_over(cluster, &servers, options, &Warnings::default()).await.map(drop)
@@ -154,7 +155,7 @@ async fn while_following(
     cluster: &Memory,
     options: FollowOptions,
     script: impl Future<Output = ()>,
-) -> Result<(), Failure> {
+) -> Result<(), Error> {
     let mut connection = cluster.connect();
     tokio::join!(follow(&mut connection, options, Arc::new(Warnings::default())), script).0
 }

@@ -1,11 +1,11 @@
 //! `quorate backup list`: prints the time ranges that a backup can restore. Reads only file names.
 
 use clap::Args;
+use quorate_backup::objects::{ClusterIds, Object};
+use quorate_backup::ranges::{Range, exact_time, gap_after_last_range, ranges};
 use serde::Serialize;
 
-use super::objects::{ClusterIds, Object};
-use super::ranges::{Range, exact_time, gap_after_last_range, ranges};
-use super::store::Store;
+use super::location;
 use crate::context::Context;
 use crate::failure::Outcome;
 use crate::output::human::size;
@@ -37,14 +37,14 @@ struct SnapshotJson {
 }
 
 pub async fn run(arguments: &ListArguments, context: &mut Context) -> Outcome {
-    let (store, archive) = Store::open(&arguments.from).await?;
+    let store = location::open(&arguments.from, &context.output).await?;
     let stored = store.list().await?;
     let snapshots = stored.iter().filter_map(|stored| match stored.object {
         Object::Snapshot { zxid, time_ms, .. } => Some(SnapshotJson { time_ms, zxid, bytes: stored.bytes }),
         Object::Entries { .. } => None,
     });
     let document = ListJson {
-        cluster: archive.cluster,
+        cluster: store.cluster(),
         bytes: stored.iter().map(|stored| stored.bytes).sum(),
         ranges: ranges(&stored),
         snapshots: snapshots.collect(),

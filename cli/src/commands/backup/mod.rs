@@ -1,37 +1,16 @@
-//! `quorate backup`: continuous backup with point-in-time restore. Each subcommand has its own file.
-//!
-//! - [`objects`] defines the files of a backup, and [`store`] keeps them in a directory or an S3 bucket.
-//! - [`ranges`] works out which time ranges those files can restore.
-//! - [`archiver`] implements the `run` subcommand, which writes the backup. It uses [`log_stream`] to receive
-//!   the log, [`snapshots`] to add snapshots, and [`continuity`] to check that the cluster's log continues
-//!   the backup.
-//! - [`load`] reads and checks one file, and [`replay`] rebuilds the state at a given time or zxid
-//!   ([`restore_point`]).
+//! `quorate backup`: continuous backup with point-in-time restore. [`quorate_backup`] does the work.
 
-mod archiver;
-mod continuity;
-#[cfg(test)]
-mod damage_tests;
 mod list;
-mod load;
-mod log_stream;
-pub mod objects;
-mod ranges;
-mod replay;
-mod restore;
-pub mod restore_point;
+mod location;
+pub mod restore;
 mod retire;
-mod snapshots;
-mod store;
+mod run;
 mod verify;
 
 use clap::{Args, Subcommand};
 
 use crate::context::Context;
 use crate::failure::Outcome;
-
-/// The progress bar template for reading a backup.
-const PROGRESS_TEMPLATE: &str = "{spinner} {msg}  {wide_bar}  {binary_bytes}/{binary_total_bytes}  {eta}";
 
 /// Manage continuous backups with point-in-time restore.
 #[derive(Args, Debug)]
@@ -42,7 +21,7 @@ pub struct BackupArguments {
 
 #[derive(Debug, Subcommand)]
 enum BackupCommand {
-    Run(archiver::RunArguments),
+    Run(run::RunArguments),
     List(list::ListArguments),
     Verify(verify::VerifyArguments),
     Restore(restore::RestoreArguments),
@@ -51,7 +30,7 @@ enum BackupCommand {
 
 pub async fn run(arguments: BackupArguments, context: &mut Context) -> Outcome {
     match arguments.command {
-        BackupCommand::Run(arguments) => archiver::run(arguments, context).await,
+        BackupCommand::Run(arguments) => run::run(arguments, context).await,
         BackupCommand::List(arguments) => list::run(&arguments, context).await,
         BackupCommand::Verify(arguments) => verify::run(&arguments, context).await,
         BackupCommand::Restore(arguments) => restore::run(arguments, context).await,

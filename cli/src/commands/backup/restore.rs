@@ -4,18 +4,20 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_backup::partial_file::PartialFile;
+use quorate_backup::replay::state_at;
+use quorate_backup::restore_point::RestorePoint;
+use quorate_backup::snapshot_file;
+use quorate_backup::store::LOST_AND_FOUND;
 
-use super::PROGRESS_TEMPLATE;
-use super::replay::{Replay, state_at};
-use super::restore_point::RestorePoint;
-use super::store::{LOST_AND_FOUND, Store};
+use super::location::{self, PROGRESS_TEMPLATE};
 use crate::commands::mirror;
 use crate::commands::snapshot::restore::run_server;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
-use crate::output::human::instant;
-use crate::partial_file::PartialFile;
-use crate::snapshot_file;
+use crate::output::human::{instant, now_ms};
+use crate::reporter::Reporter;
+use crate::values::parse_duration;
 
 /// The file names to ignore when checking that a data directory is empty. `LOCK` is included because a failed
 /// restore leaves that file behind.
@@ -32,7 +34,7 @@ pub struct RestoreArguments {
     #[arg(long, value_name = "DIRECTORY|s3://…")]
     from: String,
     /// Restore point: a UTC time (2026-01-31 13:05:00), an age (10m) or a zxid. Defaults to the latest point.
-    #[arg(long, value_name = "TIME|ZXID")]
+    #[arg(long, value_name = "TIME|ZXID", value_parser = parse_restore_point)]
     at: Option<RestorePoint>,
     /// Data directory of the new member. Must be empty or not exist.
     #[arg(long)]
@@ -63,10 +65,9 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
         let what = format!("{} is not empty: restore into an empty or new directory", directory.display());
         return Err(Failure::conflict(what));
     }
-    let (store, _) = Store::open(&from).await?;
-    let bar = context.output.progress(PROGRESS_TEMPLATE);
-    let Replay { state, .. } =
-        state_at(&store, at.unwrap_or(RestorePoint::Newest), &bar, &context.output).await?;
+    let store = location::open(&from, &context.output).await?;
+    let point = at.unwrap_or(RestorePoint::Newest);
+    let state = state_at(&store, point, &Reporter::new(context.output, PROGRESS_TEMPLATE)).await?;
     let (restored_time, zxid) = (instant(state.time()), state.zxid());
     context.output.note(&format!("restoring the state as of {restored_time} UTC, transaction {zxid}"));
     if let Some(path) = subtree {
@@ -98,7 +99,7 @@ fn temporary_snapshot(data_dir: &std::path::Path) -> Outcome<(PathBuf, PartialFi
         let file = base.with_extension(format!("{}.qsnap", std::process::id()));
         PartialFile::create(&file).map(|partial| (file, partial))
     };
-    create(data_dir).or_else(|_| create(&std::env::temp_dir().join("quorate")))
+    Ok(create(data_dir).or_else(|_| create(&std::env::temp_dir().join("quorate")))?)
 }
 
 fn is_non_empty(directory: &std::path::Path) -> bool {
@@ -106,9 +107,30 @@ fn is_non_empty(directory: &std::path::Path) -> bool {
     std::fs::read_dir(directory).is_ok_and(|entries| entries.flatten().any(is_content))
 }
 
+/// Parses a time, an age or a zxid.
+pub fn parse_restore_point(text: &str) -> Result<RestorePoint, &'static str> {
+    let text = text.trim();
+    match parse_duration(text.strip_suffix("ago").unwrap_or(text).trim()) {
+        Ok(age) => {
+            Ok(RestorePoint::Time(now_ms().saturating_sub(age.as_millis().try_into().unwrap_or(i64::MAX))))
+        }
+        Err(_) => {
+            text.parse().map_err(|_| "expected a UTC time (2026-01-31 13:05:00), an age (10m) or a zxid")
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_age_counts_back_from_now() {
+        let before = now_ms();
+        let Ok(RestorePoint::Time(time)) = parse_restore_point("10m ago") else { panic!("expected a time") };
+        assert!((before..=now_ms()).contains(&(time + 600_000)));
+        assert_eq!(parse_restore_point("10"), Ok(RestorePoint::Zxid(10)));
+    }
 
     #[test]
     fn a_restore_needs_no_writable_parent_directory() {

@@ -1,61 +1,25 @@
-//! `quorate import` and `quorate export`: copy a tree from or to ZooKeeper and verify the copy. `quorate
-//! backup restore --subtree` uses the same code to copy from a backup. There are two ways to copy:
-//!
-//! - An [`exact`] copy uses Quorate's bulk-write API, and keeps all node metadata. [`import`](mod@import)
-//!   reads from ZooKeeper, and [`restore`] from a backup. [`scope`] selects the nodes, and [`plan`] computes
-//!   the writes.
-//! - A [`plain`] copy uses ordinary client requests, and keeps only data and ACLs. [`tree_handle`] gives the
-//!   source and the target a common interface, [`preflight`] checks permissions, [`copy`] writes the nodes,
-//!   and [`compare`](mod@compare) verifies them.
-//!
-//! Both use [`follow`] to keep copying while the source changes, [`report`] to print the results, and
-//! [`system_nodes`] to warn about nodes under `/zookeeper` that are not copied.
+//! `quorate import`, `quorate export` and `quorate backup restore --subtree`: copy a tree, and verify the copy.
+//! [`quorate_migrate::mirror`] does the work.
 
-mod backup_tree;
-mod compare;
-mod copy;
-mod exact;
-mod follow;
-mod import;
-#[cfg(test)]
-mod memory;
-mod plain;
-mod plan;
-mod preflight;
-mod report;
-mod restore;
-mod scope;
-mod system_nodes;
-mod tree_handle;
-mod zookeeper_source;
-
-use std::cell::Cell;
-use std::time::Duration;
+mod security;
+mod show;
 
 use clap::{Args, Subcommand};
-use indicatif::ProgressBar;
+use quorate_backup::objects::ClusterIds;
 use quorate_core::error::ErrorKind;
 use quorate_core::state::State;
+use quorate_migrate::Loader;
+use quorate_migrate::mirror::{self, Copied, CopyOptions, Destination, Following, Progress};
 use quorate_proto::v1;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
+use quorate_tooling::{Report, Result};
 
-use crate::api::Call;
-use crate::bulk::Loader;
-use crate::commands::backup::objects::ClusterIds;
+use crate::api::{Api, Call};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::job::Signals;
 use crate::output::Output;
-use crate::zookeeper::{self, SecurityArguments};
-use copy::CopyStats;
-use scope::Scope;
-use tree_handle::TreeHandle;
-
-/// The maximum number of compare-and-repair rounds while the source keeps changing.
-const REPAIR_ROUNDS_MAX: usize = 5;
-/// How long a command waits for ZooKeeper to close its session. After that, the session is left to expire.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::reporter::Reporter;
+use security::SecurityArguments;
 
 /// Import a tree from ZooKeeper.
 #[derive(Args, Debug)]
@@ -125,53 +89,6 @@ struct MirrorArguments {
     security: SecurityArguments,
 }
 
-/// What to copy, and how.
-#[derive(Debug)]
-struct CopyOptions {
-    path: String,
-    delete: bool,
-    dry_run: bool,
-    follow: bool,
-}
-
-impl CopyOptions {
-    fn new(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<CopyOptions> {
-        quorate_core::tree::path::validate(&path)
-            .map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
-        Ok(CopyOptions { path, delete, dry_run, follow: false })
-    }
-}
-
-/// The progress display of a running copy, and the means to interrupt it.
-struct Progress<'a> {
-    output: Output,
-    bar: &'a ProgressBar,
-    copied: &'a mut CopyStats,
-    /// The channel through which Ctrl-C stops a `--follow` copy. It is `Some` only after the initial
-    /// copy, while the source's changes are being copied.
-    following: &'a Cell<Option<oneshot::Sender<()>>>,
-}
-
-impl Progress<'_> {
-    /// Shows that a new step has begun, and restarts the count of nodes.
-    fn begin(&self, step: &str) {
-        self.bar.reset();
-        self.bar.set_prefix(step.to_owned());
-        self.bar.set_message("");
-    }
-
-    /// Reports that the initial copy is complete and that changes are now being copied. Returns a
-    /// future that resolves when the process is next interrupted, for example by Ctrl-C.
-    fn start_following(&self) -> impl Future<Output = ()> + use<> {
-        let (stop, stopped) = oneshot::channel();
-        self.following.set(Some(stop));
-        self.bar.suspend(|| {
-            self.output.note("initial copy complete; following changes in ZooKeeper until Ctrl-C")
-        });
-        async { stopped.await.unwrap_or_default() }
-    }
-}
-
 impl ImportArguments {
     /// Returns whether the import runs until it is interrupted (`--follow`).
     pub fn follows(&self) -> bool {
@@ -181,7 +98,7 @@ impl ImportArguments {
 
 pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcome {
     let ImportCommand::Zookeeper { from, follow, arguments } = arguments.command else {
-        let released = import::release(Loader::connect(context).await?).await?;
+        let released = mirror::release(Loader::connect(context.duplicate()?.api).await?).await?;
         return context.output.show(&serde_json::json!({ "released": released }), |_| {
             match released.is_empty() {
                 true => "no import is in progress".into(),
@@ -190,22 +107,13 @@ pub async fn import(arguments: ImportArguments, context: &mut Context) -> Outcom
         });
     };
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
-    let options = CopyOptions { follow, ..CopyOptions::new("--path", path, delete, dry_run)? };
-    let mut session_task = None;
-    let outcome = interruptible(context.output, async |progress| {
-        let mut source = connect(&from, &security).await?;
-        session_task = source.take_task();
-        match exact::connect(context).await? {
-            Ok(loader) => import::run(&source, loader, &options, progress).await,
-            Err(reason) => {
-                let (source, target) =
-                    (TreeHandle::zookeeper(source), TreeHandle::quorate(context.session().await?));
-                plain::run((&source, &target), Some(reason), &options, progress).await
-            }
-        }
+    let options = CopyOptions { follow, ..options("--path", path, delete, dry_run)? };
+    let source = security.connect(&from).await?;
+    let outcome = run(context.output, &options, async |progress| {
+        mirror::import(&source, destination(context).await?, &options, progress).await
     })
     .await;
-    wait_for_close(session_task).await;
+    source.close().await;
     outcome
 }
 
@@ -215,17 +123,13 @@ pub async fn export(arguments: ExportArguments, context: &mut Context) -> Outcom
         return Err(Failure::usage("--follow is only supported for import"));
     }
     let MirrorArguments { path, delete, dry_run, security } = *arguments;
-    let options = CopyOptions::new("--path", path, delete, dry_run)?;
-    let mut session_task = None;
-    let outcome = interruptible(context.output, async |progress| {
-        let source = TreeHandle::quorate(context.session().await?);
-        let mut target = connect(&to, &security).await?;
-        session_task = target.take_task();
-        let target = TreeHandle::zookeeper(target);
-        plain::run((&source, &target), None, &options, progress).await
+    let options = options("--path", path, delete, dry_run)?;
+    let (source, target) = (context.session().await?, security.connect(&to).await?);
+    let outcome = run(context.output, &options, async |progress| {
+        mirror::export(source, &target, &options, progress).await
     })
     .await;
-    wait_for_close(session_task).await;
+    target.close().await;
     outcome
 }
 
@@ -239,29 +143,10 @@ pub async fn write_subtree(
     delete: bool,
     dry_run: bool,
 ) -> Outcome {
-    let options = CopyOptions::new("--subtree", path, delete, dry_run)?;
-    if state.node_image(&options.path).is_none() {
-        return Err(Failure::not_found(format!("{} did not exist at the restore point", options.path)));
-    }
+    let options = options("--subtree", path, delete, dry_run)?;
     warn_if_other_cluster(context, origin).await?;
-    if state.is_importing(&options.path) {
-        context.output.warn(&format!("{} was still being imported at the restore point", options.path));
-    }
-    let excluded = Scope::restored(&options.path).excluded;
-    if !excluded.is_empty() {
-        context.output.warn(&format!(
-            "the subtrees {} are left as they are, because restoring them could bring back revoked access; \
-             to restore one of them, pass its path to --subtree",
-            excluded.join(" and ")
-        ));
-    }
-    interruptible(context.output, async |progress| match exact::connect(context).await? {
-        Ok(loader) => restore::run(loader, state, &options, progress).await,
-        Err(reason) => {
-            let source = TreeHandle::backup(state).without(&excluded);
-            let target = TreeHandle::quorate(context.session().await?).without(&excluded);
-            plain::run((&source, &target), Some(reason), &options, progress).await
-        }
+    run(context.output, &options, async |progress| {
+        mirror::restore(state, destination(context).await?, &options, progress).await
     })
     .await
 }
@@ -292,50 +177,49 @@ async fn warn_if_other_cluster(context: &mut Context, origin: &ClusterIds) -> Ou
     Ok(())
 }
 
-async fn connect(servers: &str, security: &SecurityArguments) -> Outcome<zookeeper::Client> {
-    let connected = zookeeper::Client::connect(servers, security.load()?).await;
-    connected
-        .map_err(|error| Failure::unavailable(format!("cannot connect to ZooKeeper at {servers}: {error}")))
+fn options(flag: &str, path: String, delete: bool, dry_run: bool) -> Outcome<CopyOptions> {
+    quorate_core::tree::path::validate(&path).map_err(|error| Failure::usage(format!("{flag}: {error}")))?;
+    Ok(CopyOptions { path, delete, dry_run, follow: false })
 }
 
-/// Waits until the task of a dropped ZooKeeper client has closed its session.
-async fn wait_for_close(session_task: Option<JoinHandle<()>>) {
-    if let Some(task) = session_task {
-        let _ = tokio::time::timeout(CLOSE_TIMEOUT, task).await; // an unclosed session expires
-    }
+async fn destination(context: &mut Context) -> Result<Destination<Api>> {
+    Destination::connect(context.duplicate()?.api, async { Ok(context.session().await?) }).await
 }
 
-/// Runs a copy, and shows its progress.
+/// Runs a copy, and shows its progress and its result.
 ///
 /// With `--follow`, the first signal after the initial copy stops copying changes and starts the comparison.
 /// A signal at any other time aborts the command and reports its progress.
-async fn interruptible(output: Output, copy: impl AsyncFnOnce(&mut Progress<'_>) -> Outcome) -> Outcome {
+async fn run(
+    output: Output,
+    options: &CopyOptions,
+    copy: impl AsyncFnOnce(&mut Progress<'_>) -> Result<Copied>,
+) -> Outcome {
     let mut signals = Signals::new()?;
-    let bar = output.progress("{spinner} {prefix}  {pos} nodes  {per_sec}  {elapsed}  {msg}");
-    let mut copied = CopyStats::default();
-    let following = Cell::<Option<oneshot::Sender<()>>>::new(None);
+    let reporter = Reporter::new(output, "{spinner} {prefix}  {pos} nodes  {per_sec}  {elapsed}  {msg}");
+    let following = Following::default();
     let aborted = async {
-        loop {
+        signals.next().await;
+        if following.stop() {
+            reporter
+                .note("stopping: finishing the copy and comparing the trees; press Ctrl-C again to abort");
             signals.next().await;
-            let Some(stop) = following.take() else { return };
-            bar.suspend(|| {
-                output.note(
-                    "stopping: finishing the copy and comparing the trees; press Ctrl-C again to abort",
-                );
-            });
-            // Ignore a failed send: the loop that copies changes has then already exited with an error.
-            let _ = stop.send(());
         }
     };
-    let mut progress = Progress { output, bar: &bar, copied: &mut copied, following: &following };
-    let outcome = tokio::select! {
-        outcome = Box::pin(copy(&mut progress)) => Some(outcome),
+    let mut progress = Progress::new(&reporter, &following);
+    let copied = tokio::select! {
+        copied = Box::pin(copy(&mut progress)) => Some(copied?),
         () = aborted => None,
     };
-    bar.finish_and_clear();
-    outcome.unwrap_or_else(|| {
-        output.note(&format!("aborted before the copy was compared with the source: {}", copied.summary()));
-        output.note("the copy may be incomplete; run the command again to resume");
-        Err(Failure::Silent(130))
-    })
+    reporter.finish();
+    match copied {
+        Some(Copied::Planned(changes)) => show::dry_run(&output, &options.path, &changes),
+        Some(Copied::Compared(summary)) => show::summary(&output, summary),
+        None => {
+            let counts = progress.copied.summary();
+            output.note(&format!("aborted before the copy was compared with the source: {counts}"));
+            output.note("the copy may be incomplete; run the command again to resume");
+            Err(Failure::Silent(130))
+        }
+    }
 }

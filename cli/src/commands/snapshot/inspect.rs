@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_backup::snapshot_file;
 use serde::Serialize;
 
 use crate::context::Context;
@@ -11,7 +12,6 @@ use crate::output::human::{now_ms, size, time};
 use crate::output::json::hex;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
-use crate::snapshot_file;
 
 /// Verify a snapshot file and print a summary. Does not need a running cluster.
 #[derive(Args, Debug)]

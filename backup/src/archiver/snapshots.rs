@@ -1,0 +1,50 @@
+//! Adds a snapshot to a backup, and deletes the files that newer snapshots have made unnecessary.
+
+use std::time::Duration;
+
+use quorate_tooling::{Error, Result, Silent, now_ms};
+
+use super::continuity::{check_ids, check_status};
+use super::log_stream::current_status;
+use crate::cluster::Cluster;
+use crate::download;
+use crate::objects::{ClusterIds, Object};
+use crate::snapshot_file;
+use crate::store::{Store, StoredObject};
+
+/// Downloads a snapshot, checks that it is intact and of the backup's cluster, and stores it.
+pub async fn take(store: &Store, cluster: &mut impl Cluster) -> Result<StoredObject> {
+    let mut partial = store.begin()?;
+    let saved = download::current(cluster, &mut partial, &Silent).await?;
+    let path = partial.path().to_owned();
+    let summary = tokio::task::spawn_blocking(move || snapshot_file::summarize(&path)).await;
+    let (time, record) = summary.map_err(|error| Error::other(error.to_string()))??;
+    match ClusterIds::of_record(&record) {
+        Some(ids) => check_ids(&store.cluster(), &ids)?,
+        // A snapshot of cluster version 1 holds no id.
+        None => check_status(&store.cluster(), &current_status(cluster).await?.1)?,
+    }
+    let object = Object::Snapshot { index: saved.applied_index, zxid: saved.zxid, time_ms: time.0.max(0) };
+    store.finish(partial, &object).await?;
+    Ok(StoredObject { object, bytes: saved.bytes })
+}
+
+/// Deletes the backup files that are not needed to restore any time within the retention period `keep`.
+/// Returns the number of deleted files and their total size in bytes.
+pub async fn prune(store: &Store, keep: Duration) -> Result<(usize, u64)> {
+    let stored = store.list().await?;
+    let oldest = now_ms().saturating_sub(i64::try_from(keep.as_millis()).unwrap_or(i64::MAX));
+    // Keep the last snapshot before the retention window, and everything after it.
+    let mut snapshots = stored.iter().map(|stored| &stored.object).filter(|object| object.is_snapshot());
+    let Some(needed) = snapshots.rfind(|object| object.time_ms() <= oldest) else { return Ok((0, 0)) };
+    let to_delete = stored.iter().filter(|stored| match stored.object.is_snapshot() {
+        true => stored.object.last() < needed.last(),
+        false => stored.object.last() <= needed.last(),
+    });
+    let (mut files, mut bytes) = (0, 0);
+    for stored in to_delete {
+        store.remove(&stored.object).await?;
+        (files, bytes) = (files + 1, bytes + stored.bytes);
+    }
+    Ok((files, bytes))
+}

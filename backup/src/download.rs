@@ -1,0 +1,139 @@
+//! Downloads a snapshot from a member into a file.
+
+use std::io::Seek;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate::failover::Connection;
+use quorate_proto::v1;
+use quorate_tooling::{Error, Report, Result};
+
+use crate::cluster::{Cluster, read_error};
+use crate::objects::hex;
+use crate::partial_file::PartialFile;
+
+/// How long to wait for the first message of a snapshot download. The timeout is long because the member must
+/// write its state to disk before it can start sending.
+const FIRST_PART_TIMEOUT: Duration = Duration::from_secs(600);
+/// The minimum timeout for confirming a quorum, regardless of `--timeout`.
+const SYNC_TIMEOUT_MIN: Duration = Duration::from_secs(5);
+
+/// A downloaded snapshot.
+#[derive(Debug, Default)]
+pub struct Saved {
+    pub bytes: u64,
+    pub applied_index: u64,
+    pub zxid: u64,
+    /// The state's digest, in hexadecimal.
+    pub digest: String,
+    /// Whether no quorum was confirmed, so that the snapshot may lack later transactions.
+    pub possibly_stale: bool,
+}
+
+/// Downloads an up-to-date snapshot. Without a quorum, takes it from the member with the newest data.
+pub async fn newest(
+    cluster: &mut impl Cluster,
+    partial: &mut PartialFile,
+    report: &dyn Report,
+) -> Result<Saved> {
+    match current(cluster, partial, report).await {
+        Err(DownloadError::NoQuorum(error)) => {
+            let member = newest_member(cluster).await.ok_or(error)?;
+            Ok(Saved { possibly_stale: true, ..receive(cluster, &member, partial, report).await? })
+        }
+        saved => Ok(saved?),
+    }
+}
+
+/// Why an up-to-date snapshot could not be downloaded.
+pub(crate) enum DownloadError {
+    /// No member confirmed a quorum.
+    NoQuorum(Error),
+    /// The transfer or the write to the file failed.
+    Failed(Error),
+}
+
+impl From<DownloadError> for Error {
+    fn from(error: DownloadError) -> Error {
+        let (DownloadError::NoQuorum(failure) | DownloadError::Failed(failure)) = error;
+        failure
+    }
+}
+
+/// Downloads a snapshot into the temporary file `partial` from a member that has just confirmed a quorum, and
+/// verifies its checksums. If that member fails, the download restarts from another member.
+pub(crate) async fn current(
+    cluster: &mut impl Cluster,
+    partial: &mut PartialFile,
+    report: &dyn Report,
+) -> Result<Saved, DownloadError> {
+    cluster.extend_timeout(SYNC_TIMEOUT_MIN);
+    let mut retries = cluster.endpoint_count();
+    loop {
+        let (member, committed) = cluster.current_member().await.map_err(|failure| {
+            if failure.is_unavailable() {
+                DownloadError::NoQuorum(failure)
+            } else {
+                DownloadError::Failed(failure)
+            }
+        })?;
+        let failure = match receive(cluster, &member, partial, report).await {
+            Ok(saved) if saved.zxid >= committed.0 => return Ok(saved),
+            // The snapshot is older than the zxid that was just confirmed. This happens if a load balancer
+            // sends the quorum check and the snapshot request to different members.
+            Ok(_) => Error::unavailable("the member's snapshot is out of date; nothing was saved"),
+            Err(failure) => failure,
+        };
+        if !failure.is_unavailable() || retries == 0 {
+            return Err(DownloadError::Failed(failure));
+        }
+        retries -= 1;
+        cluster.abandon(&member);
+    }
+}
+
+/// Returns the responding member with the highest applied index.
+async fn newest_member(cluster: &impl Cluster) -> Option<Connection> {
+    let members = cluster.all_members().await.into_iter().map(async |member| {
+        let mut client = cluster.admin_client(&member);
+        let status = member.unless_stalled(SYNC_TIMEOUT_MIN, client.status(v1::StatusRequest {})).await;
+        (status.and_then(Result::ok).map(|status| status.into_inner().applied_index), member)
+    });
+    join_all(members).await.into_iter().max_by_key(|(applied, _)| *applied).map(|(_, member)| member)
+}
+
+/// Downloads a snapshot from `member` into `partial`, replacing any earlier content of that file.
+async fn receive(
+    cluster: &impl Cluster,
+    member: &Connection,
+    partial: &mut PartialFile,
+    report: &dyn Report,
+) -> Result<Saved> {
+    let stalled = || Error::unavailable("the snapshot download stalled; nothing was saved");
+    let failed = |status| read_error(&status);
+    partial.file.set_len(0).and_then(|()| partial.file.rewind()).map_err(|error| partial.failed(&error))?;
+    let mut client = cluster.admin_client(member);
+    let parts = member
+        .unless_stalled(FIRST_PART_TIMEOUT.max(cluster.timeout()), client.snapshot(v1::SnapshotRequest {}));
+    let mut parts = parts.await.ok_or_else(stalled)?.map_err(failed)?.into_inner();
+    report.begin("saving");
+    let mut saved = Saved::default();
+    loop {
+        let part = member.unless_stalled(cluster.timeout(), parts.message()).await;
+        let Some(part) = part.ok_or_else(stalled)?.map_err(failed)? else { break };
+        if crc32fast::hash(&part.data) != part.crc32 {
+            return Err(Error::other("checksum mismatch in the snapshot stream; nothing was saved"));
+        }
+        partial.append(&part.data)?;
+        saved.bytes += part.data.len() as u64;
+        (saved.applied_index, saved.zxid) = (part.applied_index, part.zxid);
+        if !part.digest.is_empty() {
+            saved.digest = hex(&part.digest);
+        }
+        report.advance(part.data.len() as u64);
+    }
+    if saved.digest.is_empty() {
+        return Err(Error::unavailable("the stream ended before the end of the snapshot; nothing was saved"));
+    }
+    Ok(saved)
+}

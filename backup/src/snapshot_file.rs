@@ -1,0 +1,285 @@
+//! Reads and writes snapshot files. Reading verifies the checksums, the order of the records, the totals in
+//! the footer and the hash of the state. A restore writes a snapshot file when it has rebuilt a state from a
+//! backup.
+//!
+//! [`quorate_core::record::file`] defines the file format, and docs/formats.md describes the metadata in the
+//! header. This module reads only three fields of that metadata:
+//! - the cluster version and the Raft log id, which come first;
+//! - the 16-byte state hash, which comes just before the final 4-byte checksum.
+
+use std::fs::File;
+use std::io::{BufReader, BufWriter, Read, Write};
+use std::path::Path;
+
+use quorate_core::cluster::ClusterRecord;
+use quorate_core::cluster::version as cluster_version;
+use quorate_core::id::Timestamp;
+use quorate_core::record::file::{
+    self as record_file, CHUNK_HEADER, ChunkWriter, HEADER, Kind, Piece, PieceError, PieceReader,
+};
+use quorate_core::record::snapshot_summary::SnapshotSummary;
+use quorate_core::state::{Digest, State, StateLoader};
+use quorate_tooling::{Error, Result};
+
+use crate::partial_file::PartialFile;
+
+/// A verified snapshot file.
+#[derive(Debug)]
+pub struct Snapshot {
+    pub bytes: u64,
+    pub chunks: u64,
+    pub records: u64,
+    /// The log index that the state was taken at.
+    pub applied_index: u64,
+    /// The state digest from the header, which matches the records.
+    pub digest: Digest,
+    pub state: State,
+}
+
+/// Reads and verifies a file.
+///
+/// # Errors
+/// Returns a usage error if the file cannot be read, and another if it is corrupt or not a snapshot.
+pub fn read(path: &Path) -> Result<Snapshot> {
+    read_with(path, Pieces::read_all)
+}
+
+/// Verifies a snapshot file's checksums without loading its state. Returns the time of the last transaction
+/// in the snapshot, and the cluster's metadata, such as its id and version.
+///
+/// # Errors
+/// As for [`read`].
+pub fn summarize(path: &Path) -> Result<(Timestamp, ClusterRecord)> {
+    read_with(path, |pieces| {
+        let mut summary = SnapshotSummary::default();
+        pieces.header()?;
+        pieces.visit_records(|key, value| {
+            summary.push(key, value);
+            Ok(())
+        })?;
+        summary.finish().or_else(|error| damaged(error.to_string()))
+    })
+}
+
+fn read_with<T>(
+    path: &Path,
+    read: impl FnOnce(&mut Pieces<BufReader<File>>) -> Result<T, Problem>,
+) -> Result<T> {
+    let file =
+        File::open(path).map_err(|error| Error::usage(format!("cannot read {}: {error}", path.display())))?;
+    let mut pieces = Pieces { input: BufReader::with_capacity(1 << 20, file), bytes: 0 };
+    read(&mut pieces).map_err(|problem| match problem {
+        Problem::Damaged(detail) => Error::other(format!("{} is damaged: {detail}", path.display())),
+        Problem::Foreign(detail) => {
+            Error::other(format!("{} is not a snapshot file: {detail}", path.display()))
+        }
+        Problem::Unreadable(error) => Error::usage(format!("cannot read {}: {error}", path.display())),
+    })
+}
+
+/// Writes `state` as a snapshot file that `quorated restore` accepts.
+///
+/// # Errors
+/// Fails if the file cannot be written.
+pub fn write(state: &State, partial: &mut PartialFile) -> Result {
+    write_at(state, 1, partial)
+}
+
+/// Like [`write()`], for a state that was taken at the log index `applied_index`.
+pub fn write_at(state: &State, applied_index: u64, partial: &mut PartialFile) -> Result {
+    let meta = meta_of(state, applied_index);
+    let mut output = BufWriter::with_capacity(1 << 20, &partial.file);
+    let mut written = output.write_all(&record_file::encode_header(Kind::Snapshot, &meta));
+    let mut writer = ChunkWriter::new(1 << 20);
+    for record in state.all_records() {
+        if written.is_err() {
+            break;
+        }
+        written = output.write_all(&writer.push(&record.key, Some(&record.value)).unwrap_or_default());
+    }
+    let (last, footer) = writer.finish();
+    let written = written
+        .and_then(|()| output.write_all(&last.unwrap_or_default()))
+        .and_then(|()| output.write_all(&footer))
+        .and_then(|()| output.flush());
+    drop(output);
+    written.map_err(|error| partial.failed(&error))
+}
+
+/// Encodes the metadata for the header of a snapshot file of `state`. The Raft term, leader and membership
+/// are placeholders, because a cluster that is restored from the file does not use them.
+fn meta_of(state: &State, applied_index: u64) -> Vec<u8> {
+    let mut meta = Vec::new();
+    cluster_version::encode_version_prefix(state.cluster_version(), &mut meta);
+    // The log id has term 1 and member 1. The membership has no log id, no voters and no addresses.
+    for mut number in [1, 1, applied_index, 0, 0, 0, state.zxid().0] {
+        while number >= 0x80 {
+            meta.push(number as u8 | 0x80);
+            number >>= 7;
+        }
+        meta.push(number as u8);
+    }
+    meta.extend(state.digest().0.to_le_bytes());
+    meta.extend(crc32fast::hash(&meta).to_le_bytes());
+    meta
+}
+
+enum Problem {
+    Damaged(String),
+    Foreign(String),
+    Unreadable(std::io::Error),
+}
+
+impl From<PieceError> for Problem {
+    fn from(error: PieceError) -> Problem {
+        match error {
+            PieceError::Damaged(what) => Problem::Damaged(what),
+            PieceError::Version(version) => Problem::Foreign(format!(
+                "unsupported format version {version}; this release supports {}",
+                record_file::VERSION
+            )),
+        }
+    }
+}
+
+fn damaged<T>(what: impl Into<String>) -> Result<T, Problem> {
+    Err(Problem::Damaged(what.into()))
+}
+
+struct Pieces<R> {
+    input: R,
+    bytes: u64,
+}
+
+impl<R: Read> Pieces<R> {
+    fn read_all(&mut self) -> Result<Snapshot, Problem> {
+        let (applied_index, digest) = self.header()?;
+        let mut loader = StateLoader::new();
+        let (chunks, records) = self.visit_records(|key, value| {
+            loader.push(key, value).or_else(|error| damaged(error.to_string()))
+        })?;
+        let state = loader.finish().or_else(|error| damaged(error.to_string()))?;
+        if state.recompute_digest() != digest {
+            return damaged("the records do not match the digest in the header");
+        }
+        Ok(Snapshot { bytes: self.bytes, chunks, records, applied_index, digest, state })
+    }
+
+    /// Passes each record after the header to `visit`. Returns the number of chunks and records.
+    fn visit_records(
+        &mut self,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), Problem>,
+    ) -> Result<(u64, u64), Problem> {
+        let (mut chunks, mut records) = (0, 0);
+        let mut reader = PieceReader::default();
+        while let Piece::Chunk(body) = reader.accept(self.piece()?.into())? {
+            chunks += 1;
+            for record in record_file::records(&body) {
+                let (key, Some(value)) = record? else {
+                    return damaged("the file contains a tombstone record, which is not valid in a snapshot");
+                };
+                visit(key, value)?;
+                records += 1;
+            }
+        }
+        match self.input.read(&mut [0]) {
+            Ok(0) => Ok((chunks, records)),
+            Ok(_) => damaged("the file has unexpected data after the footer"),
+            Err(error) => Err(Problem::Unreadable(error)),
+        }
+    }
+
+    /// Reads the header and returns the log index and the state digest stored in it.
+    fn header(&mut self) -> Result<(u64, Digest), Problem> {
+        let foreign = || Problem::Foreign("the file has no snapshot header".into());
+        let mut header = self.take(HEADER).map_err(|_| foreign())?;
+        let length = record_file::meta_length(&header).map_err(|_| foreign())?;
+        header.extend(self.take(length)?);
+        let meta = record_file::decode_header(&header, Kind::Snapshot)?;
+        let (_, log_id) = cluster_version::decode_version_prefix(meta)
+            .map_err(|error| Problem::Foreign(error.to_string()))?;
+        // The log id is three varints: term, member and index.
+        let index = log_id.split_inclusive(|byte| *byte < 0x80).nth(2).unwrap_or_default();
+        let index = index.iter().rev().fold(0, |index: u64, byte| (index << 7) | u64::from(byte & 0x7f));
+        let digest = meta.split_last_chunk::<4>().and_then(|(before, _checksum)| before.last_chunk());
+        let Some(digest) = digest else { return damaged("the header metadata is truncated") };
+        Ok((index, Digest(u128::from_le_bytes(*digest))))
+    }
+
+    /// Reads the next chunk or the footer, without verifying it.
+    fn piece(&mut self) -> Result<Vec<u8>, Problem> {
+        let mut piece = self.take(CHUNK_HEADER)?;
+        let length = PieceReader::piece_length(&piece)?;
+        piece.extend(self.take(length - CHUNK_HEADER)?);
+        Ok(piece)
+    }
+
+    fn take(&mut self, length: usize) -> Result<Vec<u8>, Problem> {
+        let mut bytes = vec![0; length];
+        self.input.read_exact(&mut bytes).map_err(|error| match error.kind() {
+            std::io::ErrorKind::UnexpectedEof => Problem::Damaged("the file is truncated".into()),
+            _ => Problem::Unreadable(error),
+        })?;
+        self.bytes += length as u64;
+        Ok(bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a snapshot file of an empty state, with a single chunk.
+    fn file() -> Vec<u8> {
+        let state = State::new();
+        let mut meta = b"\x01\0\0\0the server's".to_vec();
+        meta.extend(state.recompute_digest().0.to_le_bytes());
+        meta.extend([0; 4]);
+        let mut bytes = record_file::encode_header(Kind::Snapshot, &meta);
+        let mut writer = ChunkWriter::new(1 << 20);
+        for record in state.all_records() {
+            bytes.extend(writer.push(&record.key, Some(&record.value)).unwrap_or_default());
+        }
+        let (last, footer) = writer.finish();
+        bytes.extend(last.unwrap_or_default());
+        bytes.extend(footer);
+        bytes
+    }
+
+    fn check(bytes: &[u8]) -> Result<Snapshot, Problem> {
+        Pieces { input: bytes, bytes: 0 }.read_all()
+    }
+
+    #[test]
+    fn a_valid_file_loads_its_state() {
+        let bytes = file();
+        let snapshot = check(&bytes).ok().expect("the file is valid");
+        assert_eq!(snapshot.bytes, bytes.len() as u64);
+        assert_eq!(snapshot.chunks, 1);
+        assert_eq!(snapshot.state.counts().znodes, State::new().counts().znodes);
+    }
+
+    #[test]
+    fn a_written_state_reads_back() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("snapshot");
+        let mut partial = PartialFile::create(&path).expect("created");
+        write(&State::new(), &mut partial).expect("written");
+        partial.finish(&path).expect("finished");
+        assert_eq!(read(&path).expect("the file is valid").state.digest(), State::new().digest());
+    }
+
+    #[test]
+    fn every_bit_flip_and_truncation_is_detected() {
+        let whole = file();
+        for bit in 0..whole.len() * 8 {
+            let mut bad = whole.clone();
+            bad[bit / 8] ^= 1 << (bit % 8);
+            assert!(check(&bad).is_err(), "bit {bit}");
+        }
+        for length in 0..whole.len() {
+            assert!(check(&whole[..length]).is_err(), "length {length}");
+        }
+        assert!(check(&[&whole[..], &[0]].concat()).is_err(), "trailing bytes should be rejected");
+    }
+}

@@ -1,0 +1,277 @@
+//! Backup storage in a [`directory`] or a bucket. Files are immutable: they are only added and deleted.
+
+#[cfg(feature = "s3")]
+mod bucket;
+mod directory;
+mod location;
+
+use std::cell::RefCell;
+use std::path::PathBuf;
+
+use quorate_tooling::{Error, Result};
+
+#[cfg(feature = "s3")]
+use self::bucket::Bucket;
+pub use self::directory::LOST_AND_FOUND;
+use self::directory::{DOWNLOAD, Directory};
+pub use self::location::Location;
+use crate::objects::{Archive, ClusterIds, Object};
+use crate::partial_file::PartialFile;
+
+/// The storage location of one cluster's backup.
+#[derive(Debug)]
+pub struct Store {
+    backend: Backend,
+    /// The ids that identify the backed-up cluster: `cluster_id`, which several clusters may share, and the
+    /// random `unique_id`. The field is mutable because an old cluster receives its `unique_id` only when it
+    /// is upgraded, possibly while the backup is running.
+    cluster: RefCell<ClusterIds>,
+}
+
+#[derive(Debug)]
+enum Backend {
+    Directory(Directory),
+    #[cfg(feature = "s3")]
+    Bucket(Box<Bucket>),
+}
+
+/// A backup file in the store, with its size.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StoredObject {
+    pub object: Object,
+    pub bytes: u64,
+}
+
+/// A backup file that is readable on the local file system.
+pub struct LocalFile {
+    pub path: PathBuf,
+    /// The temporary local copy of a file from a bucket, which is deleted on drop. `None` for a directory
+    /// store.
+    _copy: Option<PartialFile>,
+}
+
+impl Store {
+    /// Opens an existing backup.
+    ///
+    /// # Errors
+    /// Returns a usage error if the location contains no backup.
+    pub async fn open(location: Location) -> Result<Store> {
+        let store = Store::at(location)?;
+        let location = store.location();
+        match store.archive().await? {
+            Some(archive) => {
+                store.cluster.replace(archive.cluster);
+                Ok(store)
+            }
+            None => Err(Error::usage(format!("no backup found in {location}: {} is missing", Archive::NAME))),
+        }
+    }
+
+    /// Opens the location for writing this cluster's backup, and initialises it if necessary.
+    ///
+    /// # Errors
+    /// Returns a conflict if the location contains another cluster's backup or unrelated files, or if
+    /// another process is writing to it.
+    pub async fn prepare(location: Location, cluster: &ClusterIds) -> Result<Store> {
+        let mut store = Store::at(location)?;
+        let location = store.location();
+        match &store.backend {
+            Backend::Directory(directory) => directory.create_all()?,
+            #[cfg(feature = "s3")]
+            Backend::Bucket(_) => {}
+        }
+        match store.archive().await? {
+            Some(archive) => {
+                if let Some((archived, own)) = archive.cluster.difference(cluster) {
+                    return Err(Error::conflict(format!(
+                        "{location} contains a backup of cluster {archived}, but this is cluster {own}"
+                    ))
+                    .with_hint("each cluster, including a restored one, needs its own backup location"));
+                }
+                store.cluster.replace(archive.cluster);
+            }
+            None if store.names().await?.is_empty() => store.write_archive(Archive::NAME, cluster).await?,
+            None => {
+                let what =
+                    format!("{location} contains unrelated files; use an empty location for the backup");
+                return Err(Error::conflict(what));
+            }
+        }
+        match &mut store.backend {
+            Backend::Directory(directory) => directory.lock()?,
+            // Buckets are not locked. Two writers would only store duplicate entries, which is harmless.
+            #[cfg(feature = "s3")]
+            Backend::Bucket(_) => {}
+        }
+        Ok(store)
+    }
+
+    /// Returns the ids of the backup's cluster.
+    pub fn cluster(&self) -> ClusterIds {
+        self.cluster.borrow().clone()
+    }
+
+    /// Records `unique_id`, the random id that a cluster receives when it reaches cluster version 3, in the
+    /// backup. Does nothing if the backup already has such an id, or if `unique_id` is empty.
+    pub async fn record_unique_id(&self, unique_id: &str) -> Result {
+        let known = self.cluster();
+        if unique_id.is_empty() || known.unique_id.is_some() {
+            return Ok(());
+        }
+        self.write_archive(Archive::UNIQUE_ID_NAME, &ClusterIds::new(&known.cluster_id, unique_id)).await
+    }
+
+    async fn write_archive(&self, name: &str, cluster: &ClusterIds) -> Result {
+        let archive = Archive { format: Archive::FORMAT, cluster: cluster.clone() };
+        self.put(name, serde_json::to_vec(&archive).expect("plain data encodes")).await?;
+        // An existing file is kept, so read it back: another cluster's backup may have started at the same time.
+        if self.read_archive(name).await? != Some(archive) {
+            return Err(Error::conflict(format!(
+                "another cluster's backup is writing to {}",
+                self.location()
+            )));
+        }
+        self.cluster.replace(cluster.clone());
+        Ok(())
+    }
+
+    fn at(location: Location) -> Result<Store> {
+        let backend = match location {
+            Location::Directory(path) => Backend::Directory(Directory::new(path)),
+            #[cfg(feature = "s3")]
+            Location::Bucket { name, prefix } => Backend::Bucket(Box::new(Bucket::new(&name, &prefix)?)),
+            #[cfg(not(feature = "s3"))]
+            Location::Bucket { name, prefix } => {
+                let failure =
+                    Error::usage(format!("cannot open s3://{name}/{prefix}: this build has no S3 support"));
+                return Err(
+                    failure.with_hint("install a release package, or build with: cargo build --release")
+                );
+            }
+        };
+        Ok(Store { backend, cluster: RefCell::default() })
+    }
+
+    async fn archive(&self) -> Result<Option<Archive>> {
+        Ok(match self.read_archive(Archive::NAME).await? {
+            Some(archive) if archive.cluster.unique_id.is_none() => {
+                self.read_archive(Archive::UNIQUE_ID_NAME).await?.or(Some(archive))
+            }
+            archive => archive,
+        })
+    }
+
+    async fn read_archive(&self, name: &str) -> Result<Option<Archive>> {
+        let text = match &self.backend {
+            Backend::Directory(directory) => directory.read(name)?,
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.read(name).await?,
+        };
+        let Some(text) = text else { return Ok(None) };
+        let location = self.location();
+        let archive: Archive = serde_json::from_slice(&text).map_err(|error| {
+            Error::other(format!("{name} in {location} is damaged: {error}")).with_hint(
+                r#"replace its contents with {"format":1,"cluster_id":"ID"}; the backup files hold the data"#,
+            )
+        })?;
+        if archive.format > Archive::FORMAT {
+            let supported_version = Archive::FORMAT;
+            let what = format!(
+                "{location} has unsupported format version {}; this release supports {supported_version}",
+                archive.format
+            );
+            return Err(
+                Error::other(what).with_hint("install the release that wrote the backup, or a newer one")
+            );
+        }
+        Ok(Some(archive))
+    }
+
+    /// Lists all file names with their sizes in bytes.
+    async fn names(&self) -> Result<Vec<(String, u64)>> {
+        match &self.backend {
+            Backend::Directory(directory) => directory.names(),
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.names().await,
+        }
+    }
+
+    /// Lists the backup's snapshots and log segments in sorted order.
+    pub async fn list(&self) -> Result<Vec<StoredObject>> {
+        let names = self.names().await?.into_iter();
+        let mut stored: Vec<StoredObject> = names
+            .filter_map(|(name, bytes)| Some(StoredObject { object: Object::parse(&name)?, bytes }))
+            .collect();
+        stored.sort();
+        Ok(stored)
+    }
+
+    /// Writes a small file. An existing file with the same name is kept.
+    pub async fn put(&self, name: &str, bytes: Vec<u8>) -> Result {
+        match &self.backend {
+            Backend::Directory(directory) => directory.put(name, &bytes),
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.put(name, bytes).await,
+        }
+    }
+
+    /// Creates a temporary file for a snapshot download.
+    pub fn begin(&self) -> Result<PartialFile> {
+        match &self.backend {
+            Backend::Directory(directory) => PartialFile::create(&directory.path(DOWNLOAD)),
+            #[cfg(feature = "s3")]
+            Backend::Bucket(_) => PartialFile::create(&std::env::temp_dir().join("quorate-snapshot")),
+        }
+    }
+
+    /// Moves a completed temporary file into the store as `object`.
+    pub async fn finish(&self, partial: PartialFile, object: &Object) -> Result {
+        match &self.backend {
+            Backend::Directory(directory) => partial.finish_new(&directory.path(&object.name())).map(drop),
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.upload(&object.name(), partial.path()).await,
+        }
+    }
+
+    /// Returns a local path for `object`, downloading it first if necessary.
+    pub async fn fetch(&self, object: &Object) -> Result<LocalFile> {
+        match &self.backend {
+            Backend::Directory(directory) => {
+                let path = directory.path(&object.name());
+                match path.try_exists() {
+                    Ok(false) => Err(deleted(&object.name())),
+                    _ => Ok(LocalFile { path, _copy: None }),
+                }
+            }
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => {
+                let mut copy = PartialFile::create(&std::env::temp_dir().join(object.name()))?;
+                bucket.download(&object.name(), &mut copy).await?;
+                Ok(LocalFile { path: copy.path().to_owned(), _copy: Some(copy) })
+            }
+        }
+    }
+
+    pub async fn remove(&self, object: &Object) -> Result {
+        match &self.backend {
+            Backend::Directory(directory) => directory.remove(&object.name()),
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.remove(&object.name()).await,
+        }
+    }
+
+    /// Returns the location for display.
+    pub fn location(&self) -> String {
+        match &self.backend {
+            Backend::Directory(directory) => directory.location(),
+            #[cfg(feature = "s3")]
+            Backend::Bucket(bucket) => bucket.location(),
+        }
+    }
+}
+
+/// Returns the error for a file that was listed but no longer exists.
+fn deleted(name: &str) -> Error {
+    Error::unavailable(format!("the backup file {name} was deleted while the backup was being read"))
+        .with_hint("`backup run --keep` deletes old files after each snapshot; try again")
+}

@@ -1,0 +1,127 @@
+//! Reads nodes from a ZooKeeper ensemble, with all the metadata that the client protocol exposes.
+
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use quorate_core::error::{Error as Rejection, ErrorKind};
+use quorate_core::operations::bulk::NodeImage;
+use quorate_core::tree::path;
+use quorate_tooling::{Report, Result, Silent};
+
+use super::copy::is_user_path;
+use super::plan::Nodes;
+use super::scope::Scope;
+use super::tree_handle::{MASKED, is_masked, zookeeper_failure};
+use crate::zookeeper::{self, Client};
+
+/// The maximum number of nodes that are read concurrently.
+const CONCURRENCY: usize = 256;
+
+/// The subtree in which ClickHouse Keeper announces its protocol extensions. It is not copied, because
+/// ClickHouse would then try to use those extensions with Quorate.
+pub(super) const KEEPER_ROOT: &str = "/keeper";
+
+/// The nodes that were read from an ensemble.
+#[derive(Debug, Default)]
+pub(super) struct Source {
+    /// The persistent nodes.
+    pub nodes: Nodes,
+    /// The paths of the ephemeral nodes.
+    pub ephemerals: Vec<String>,
+    /// Why some nodes could not be read completely. Each error names its path.
+    pub problems: Vec<Rejection>,
+    /// The paths of the quota nodes that the caller may not read.
+    pub hidden_quotas: Vec<String>,
+    /// Whether the source is a ClickHouse Keeper, whose [`KEEPER_ROOT`] was left out.
+    pub is_keeper: bool,
+}
+
+/// What reading one path found.
+enum Found {
+    Nothing,
+    Ephemeral,
+    Unreadable,
+    /// A persistent node, with the names of its children if they were requested.
+    Node(NodeImage, Vec<String>),
+}
+
+impl Source {
+    /// Reads all nodes in `scope`.
+    pub async fn read_tree(client: &Client, scope: &Scope, report: &dyn Report) -> Result<Source> {
+        let mut source = Source::default();
+        source.read(client, scope.roots().into_iter().map(Into::into).collect(), Some(scope), report).await?;
+        Ok(source)
+    }
+
+    /// Reads the nodes at `paths`, without their children.
+    pub async fn read_nodes(&mut self, client: &Client, paths: Vec<String>) -> Result {
+        self.read(client, paths, None, &Silent).await
+    }
+
+    async fn read(
+        &mut self,
+        client: &Client,
+        mut waiting: Vec<String>,
+        scope: Option<&Scope>,
+        report: &dyn Report,
+    ) -> Result {
+        let mut in_flight = FuturesUnordered::new();
+        loop {
+            while in_flight.len() < CONCURRENCY
+                && let Some(path) = waiting.pop()
+            {
+                in_flight.push(async move { (read_node(client, &path, scope.is_some()).await, path) });
+            }
+            let Some((found, path)) = in_flight.next().await else { break };
+            report.advance(1);
+            let mut problem =
+                |reason| self.problems.push(Rejection::new(ErrorKind::NoAuth, format!("{path}: {reason}")));
+            match found.map_err(|error| zookeeper_failure(&error, &path))? {
+                Found::Nothing => {}
+                Found::Ephemeral => self.ephemerals.push(path),
+                Found::Unreadable if !is_user_path(&path) => self.hidden_quotas.push(path),
+                Found::Unreadable => problem("ZooKeeper denied permission to read the node"),
+                Found::Node(_, children)
+                    if path == KEEPER_ROOT && children.iter().any(|name| is_keepers(name)) =>
+                {
+                    self.is_keeper = true;
+                }
+                Found::Node(node, children) => {
+                    if node.acl.iter().any(is_masked) {
+                        problem(MASKED);
+                    }
+                    let is_covered = |path: &String| scope.is_none_or(|scope| scope.contains(path));
+                    waiting.extend(children.iter().map(|name| path::join(&path, name)).filter(is_covered));
+                    if is_covered(&path) {
+                        self.nodes.insert(path, node);
+                    }
+                }
+            }
+        }
+        self.ephemerals.sort();
+        self.problems.sort_by(|first, second| first.detail.cmp(&second.detail));
+        Ok(())
+    }
+}
+
+fn is_keepers(name: &str) -> bool {
+    matches!(name, "feature_flags" | "api_version")
+}
+
+async fn read_node(client: &Client, path: &str, with_children: bool) -> Result<Found, zookeeper::Error> {
+    let read = async {
+        let ((data, mut stat), (acl, acl_stat)) = tokio::try_join!(client.data(path), client.acl(path))?;
+        if stat.ephemeral_owner.0 != 0 {
+            return Ok(Found::Ephemeral);
+        }
+        // The ACL may have been set between the two reads.
+        stat.aversion = acl_stat.aversion;
+        let children =
+            if with_children && stat.num_children > 0 { client.children(path).await? } else { Vec::new() };
+        Ok(Found::Node(NodeImage::from_stat(path.to_owned(), data, acl, &stat), children))
+    };
+    match read.await {
+        Err(zookeeper::Error::Rejected(ErrorKind::NoNode)) => Ok(Found::Nothing),
+        Err(zookeeper::Error::Rejected(ErrorKind::NoAuth)) => Ok(Found::Unreadable),
+        found => found,
+    }
+}

@@ -1,0 +1,137 @@
+//! Why a backup, a restore, a copy or a migration cannot continue.
+
+use std::any::Any;
+use std::fmt::{Debug, Display};
+use std::path::Path;
+
+use quorate_core::error::{Error as Rejection, ErrorKind};
+
+pub type Result<T = (), E = Error> = std::result::Result<T, E>;
+
+/// A failure, with what the operator can do about it.
+#[derive(Debug, thiserror::Error)]
+#[error("{cause}")]
+pub struct Error {
+    pub cause: Box<Cause>,
+    /// A suggested remedy.
+    pub hint: Option<String>,
+}
+
+/// What failed. Each text names the file, server or node.
+#[derive(Debug, thiserror::Error)]
+pub enum Cause {
+    /// An argument is invalid, or names a file that cannot be opened.
+    #[error("{0}")]
+    Usage(String),
+    /// The node or restore point does not exist.
+    #[error("{0}")]
+    NotFound(String),
+    /// The source or the target is in the wrong state, such as a cluster that is not empty.
+    #[error("{0}")]
+    Conflict(String),
+    /// A server or a store does not respond. A retry may succeed.
+    #[error("{0}")]
+    Unavailable(String),
+    /// Any other failure, such as damaged data.
+    #[error("{0}")]
+    Other(String),
+    /// The cluster has rejected, or would reject, a request about the path `subject`.
+    #[error("{}", if error.detail.is_empty() { error.to_string() } else { error.detail.clone() })]
+    Rejected { error: Rejection, subject: String },
+    /// A call of the SDK about the path `subject` has failed.
+    #[error("{error}")]
+    Client { error: quorate::Error, subject: String },
+    /// A connection or a callback that the calling program supplied has failed.
+    #[error("{0}")]
+    Caller(Box<dyn CallerError>),
+}
+
+/// An error of the calling program. A library inspects it, and otherwise returns it unchanged.
+pub trait CallerError: Any + Debug + Display + Send + Sync {
+    /// Returns whether the cluster rejected a request with `kind`.
+    fn is(&self, kind: ErrorKind) -> bool;
+    /// Returns whether a retry may succeed.
+    fn is_unavailable(&self) -> bool;
+}
+
+impl From<Cause> for Error {
+    fn from(cause: Cause) -> Error {
+        Error { cause: Box::new(cause), hint: None }
+    }
+}
+
+impl<E: CallerError> From<E> for Error {
+    fn from(error: E) -> Error {
+        Cause::Caller(Box::new(error)).into()
+    }
+}
+
+impl Error {
+    pub fn usage(message: impl Into<String>) -> Error {
+        Cause::Usage(message.into()).into()
+    }
+
+    pub fn not_found(message: impl Into<String>) -> Error {
+        Cause::NotFound(message.into()).into()
+    }
+
+    pub fn conflict(message: impl Into<String>) -> Error {
+        Cause::Conflict(message.into()).into()
+    }
+
+    pub fn unavailable(message: impl Into<String>) -> Error {
+        Cause::Unavailable(message.into()).into()
+    }
+
+    pub fn other(message: impl Into<String>) -> Error {
+        Cause::Other(message.into()).into()
+    }
+
+    pub fn in_file(path: &Path, problem: impl Display) -> Error {
+        Error::other(format!("{}: {problem}", path.display()))
+    }
+
+    pub fn rejected(kind: ErrorKind, detail: impl Into<String>) -> Error {
+        Error::from_cluster(&Rejection::new(kind, detail), "")
+    }
+
+    pub fn from_cluster(error: &Rejection, subject: &str) -> Error {
+        Cause::Rejected { error: error.clone(), subject: subject.into() }.into()
+    }
+
+    pub fn from_client(error: &quorate::Error, subject: &str) -> Error {
+        Cause::Client { error: error.clone(), subject: subject.into() }.into()
+    }
+
+    pub fn with_hint(self, hint: impl Into<String>) -> Error {
+        Error { hint: Some(hint.into()), ..self }
+    }
+
+    /// Returns whether the cluster rejected a request with `kind`.
+    pub fn is(&self, kind: ErrorKind) -> bool {
+        match &*self.cause {
+            Cause::Caller(error) => error.is(kind),
+            _ => self.kind() == Some(kind),
+        }
+    }
+
+    /// Returns whether a retry may succeed, if need be in a new session.
+    pub fn is_unavailable(&self) -> bool {
+        use ErrorKind::{OutcomeUnknown, SessionExpired, SessionMoved};
+        match &*self.cause {
+            Cause::Caller(error) => error.is_unavailable(),
+            _ => self.kind().is_some_and(|kind| {
+                kind.is_retryable() || matches!(kind, OutcomeUnknown | SessionExpired | SessionMoved)
+            }),
+        }
+    }
+
+    fn kind(&self) -> Option<ErrorKind> {
+        match &*self.cause {
+            Cause::Unavailable(_) => Some(ErrorKind::Unavailable),
+            Cause::Rejected { error, .. } => Some(error.kind),
+            Cause::Client { error, .. } => Some(error.kind()),
+            _ => None,
+        }
+    }
+}
