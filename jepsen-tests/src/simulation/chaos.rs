@@ -163,7 +163,9 @@ impl Chaos {
             }
             if inject_faults && now >= next {
                 self.inject_fault();
-                next = now + self.pause(100, 2500).max(std::mem::take(&mut self.quiet_period));
+                next = now
+                    + (self.pause(100, 2500) * self.spare.setup.delays.slowdown())
+                        .max(std::mem::take(&mut self.quiet_period));
             }
         }
     }
@@ -398,10 +400,7 @@ impl Chaos {
         match self.random.u32(..6) {
             0 | 1 => {
                 self.record_fault("isolated member");
-                for other in nodes.iter().filter(|other| **other != one) {
-                    self.network.cut(one, *other);
-                    self.network.cut(*other, one);
-                }
+                self.isolate(one);
             }
             2 => {
                 self.record_fault("one-way cut");
@@ -465,6 +464,14 @@ impl Chaos {
         }
     }
 
+    /// Cuts all links between `one` and the other members.
+    pub fn isolate(&self, one: Node) {
+        for other in self.others(one) {
+            self.network.cut(one, other);
+            self.network.cut(other, one);
+        }
+    }
+
     fn others(&self, one: Node) -> Vec<Node> {
         self.hosts.iter().map(|host| host.node).filter(|node| *node != one).collect()
     }
@@ -523,10 +530,7 @@ impl Chaos {
         let leader = self.leader();
         let leader = self.hosts[leader].node;
         self.network.heal();
-        for other in self.others(leader) {
-            self.network.cut(leader, other);
-            self.network.cut(other, leader);
-        }
+        self.isolate(leader);
         self.schedule.retain(|_, action| !matches!(action, Action::Heal));
         self.quiet_period = self.pause(6_000, 14_000);
         self.schedule_after(self.quiet_period, Action::Heal);

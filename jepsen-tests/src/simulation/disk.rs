@@ -20,6 +20,7 @@ use quorate_storage::log_store::{TaskHooks, WriterMode};
 use quorate_testing::{Fault, MemoryCheckpoints, MemoryFiles};
 use tokio::sync::Notify;
 
+use super::environment::with_jitter;
 use super::incarnation::Incarnation;
 
 /// The disk contents, which outlive a process.
@@ -111,12 +112,13 @@ impl DiskContents {
     /// that process has crashed.
     ///
     /// Each batch of log writes takes a random time of at most `slowest`. For one batch in thirty, that time
-    /// is multiplied by ten.
+    /// is multiplied by ten. The `steady` sync time is added to it.
     pub fn mount(
         &self,
         wire: &Arc<Tripwire>,
         segments: SegmentSizes,
         slowest: Duration,
+        steady: Arc<Mutex<Duration>>,
         random: fastrand::Rng,
     ) -> Disk {
         let incarnation = wire.incarnation.clone();
@@ -127,7 +129,8 @@ impl DiskContents {
             pause: Arc::new(move || {
                 let mut random = random.lock().unwrap_or_else(PoisonError::into_inner);
                 let factor = if random.u32(..30) == 0 { 10 } else { 1 };
-                Duration::from_micros(random.u64(..=slowest) * factor)
+                let steady = *steady.lock().unwrap_or_else(PoisonError::into_inner);
+                Duration::from_micros(random.u64(..=slowest) * factor) + with_jitter(steady, &mut random)
             }),
         };
         let checkpoints = CrashableCheckpoints { store: self.checkpoints.clone(), wire: wire.clone() };

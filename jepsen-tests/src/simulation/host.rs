@@ -23,6 +23,7 @@ use tokio::sync::Notify;
 use super::clock::Clock;
 use super::disk::{DiskContents, Tripwire, data_dir};
 use super::early_acks::EarlyAcks;
+use super::environment::SteadyDelays;
 use super::incarnation::{Incarnation, Node};
 use super::invariants::Inspector;
 use super::linked_cluster::LinkedCluster;
@@ -55,6 +56,8 @@ pub struct Setup {
     pub segments: SegmentSizes,
     /// The maximum latency of a batch of log writes, apart from occasional spikes.
     pub disk_slowest: Duration,
+    /// The steady round trips and sync times.
+    pub delays: SteadyDelays,
     /// Whether to simulate a rolling upgrade: some initial members start with the peer protocol of release
     /// 0.1.0, and switch to the current one after one or two crashes.
     pub is_mixed: bool,
@@ -93,6 +96,7 @@ pub struct Host {
     config: Config,
     segments: SegmentSizes,
     disk_slowest: Duration,
+    sync: Arc<Mutex<Duration>>,
     media: DiskContents,
     running: Option<Running>,
     tripped: Arc<Notify>,
@@ -132,14 +136,21 @@ impl Host {
     ) -> Host {
         let is_initial_member = config.replica.member.0 <= setup.members;
         let upgraded_after = if setup.is_mixed && is_initial_member { random.u64(..3) } else { 0 };
+        let node = config.replica.member.0;
+        for other in 1..node {
+            let one_way = setup.delays.round_trip_between(node, other) / 2;
+            shared.network.add_delay(node, other, one_way);
+            shared.network.add_delay(other, node, one_way);
+        }
         Host {
-            node: config.replica.member.0,
+            node,
             clock,
             shared,
             config,
             lost: Arc::default(),
             segments: setup.segments,
             disk_slowest: setup.disk_slowest,
+            sync: Arc::new(Mutex::new(setup.delays.sync_of(node))),
             media: DiskContents::default(),
             running: None,
             tripped,
@@ -177,7 +188,13 @@ impl Host {
             threads: Threads::default(),
             transport,
             switch: PeerSwitch::default(),
-            disk: self.media.mount(&wire, self.segments, self.disk_slowest, self.random.fork()),
+            disk: self.media.mount(
+                &wire,
+                self.segments,
+                self.disk_slowest,
+                self.sync.clone(),
+                self.random.fork(),
+            ),
             observer: Some(self.shared.inspector.observer(incarnation.clone())),
         };
         self.shared.network.trace.note(format_args!("start {}", self.node));
@@ -200,6 +217,11 @@ impl Host {
         let booting = boot.run();
         incarnation.spawn(booting);
         self.running = Some(Running { incarnation, wire, components });
+    }
+
+    /// Sets the steady time of the log's syncs that begin from now on.
+    pub fn set_sync_time(&self, sync: Duration) {
+        *lock(&self.sync) = sync;
     }
 
     /// Crashes the member with a power loss: unsynced writes are lost or torn.

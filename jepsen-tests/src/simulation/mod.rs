@@ -20,6 +20,7 @@
 //! - [`network`], [`socket`], [`transport`], [`link`]: simulated connections;
 //! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic; [`chaos`]: faults;
 //! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events, for comparing two runs;
+//! - [`environment`]: steady delays of network and disks; [`liveness`]: checks that writes commit under them;
 //! - [`injected_bugs`]: deliberate server bugs, which the simulation must detect.
 //!
 //! Time is tokio's paused clock, which advances to the next timer when no task can run. [`simulated_entropy`]
@@ -31,12 +32,14 @@ pub mod client;
 pub mod clock;
 pub mod disk;
 mod early_acks;
+pub mod environment;
 pub mod host;
 pub mod incarnation;
 pub mod injected_bugs;
 pub mod invariants;
 pub mod link;
 pub mod linked_cluster;
+pub mod liveness;
 pub mod main;
 pub mod network;
 pub mod one;

@@ -15,6 +15,7 @@ use quorate_transport::peer::PeerSwitch;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
+use super::environment::with_jitter;
 use super::incarnation::{Incarnation, Node};
 use super::socket::Connections;
 use super::trace::Trace;
@@ -135,7 +136,7 @@ impl Network {
         self.cuts.send_modify(|count| *count += 1);
     }
 
-    /// Adds a fixed delay to messages from `from` to `to`. The reverse direction is unaffected.
+    /// Adds a steady delay to messages from `from` to `to`. The reverse direction is unaffected.
     pub fn add_delay(&self, from: Node, to: Node, by: Duration) {
         self.lock().extra_delays.insert((from, to), by);
     }
@@ -177,7 +178,10 @@ impl Network {
     /// # Errors
     /// Fails if the connection is reset or times out first.
     pub async fn arrive(&self, from: Node, to: Node, at: Instant) -> Result<(), ConnectionLost> {
-        let extra_delay = self.lock().extra_delays.get(&(from, to)).copied().unwrap_or_default();
+        let extra_delay = {
+            let mut inner = self.lock();
+            with_jitter(inner.extra_delays.get(&(from, to)).copied().unwrap_or_default(), &mut inner.random)
+        };
         sleep_until(at + extra_delay).await;
         let is_reset = {
             let mut inner = self.lock();

@@ -14,10 +14,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::chaos::{Chaos, Faults, Spare};
 use super::client::{Client, ClientHandle};
 use super::clock::Clock;
+use super::environment::SteadyDelays;
 use super::host::{Host, Setup, Shared};
 use super::incarnation::Node;
 use super::invariants::Inspector;
 use super::linked_cluster::{create_link, current_version};
+use super::liveness;
 use super::network::Network;
 use super::trace::Trace;
 use super::violations::{Recorder, Violations};
@@ -166,6 +168,7 @@ fn draw_setup(random: &mut fastrand::Rng) -> Setup {
         },
         // From 64 µs, which is negligible, to 33 ms, which is slower than the network.
         disk_slowest: Duration::from_micros(1 << random.u32(6..16)),
+        delays: SteadyDelays::draw(random),
         is_mixed: random.u32(..4) == 0,
     }
 }
@@ -258,6 +261,9 @@ async fn run_scenario(
     if !each_member_serves(chaos, violations).await {
         return;
     }
+    if let Err(late) = liveness::check_after_idleness(chaos, setup).await {
+        return violations.violated("liveness", late);
+    }
     // Link to another cluster only if no member runs release 0.1.0, which does not support links.
     let importer = chaos.hosts[0]
         .with_components(|components| components.backend.coordinator.clone())
@@ -273,7 +279,7 @@ async fn run_scenario(
     for slot in traffic.workers.drain(..) {
         working.spawn(slot.run());
     }
-    chaos.run(faults_for, true).await;
+    chaos.run(faults_for * setup.delays.slowdown(), true).await;
     chaos.heal_all();
     let version_when_healed = current_version(&shared.network);
     traffic.stop.send_replace(true);
@@ -349,6 +355,9 @@ async fn run_scenario(
                 ),
             );
         }
+    }
+    if let Err(late) = liveness::check_failover(chaos, setup).await {
+        violations.violated("liveness", late);
     }
 }
 

@@ -1,16 +1,17 @@
-//! One member stalls while the others continue: a leader freezes without closing its connections, or a
-//! follower's responses are delayed.
+//! Timing, in simulated time: members that freeze or lag, disks that stall, and long steady delays.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use jepsen_tests::simulation::clock::Clock;
+use jepsen_tests::simulation::environment::SteadyDelays;
 use jepsen_tests::simulation::host::{Host, Setup, Shared};
 use jepsen_tests::simulation::invariants::Inspector;
 use jepsen_tests::simulation::network::Network;
 use jepsen_tests::simulation::trace::Trace;
 use jepsen_tests::simulation::violations::Violations;
+use jepsen_tests::simulation::workload::probe;
 use quorate_consensus::Replica;
 use quorate_consensus::startup::SegmentSizes;
 use quorate_coordination::Coordinator;
@@ -27,6 +28,9 @@ use tokio::time::{Instant, sleep, timeout};
 /// timeout (2 s) and the connection timeout (4 s).
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(1_500);
 
+/// The simulated time after which a cluster counts as stuck.
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(180);
+
 struct Cluster {
     hosts: Vec<Host>,
     network: Network,
@@ -35,6 +39,10 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Cluster {
+        Cluster::with(3, SteadyDelays::default()).await
+    }
+
+    async fn with(members: u64, delays: SteadyDelays) -> Cluster {
         let mut random = fastrand::Rng::with_seed(1);
         let trace = Trace::begin(None);
         let violations = Violations::new(trace.clone());
@@ -45,7 +53,8 @@ impl Cluster {
             violations,
         };
         let setup = Setup {
-            members: 3,
+            members,
+            delays,
             checkpoint_bytes: 1 << 12,
             checkpoint_interval: Duration::from_secs(60),
             segments: SegmentSizes { segment_bytes: 1 << 16, growth_bytes: 1 << 14 },
@@ -59,10 +68,39 @@ impl Cluster {
         });
         let mut hosts: Vec<Host> = hosts.collect();
         hosts.iter_mut().for_each(Host::start);
-        while !hosts.iter().all(Host::is_open) || !hosts.iter().any(Host::leads) {
-            sleep(Duration::from_millis(10)).await;
-        }
+        let elected = async {
+            while !hosts.iter().all(Host::is_open) || !hosts.iter().any(Host::leads) {
+                sleep(Duration::from_millis(10)).await;
+            }
+        };
+        timeout(PROGRESS_TIMEOUT, elected).await.expect("a leader is elected");
         Cluster { hosts, network, clock }
+    }
+
+    fn leader(&self) -> &Host {
+        self.hosts.iter().find(|host| host.leads()).expect("the cluster has a leader")
+    }
+
+    /// Waits until each member has completed a write, and returns a function that asserts that no member has
+    /// been stale or has seen an election since.
+    async fn settle(&self) -> impl Fn() + use<> {
+        for host in &self.hosts {
+            write_through(host).await;
+        }
+        let watch = |host: &Host| {
+            host.with_components(|member| {
+                let mut leadership = member.replica.leadership();
+                leadership.mark_unchanged();
+                (member.replica.serving(), leadership)
+            })
+        };
+        let watched: Vec<_> = self.hosts.iter().filter_map(watch).collect();
+        move || {
+            for (serving, leadership) in &watched {
+                assert!(!serving.borrow().has_changed(), "a member became stale");
+                assert!(!leadership.borrow().has_changed(), "there was an election");
+            }
+        }
     }
 
     fn follower(&self) -> (Coordinator, Replica) {
@@ -75,7 +113,7 @@ impl Cluster {
 
     /// Cuts all links to and from the leader without resetting any connection. Returns the leader's id.
     fn freeze_leader(&self) -> MemberId {
-        let leader = self.hosts.iter().find(|host| host.leads()).expect("the cluster has a leader").node;
+        let leader = self.leader().node;
         for other in self.hosts.iter().map(|host| host.node).filter(|node| *node != leader) {
             self.network.cut(leader, other);
             self.network.cut(other, leader);
@@ -100,6 +138,14 @@ impl Cluster {
             written.expect("the write is retried until it commits").result.expect("the path is unique");
         });
     }
+}
+
+/// Writes through a member, with retries, and returns how long that took.
+async fn write_through(host: &Host) -> Duration {
+    let coordinator = host.with_components(|member| member.backend.coordinator.clone());
+    let (write, started) = (probe(coordinator.expect("the member has started")), Instant::now());
+    timeout(PROGRESS_TIMEOUT, write).await.expect("a write succeeds");
+    started.elapsed()
 }
 
 #[tokio::test(start_paused = true)]
@@ -176,4 +222,69 @@ async fn a_permanently_lagging_follower_does_not_block_log_purging() {
     let (purged, committed) = (replica.own_status().purged_index, replica.committed_index());
     assert!(committed > 1_500, "writes stalled at index {committed}");
     assert!(purged > committed / 4, "purged up to {purged} of {committed}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_bootstraps_and_fails_over_with_delays_of_seconds() {
+    for (round_trip, sync) in [(1_500, 0), (0, 4_000), (1_000, 2_000)] {
+        let [round_trip, sync] = [round_trip, sync].map(Duration::from_millis);
+        let cluster = Cluster::with(3, SteadyDelays { round_trip, sync, seed: None }).await;
+        write_through(&cluster.hosts[0]).await;
+        let MemberId(frozen) = cluster.freeze_leader();
+        write_through(&cluster.hosts[frozen as usize % 3]).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_sudden_long_round_trip_is_measured() {
+    let cluster = Cluster::start().await;
+    write_through(cluster.leader()).await;
+    for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
+        cluster.network.add_delay(from, to, Duration::from_millis(1_200));
+    }
+    sleep(Duration::from_secs(90)).await;
+    let assert_undisturbed = cluster.settle().await;
+    sleep(Duration::from_secs(30)).await;
+    assert_undisturbed();
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_disks_cause_no_election_and_no_stale_member() {
+    let cluster = Cluster::start().await;
+    let assert_undisturbed = cluster.settle().await;
+    for stalled in [vec![cluster.leader()], cluster.hosts.iter().collect()] {
+        stalled.iter().for_each(|host| host.set_sync_time(Duration::from_secs(6)));
+        let recover = async {
+            sleep(Duration::from_secs(1)).await;
+            stalled.iter().for_each(|host| host.set_sync_time(Duration::ZERO));
+            sleep(Duration::from_secs(8)).await;
+        };
+        tokio::join!(write_through(cluster.leader()), recover);
+        assert_undisturbed();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_reaches_only_one_follower_is_replaced() {
+    let cluster = Cluster::with(5, SteadyDelays::default()).await;
+    write_through(cluster.leader()).await;
+    let MemberId(leader) = cluster.freeze_leader();
+    let (bridge, lost) = (leader % 5 + 1, (leader + 1) % 5 + 1);
+    (1..=5).for_each(|node| cluster.network.cut(lost, node));
+    cluster.network.heal_link(leader, bridge);
+    cluster.network.heal_link(bridge, leader);
+    write_through(&cluster.hosts[bridge as usize - 1]).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_clock_is_blamed_while_too_few_are_known() {
+    let mut cluster = Cluster::start().await;
+    for _ in 0..3 {
+        write_through(&cluster.hosts[0]).await;
+    }
+    cluster.hosts.iter_mut().for_each(Host::crash);
+    sleep(Duration::from_secs(60)).await;
+    cluster.hosts[0].start();
+    sleep(Duration::from_secs(5)).await;
+    assert_eq!(cluster.hosts[0].with_components(|member| member.replica.clocks_ahead()), Some([].into()));
 }

@@ -1,0 +1,68 @@
+//! The liveness checker: while a quorum is connected, a write commits within a multiple of the round trip
+//! plus the sync time.
+
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::chaos::Chaos;
+use super::host::{Host, Setup};
+use super::network::Conditions;
+use super::workload::probe;
+
+/// A write through any member of a settled cluster takes at most this many round trips and syncs.
+const WRITE_MULTIPLE: u32 = 4;
+/// After the loss of the leader, a write takes at most this many, and [`DETECTION`].
+const FAILOVER_MULTIPLE: u32 = 30;
+/// The time to notice a lost leader, and a write that was lost with it.
+const DETECTION: Duration = Duration::from_secs(3);
+
+/// Leaves a healthy cluster without requests for some seconds, and then writes through each member.
+///
+/// # Errors
+/// A write was late, or the cluster held an election.
+pub async fn check_after_idleness(chaos: &mut Chaos, setup: &Setup) -> Result<(), String> {
+    let (before, idle) = (term(chaos), Duration::from_millis(chaos.random.u64(500..6_000)));
+    chaos.run(idle, false).await;
+    for host in &chaos.hosts {
+        write_within(host, WRITE_MULTIPLE * unit(setup), "an idle period").await?;
+    }
+    match term(chaos) {
+        after if after == before => Ok(()),
+        after => Err(format!("the term rose from {before} to {after} without a fault")),
+    }
+}
+
+/// Crashes or isolates the leader of a healthy cluster, and writes through another member.
+///
+/// # Errors
+/// The write was late.
+pub async fn check_failover(chaos: &mut Chaos, setup: &Setup) -> Result<(), String> {
+    let leader = chaos.hosts.iter().position(Host::leads).ok_or("a healthy cluster has no leader")?;
+    let node = chaos.hosts[leader].node;
+    match chaos.random.bool() {
+        true => chaos.hosts[leader].crash(),
+        false => chaos.isolate(node),
+    }
+    let other = chaos.hosts.iter().find(|host| host.node != node && host.is_open());
+    let limit = DETECTION + FAILOVER_MULTIPLE * unit(setup);
+    write_within(other.ok_or("no other member is running")?, limit, "the loss of the leader").await
+}
+
+/// Returns the longest round trip plus the longest sync, with their occasional spikes.
+fn unit(setup: &Setup) -> Duration {
+    setup.delays.round_trip + Conditions::normal().slow_max + setup.delays.sync + 10 * setup.disk_slowest
+}
+
+fn term(chaos: &Chaos) -> u64 {
+    let term = |host: &Host| host.with_components(|member| member.replica.own_status().term);
+    chaos.hosts.iter().filter_map(term).max().unwrap_or(0)
+}
+
+async fn write_within(host: &Host, limit: Duration, after: &str) -> Result<(), String> {
+    let coordinator = host.with_components(|member| member.backend.coordinator.clone());
+    let coordinator = coordinator.ok_or_else(|| format!("member {} is not running", host.node))?;
+    timeout(limit, probe(coordinator))
+        .await
+        .map_err(|_| format!("after {after}, a write through member {} took more than {limit:?}", host.node))
+}
