@@ -46,9 +46,6 @@ injected_bugs! {
     /// A leader confirms its leadership with openraft's read index check, which is not sufficient for
     /// linearizable reads, instead of with Quorate's own quorum check.
     TrustsOpenraftsReadIndex = "trusts_openrafts_read_index",
-    /// A leader cannot confirm its leadership if its quorum depends on members that run Quorate 0.1.0. Those
-    /// members do not support the confirmation request, so the leader should commit an empty entry instead.
-    OldMembersIgnored = "old_members_ignored",
     /// A write that is conditional on holding a lock succeeds with any fencing token.
     GuardsIgnoreToken = "guards_ignore_token",
     /// A write takes effect even if the expected version does not match.

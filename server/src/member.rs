@@ -88,7 +88,7 @@ impl Member {
         let started = startup::start_raft(
             config,
             &bootstrapped,
-            peer_table.clone(),
+            peer_table,
             opened.stores,
             local.clone(),
             transport.clone(),
@@ -96,23 +96,13 @@ impl Member {
         )
         .await?;
         let (replica, mut tasks) = Replica::start(Wiring {
-            member: config.member,
-            cluster: bootstrapped.cluster,
-            raft: started.raft,
-            transport: transport.clone(),
+            started,
             touches: deadlines.clone(),
             local: local.clone(),
             workers: threads.workers.clone(),
-            snapshots: started.snapshots,
             incarnation_ids: bootstrapped.incarnation_ids,
             name_id: cluster_id::by_name(&config.cluster_name),
-            peer_table,
-            boots_in_log: started.boots_in_log,
             boot_counter_file,
-            log: started.log,
-            suspension: started.suspension,
-            lease: config.timing.election_max,
-            heartbeat: config.timing.heartbeat,
             environment: environment.clone(),
             metrics: metrics.clone(),
         });

@@ -32,9 +32,10 @@ impl PeerTransport for EarlyAcks {
         address: &str,
         kind: StreamKind,
         input: Outbound,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
         if kind != StreamKind::Append {
-            return self.0.stream(address, kind, input);
+            return self.0.stream(address, kind, input, timeout);
         }
         let (sender, mut acks) = tokio::sync::mpsc::channel(1 << 12);
         let input = input.inspect(move |bytes| {
@@ -43,7 +44,7 @@ impl PeerTransport for EarlyAcks {
                 let _ = sender.try_send(encode::<StreamAppendResult<TypeConfig>>(&envelope, &Ok(last)));
             }
         });
-        let opening = self.0.stream(address, kind, Box::pin(input));
+        let opening = self.0.stream(address, kind, Box::pin(input), timeout);
         Box::pin(async move {
             let mut real = opening.await?;
             let forged: Inbound = Box::pin(futures_util::stream::poll_fn(move |context| {

@@ -28,8 +28,7 @@ use super::incarnation::{Incarnation, Node};
 use super::invariants::Inspector;
 use super::linked_cluster::LinkedCluster;
 use super::network::{Endpoint, Network};
-use super::socket::Sockets;
-use super::transport::{Transport, address};
+use super::socket::{Sockets, address};
 use super::violations::Violations;
 
 /// State shared by all hosts.
@@ -58,9 +57,6 @@ pub struct Setup {
     pub disk_slowest: Duration,
     /// The steady round trips and sync times.
     pub delays: SteadyDelays,
-    /// Whether to simulate a rolling upgrade: some initial members start with the peer protocol of release
-    /// 0.1.0, and switch to the current one after one or two crashes.
-    pub is_mixed: bool,
 }
 
 impl Setup {
@@ -101,11 +97,6 @@ pub struct Host {
     running: Option<Running>,
     tripped: Arc<Notify>,
     random: fastrand::Rng,
-    /// The number of crashes so far.
-    pub crashes: u64,
-    /// The number of crashes after which the member switches from the peer protocol of release 0.1.0 to the
-    /// current one. 0 means that it uses the current protocol from the start.
-    pub upgraded_after: u64,
     operations: u64,
     lost: Arc<Loss>,
 }
@@ -131,11 +122,9 @@ impl Host {
         setup: &Setup,
         shared: Shared,
         clock: Clock,
-        mut random: fastrand::Rng,
+        random: fastrand::Rng,
         tripped: Arc<Notify>,
     ) -> Host {
-        let is_initial_member = config.replica.member.0 <= setup.members;
-        let upgraded_after = if setup.is_mixed && is_initial_member { random.u64(..3) } else { 0 };
         let node = config.replica.member.0;
         for other in 1..node {
             let one_way = setup.delays.round_trip_between(node, other) / 2;
@@ -155,8 +144,6 @@ impl Host {
             running: None,
             tripped,
             random,
-            crashes: 0,
-            upgraded_after,
             operations: 0,
         }
     }
@@ -169,17 +156,8 @@ impl Host {
         let incarnation = Incarnation::begin(self.node);
         let wire = Arc::new(Tripwire::new(incarnation.clone(), self.tripped.clone()));
         let components = Arc::new(Mutex::new(None));
-        let is_released = self.crashes < self.upgraded_after;
-        let network = self.shared.network.clone();
-        let grpc =
-            Arc::new(Transport { network: network.clone(), incarnation: incarnation.clone(), is_released });
-        let mut transport: Arc<dyn PeerTransport> = match is_released {
-            true => grpc,
-            false => Arc::new(FrameTransport::over(
-                Arc::new(Sockets { network, incarnation: incarnation.clone() }),
-                grpc,
-            )),
-        };
+        let sockets = Sockets { network: self.shared.network.clone(), incarnation: incarnation.clone() };
+        let mut transport: Arc<dyn PeerTransport> = Arc::new(FrameTransport::new(sockets));
         if is_injected(InjectedBug::ReplyBeforeCommit) {
             transport = Arc::new(EarlyAcks(transport));
         }
@@ -198,12 +176,8 @@ impl Host {
             observer: Some(self.shared.inspector.observer(incarnation.clone())),
         };
         self.shared.network.trace.note(format_args!("start {}", self.node));
-        let reachable = Endpoint {
-            incarnation: incarnation.clone(),
-            peers: platform.switch.clone(),
-            clients: None,
-            is_released,
-        };
+        let reachable =
+            Endpoint { incarnation: incarnation.clone(), peers: platform.switch.clone(), clients: None };
         self.shared.network.listen(reachable);
         let boot = Boot {
             config: self.config.clone(),
@@ -212,7 +186,6 @@ impl Host {
             shared: self.shared.clone(),
             components: components.clone(),
             lost: self.lost.clone(),
-            is_released,
         };
         let booting = boot.run();
         incarnation.spawn(booting);
@@ -228,7 +201,6 @@ impl Host {
     pub fn crash(&mut self) {
         let Some(Running { incarnation, wire, components }) = self.running.take() else { return };
         incarnation.end();
-        self.crashes += 1;
         self.operations += wire.operations();
         self.shared.network.trace.note(format_args!("crash {}", self.node));
         let random = &mut self.random;
@@ -326,13 +298,12 @@ struct Boot {
     shared: Shared,
     components: Arc<Mutex<Option<Member>>>,
     lost: Arc<Loss>,
-    is_released: bool,
 }
 
 impl Boot {
     /// Starts the member like `server::serve`, but without listeners. Returns when the member stops.
     async fn run(self) {
-        let Boot { config, platform, incarnation, shared, components: slot, lost, is_released } = self;
+        let Boot { config, platform, incarnation, shared, components: slot, lost } = self;
         let node = incarnation.node();
         let is_lost = lost.is_lost.load(Ordering::Relaxed);
         let opened = async {
@@ -366,7 +337,6 @@ impl Boot {
             incarnation: incarnation.clone(),
             peers: platform.switch.clone(),
             clients: Some(components.backend.coordinator.clone()),
-            is_released,
         });
         shared.network.trace.note(format_args!("open {node}"));
         *lock(&slot) = Some(components);

@@ -17,7 +17,7 @@
 //!
 //! - [`runner`]: runs many seeds, each in its own process; [`one`]: runs one seed in this process;
 //! - [`incarnation`], [`host`], [`disk`], [`clock`]: simulated processes and machines;
-//! - [`network`], [`socket`], [`transport`], [`link`]: simulated connections;
+//! - [`network`], [`socket`], [`link`]: simulated connections;
 //! - [`client`], [`watcher`], [`workload`], [`linked_cluster`]: traffic; [`chaos`]: faults;
 //! - [`invariants`], [`violations`]: safety checks; [`trace`]: a hash of all events, for comparing two runs;
 //! - [`environment`]: steady delays of network and disks; [`liveness`]: checks that writes commit under them;
@@ -46,7 +46,6 @@ pub mod one;
 pub mod runner;
 pub mod socket;
 pub mod trace;
-pub mod transport;
 pub mod violations;
 pub mod watcher;
 pub mod workload;

@@ -62,8 +62,6 @@ pub struct Endpoint {
     pub peers: PeerSwitch,
     /// Handles requests from clients. `None` until the member has started.
     pub clients: Option<Coordinator>,
-    /// Whether the member uses the peer protocol of release 0.1.0.
-    pub is_released: bool,
 }
 
 /// The simulated network. Cheap to clone.

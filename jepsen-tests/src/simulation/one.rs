@@ -169,7 +169,6 @@ fn draw_setup(random: &mut fastrand::Rng) -> Setup {
         // From 64 µs, which is negligible, to 33 ms, which is slower than the network.
         disk_slowest: Duration::from_micros(1 << random.u32(6..16)),
         delays: SteadyDelays::draw(random),
-        is_mixed: random.u32(..4) == 0,
     }
 }
 
@@ -264,11 +263,7 @@ async fn run_scenario(
     if let Err(late) = liveness::check_after_idleness(chaos, setup).await {
         return violations.violated("liveness", late);
     }
-    // Link to another cluster only if no member runs release 0.1.0, which does not support links.
-    let importer = chaos.hosts[0]
-        .with_components(|components| components.backend.coordinator.clone())
-        .filter(|_| !setup.is_mixed);
-    let is_linked = importer.is_some();
+    let importer = chaos.hosts[0].with_components(|components| components.backend.coordinator.clone());
     if let Some(importer) = importer
         && !within(chaos, create_link(importer)).await
     {
@@ -326,7 +321,7 @@ async fn run_scenario(
             sleep(Duration::from_millis(100)).await;
         }
     };
-    if is_linked && !within(chaos, imported).await {
+    if !within(chaos, imported).await {
         violations.violated("healing", "imports from the linked cluster do not resume");
         return;
     }

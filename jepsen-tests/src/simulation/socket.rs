@@ -19,15 +19,12 @@ use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::incarnation::{Incarnation, Node};
-use super::network::{Endpoint, Network};
-use super::transport::node_at;
+use super::network::Network;
 
 /// The maximum segment size. Larger frames arrive in several segments.
 const SEGMENT_BYTES: usize = 8 << 10;
 /// The maximum number of segments in flight in one direction. The sender blocks when this window is full.
 const WINDOW_SEGMENTS: usize = 64;
-/// An empty SETTINGS frame, which an HTTP/2 server sends first.
-const HTTP2_SETTINGS: [u8; 9] = [0, 0, 0, 4, 0, 0, 0, 0, 0];
 /// The preamble of a peer connection that carries request-response calls. Peer connections that carry a
 /// stream start with other bytes (see docs/formats.md).
 const CALLS: &[u8] = b"quoratec";
@@ -104,20 +101,21 @@ impl Connector for Sockets {
             let connection = network.connections.open(from, to);
             let (near_writer, far_reader) = direction(&network, &connection, &incarnation, to);
             let (far_writer, near_reader) = direction(&network, &connection, &target.incarnation, from);
-            target.incarnation.clone().spawn(accept(target, join(far_reader, far_writer)));
+            target.incarnation.clone().spawn(async move {
+                serve_connection(join(far_reader, far_writer), &target.peers).await;
+            });
             Ok(Box::new(join(near_reader, near_writer)) as Box<dyn ByteStream>)
         })
     }
 }
 
-async fn accept(target: Endpoint, mut socket: impl ByteStream) {
-    if target.is_released {
-        // Respond like the gRPC-only server of release 0.1.0. The connecting member then falls back to gRPC,
-        // which `super::transport` models.
-        let _ = socket.write_all(&HTTP2_SETTINGS).await;
-    } else {
-        serve_connection(socket, &target.peers).await;
-    }
+/// Returns the address of a member's peer port.
+pub fn address(node: Node) -> String {
+    format!("{node}:7401")
+}
+
+fn node_at(address: &str) -> Node {
+    address.split(':').next().and_then(|node| node.parse().ok()).unwrap_or(0)
 }
 
 /// Starts one direction of a connection, and returns the sender's and the receiver's end.

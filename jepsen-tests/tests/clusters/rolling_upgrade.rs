@@ -7,10 +7,15 @@ use jepsen_tests::run_local;
 use jepsen_tests::scenarios::{Failure, mixed_snapshots, rolling_upgrade};
 use jepsen_tests::workloads::Protocol;
 
+/// Returns the releases that can form a cluster with this build. Release 0.1.0 has another peer protocol.
+fn peers() -> impl Iterator<Item = Release> {
+    Release::ALL.into_iter().skip(1)
+}
+
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn an_upgrade_is_reversible_until_the_cluster_version_is_raised() -> Result<(), Failure> {
-    for release in Release::ALL {
+    for release in peers() {
         println!("{}", run_local(rolling_upgrade::run(release, 1))?);
     }
     Ok(())
@@ -19,7 +24,7 @@ fn an_upgrade_is_reversible_until_the_cluster_version_is_raised() -> Result<(), 
 #[test]
 #[ignore = "needs the released binaries in QUORATE_RELEASED"]
 fn snapshots_go_from_either_release_to_the_other() -> Result<(), Failure> {
-    for release in Release::ALL {
+    for release in peers() {
         println!("{}", run_local(mixed_snapshots::run(release))?);
     }
     Ok(())

@@ -82,8 +82,7 @@ fn a_snapshot_is_sent_again_after_its_connection_is_dropped() -> Result<(), Fail
 #[test]
 fn a_large_write_on_slow_links_is_replicated_once() -> Result<(), Failure> {
     run_local(async {
-        let timing = Options::members(3).flag("--heartbeat-ms", 200).flag("--election-min-ms", 600);
-        let (cluster, members) = start(timing.flag("--election-max-ms", 1000)).await?;
+        let (cluster, members) = start(Options::members(3)).await?;
         let client = connect(&cluster, &members[..1]).await?;
         let status =
             async || admin::status(&cluster.member(members[0]).client).await.map_err(Failure::Broken);
@@ -164,16 +163,19 @@ fn a_follower_that_cannot_forward_large_writes_disconnects_clients() -> Result<(
 }
 
 #[test]
-fn a_leader_whose_disk_hangs_is_replaced_and_returns_when_it_completes() -> Result<(), Failure> {
+fn a_leader_whose_disk_hangs_is_replaced_once_its_entries_pile_up() -> Result<(), Failure> {
     run_local(async {
         let (mut cluster, [leader, follower, _]) = start(Options::members(3)).await?;
         let client = connect(&cluster, &[follower]).await?;
         cluster.hang_fsync(leader)?;
         write(&client, "/first", 1).await?;
+        wait_for_cause(&cluster, leader, "disk").await;
+        eventually("the leader is not ready", async || !is_ready(&cluster, leader).await).await;
+        for number in 0..10 {
+            write(&client, &format!("/large-{number}"), 1_000_000).await?;
+        }
         cluster.leader_except(Some(leader)).await?;
         write(&client, "/second", 1).await?;
-        wait_for_cause(&cluster, leader, "disk").await;
-        assert!(!is_ready(&cluster, leader).await);
         cluster.heal()?;
         eventually("the former leader serves again", async || is_ready(&cluster, leader).await).await;
         Ok(())

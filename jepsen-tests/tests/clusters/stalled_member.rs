@@ -59,7 +59,6 @@ impl Cluster {
             checkpoint_interval: Duration::from_secs(60),
             segments: SegmentSizes { segment_bytes: 1 << 16, growth_bytes: 1 << 14 },
             disk_slowest: Duration::from_millis(1),
-            is_mixed: false,
         };
         let clock = Clock::new(Instant::now(), random.fork());
         let hosts = (1..=setup.members).map(|node| {

@@ -1,7 +1,6 @@
 //! Operator commands for a running cluster: transferring leadership, and inspecting and closing sessions.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use quorate_consensus::membership::MembershipChange;
 use quorate_core::access::acl::Identity;
@@ -12,9 +11,6 @@ use tokio::time::timeout;
 
 use crate::ClusterAdmin;
 pub use quorate_consensus::session_details::SessionDetails;
-
-/// How long to wait for the target of a leadership transfer to be elected.
-const ELECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl ClusterAdmin {
     /// Transfers leadership to member `to`, or by default to the most up-to-date follower. Returns the
@@ -31,7 +27,7 @@ impl ClusterAdmin {
         replica.change_membership(MembershipChange::Transfer { to }).await?;
         let mut leadership = replica.leadership();
         let moved = leadership.wait_for(|now| now.leader == Some(MemberId(to)));
-        let term = match timeout(ELECTION_TIMEOUT, moved).await {
+        let term = match timeout(replica.timing().of_quorum().new_leader(), moved).await {
             Ok(Ok(now)) => now.term,
             _ => replica.own_status().term,
         };

@@ -29,8 +29,6 @@ const SAMPLE_AGE_MAX: Duration = Duration::from_secs(60);
 /// How often the leader re-estimates the median of the voters' wall clocks, towards which it corrects cluster
 /// time.
 const BOUNDS_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the first leader of a new cluster waits for clock samples from the other voters.
-const FIRST_SAMPLES_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Computes cluster time. Times are in microseconds. An *offset* is how far a clock is ahead of this
 /// process's monotonic clock.
@@ -52,9 +50,8 @@ struct ClockState {
 /// A sample of a peer's wall clock.
 #[derive(Clone, Copy, Debug)]
 struct ClockSample {
-    /// How far the peer's wall clock is ahead of the local monotonic clock, in microseconds. `None` if the
-    /// peer runs release 0.1.0, which does not report its clock.
-    offset: Option<i64>,
+    /// How far the peer's wall clock is ahead of the local monotonic clock, in microseconds.
+    offset: i64,
     received: Instant,
 }
 
@@ -122,18 +119,17 @@ impl ClusterClock {
         self.environment.wall_clock()
     }
 
-    /// Records a peer's wall clock, which the peer read between `sent` and `received`. `wall_ms` is `None` if
-    /// the peer's release does not report its clock.
-    pub fn record_sample(&self, member: u64, wall_ms: Option<i64>, sent: Instant, received: Instant) {
+    /// Records a peer's wall clock, which the peer read between `sent` and `received`.
+    pub fn record_sample(&self, member: u64, wall_ms: i64, sent: Instant, received: Instant) {
         let at = self.monotonic(sent + (received - sent) / 2);
-        let offset = wall_ms.map(|wall_ms| wall_ms.saturating_mul(1000).saturating_sub(at));
+        let offset = wall_ms.saturating_mul(1000).saturating_sub(at);
         self.lock().others.insert(member, ClockSample { offset, received });
         self.sample_added.notify_waiters();
     }
 
-    /// Waits briefly until the wall clocks of a majority of `voters` are known, so that a new cluster starts
+    /// Waits at most `limit` until the wall clocks of a majority of `voters` are known, so that a new cluster starts
     /// with the correct time. Returns at once if a log entry has already set the cluster time.
-    pub async fn settle(&self, voters: &[u64]) {
+    pub async fn settle(&self, voters: &[u64], limit: Duration) {
         if self.local.time().0 != Timestamp(0) {
             return;
         }
@@ -148,7 +144,7 @@ impl ClusterClock {
                 notified.await;
             }
         };
-        if timeout(FIRST_SAMPLES_TIMEOUT, settled).await.is_err() {
+        if timeout(limit, settled).await.is_err() {
             tracing::warn!(
                 "timed out reading the clocks of a majority of the voters; using this member's clock as \
                  the initial cluster time"
@@ -202,9 +198,13 @@ impl ClusterClock {
         let now = Instant::now();
         let offset = self.offset(voters, now);
         let known = self.lock();
+        if self.bounds(&known, voters, now) == Bounds::NONE {
+            // Without a majority's clocks, cluster time may have stood still since the last entry.
+            return BTreeMap::new();
+        }
         let fresh = known.others.iter().filter(|(_, other)| now - other.received < SAMPLE_AGE_MAX);
         let own = (member, self.own(now));
-        let clocks = fresh.filter_map(|(member, other)| Some((*member, other.offset?))).chain([own]);
+        let clocks = fresh.map(|(member, other)| (*member, other.offset)).chain([own]);
         clocks.map(|(member, clock)| (member, (clock - offset) / 1000)).collect()
     }
 
@@ -221,17 +221,8 @@ impl ClusterClock {
 
     fn bounds(&self, known: &ClockState, voters: &[u64], now: Instant) -> Bounds {
         let received = voters.iter().filter_map(|voter| known.others.get(voter));
-        let fresh: Vec<Option<i64>> = received
-            .filter(|other| now - other.received < SAMPLE_AGE_MAX)
-            .map(|other| other.offset)
-            .collect();
-        let own = self.own(now);
-        match Bounds::of(fresh.iter().flatten().copied().chain([own]).collect(), voters.len()) {
-            // Peers on release 0.1.0 do not report their clocks, so a majority may stay unknown. In that case
-            // follow this member's own clock, as a leader on that release does.
-            Bounds::NONE if fresh.contains(&None) => Bounds { low: own, ..Bounds::NONE },
-            bounds => bounds,
-        }
+        let fresh = received.filter(|other| now - other.received < SAMPLE_AGE_MAX).map(|other| other.offset);
+        Bounds::of(fresh.chain([self.own(now)]).collect(), voters.len())
     }
 
     fn own(&self, now: Instant) -> i64 {

@@ -36,7 +36,7 @@ pub struct ReplicaConfig {
     pub disk_reserve_bytes: u64,
 }
 
-/// Raft's heartbeat interval and election timeouts. docs/decisions/0003-timeouts.md explains the defaults.
+/// Raft's heartbeat interval, and the floors of the election timeouts that [`crate::timing`] derives.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// The interval between a leader's heartbeats.

@@ -7,8 +7,7 @@
 use futures_util::future::join_all;
 
 use crate::Replica;
-use crate::handshake::{self, HandshakeResponse};
-use crate::messages::Envelope;
+use crate::handshake;
 
 impl Replica {
     /// Returns whether this member has always been the only member of its cluster, although its configuration
@@ -39,15 +38,9 @@ impl Replica {
     pub async fn foreign_configured_members(&self) -> Vec<u64> {
         let inner = &self.inner;
         let probes = self.unknown_configured_members().into_iter().map(|(member, address)| async move {
-            let envelope = Envelope { cluster: inner.cluster, from: inner.member.0, to: member };
-            let greeting = handshake::base_message(inner.member.0);
-            match handshake::exchange(inner.transport.as_ref(), &address, &envelope, &greeting).await {
-                // A member that is waiting to join reports no cluster id.
-                Ok(HandshakeResponse::Greeting(theirs)) => {
-                    handshake::id_of(&theirs.cluster).filter(|id| *id != inner.cluster).map(|_| member)
-                }
-                Ok(HandshakeResponse::Old) | Err(_) => None,
-            }
+            let theirs = inner.identify(member, &address).await?;
+            // A member that is waiting to join reports no cluster id.
+            handshake::id_of(&theirs.cluster).filter(|id| *id != inner.cluster).map(|_| member)
         });
         join_all(probes).await.into_iter().flatten().collect()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate_core::id::MemberId;
 
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{Inner, Replica, STATUS_TIMEOUT};
+use crate::{Inner, Replica};
 
 /// How long a request for this member's state digest waits for the member to apply the `DigestMark` command.
 /// That command is a no-op in the log, at which every member records its digest.
@@ -57,7 +57,7 @@ impl Replica {
                 continue;
             }
             let request = PeerRequest::StopIfDiverged { mark, majority };
-            if let Err(error) = self.inner.call_member(member.0, &request, STATUS_TIMEOUT).await {
+            if let Err(error) = self.inner.query_member(member.0, &request).await {
                 tracing::error!(%member, %error, "a member's state differs from the majority's, but the request to stop it failed");
             }
         }

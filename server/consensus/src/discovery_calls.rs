@@ -25,13 +25,14 @@ impl Replica {
     /// Sends a discovery request to another member. Returns `None` if it runs a release before 0.3.0.
     ///
     /// # Errors
-    /// The member rejected the request, or did not respond within `timeout`.
+    /// The member rejected the request, or did not respond within `timeout` plus the delay of the network.
     pub async fn call_discovery(
         &self,
         member: MemberId,
         request: Bytes,
         timeout: Duration,
     ) -> Result<Option<Bytes>, PeerError> {
+        let timeout = timeout + self.timing().of_peer(member.0).network_delay();
         match self.inner.call_member(member.0, &PeerRequest::Discovery(request), timeout).await {
             Ok(PeerResponse::Discovery(response)) => Ok(Some(response)),
             Ok(other) => Err(PeerError::rejected(format!("unexpected response {other:?}"))),

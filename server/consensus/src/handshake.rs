@@ -2,7 +2,7 @@
 //! addresses.
 //!
 //! The handshake must work in every phase of startup, and across clusters and releases. It therefore uses
-//! protobuf and is exempt from the cluster id check. Release 0.1.0 rejects it as malformed.
+//! protobuf and is exempt from the cluster id check.
 //! [`crate::peer_table`] and [`crate::bootstrap`] act on the result.
 
 use std::time::Duration;
@@ -19,20 +19,8 @@ use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::{PeerError, PeerTransport};
 use quorate_transport::rejection::Rejection;
 
-/// The timeout of one handshake.
-pub const TIMEOUT: Duration = Duration::from_millis(500);
-
 /// This build's release.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
-
-/// A peer's response to a handshake.
-#[derive(Clone, Debug, PartialEq)]
-pub enum HandshakeResponse {
-    /// The peer's handshake message.
-    Greeting(Box<Greeting>),
-    /// The peer runs release 0.1.0, which has no handshake and supports only cluster version 1.
-    Old,
-}
 
 /// Returns a handshake message with only the member id and this build's versions set.
 pub fn base_message(member: u64) -> Greeting {
@@ -55,14 +43,12 @@ pub async fn exchange(
     address: &str,
     envelope: &Envelope,
     greeting: &Greeting,
-) -> Result<HandshakeResponse, PeerError> {
+    timeout: Duration,
+) -> Result<Greeting, PeerError> {
     let request = PeerRequest::Handshake(greeting.encode_to_vec().into());
-    let response = match transport.call(address, encode(envelope, &request), TIMEOUT).await {
-        Err(PeerError::Rejected(Rejection::Malformed(_))) => return Ok(HandshakeResponse::Old),
-        response => response?,
-    };
+    let response = transport.call(address, encode(envelope, &request), timeout).await?;
     match decode::<PeerResponse>(&response)?.1 {
-        PeerResponse::Handshake(bytes) => Ok(HandshakeResponse::Greeting(Box::new(read(&bytes)?))),
+        PeerResponse::Handshake(bytes) => read(&bytes),
         other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
     }
 }

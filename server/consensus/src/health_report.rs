@@ -19,7 +19,7 @@ use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 
 use crate::messages::{MemberStatus, PeerRequest, PeerResponse};
-use crate::{Inner, Replica, STATUS_TIMEOUT};
+use crate::{Inner, Replica};
 
 /// Produces this member's health report.
 pub trait HealthReporter: Send + Sync {
@@ -110,7 +110,10 @@ impl Replica {
     pub async fn unreachable_members(&self) -> BTreeSet<u64> {
         let others = self.members().into_iter().filter(|member| member.id != self.inner.member);
         let failures = others.map(|member| async move {
-            self.echo(member.id, 0, STATUS_TIMEOUT).await.is_err().then_some(member.id.0)
+            self.echo(member.id, 0, self.timing().of_peer(member.id.0).request())
+                .await
+                .is_err()
+                .then_some(member.id.0)
         });
         join_all(failures).await.into_iter().flatten().collect()
     }

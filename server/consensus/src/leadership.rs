@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::membership::IfHealthy;
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{QuorateRaft, Replica, STATUS_TIMEOUT, membership};
+use crate::{QuorateRaft, Replica, membership};
 
 /// The current leader and term, as known to this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl Replica {
             let last = if member.id == self.inner.member {
                 Some(self.inner.own_status().last_log_index)
             } else {
-                match self.inner.call_member(member.id.0, &PeerRequest::Status, STATUS_TIMEOUT).await {
+                match self.inner.query_member(member.id.0, &PeerRequest::Status).await {
                     Ok(PeerResponse::Status(status)) => Some(status.last_log_index),
                     Ok(_) | Err(_) => None,
                 }

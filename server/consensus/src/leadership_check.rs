@@ -6,38 +6,27 @@
 //!     "do you have a higher vote?" ─────────▶ compare with Raft's current vote
 //!     a majority says no ◀─────────────────── so no newer leader had committed before the request
 //! ```
-//! docs/decisions/0021-confirmed-reads.md explains why openraft's own check is not sufficient. Members on
-//! release 0.1.0 do not support this request. If they are needed for a majority, the leader proves its
-//! leadership by committing an empty entry instead.
+//! docs/decisions/0021-confirmed-reads.md explains why openraft's own check is not sufficient.
 //!
 //! One task per voter keeps at most one request in flight. If a voter is slow, its task skips the checks that
 //! it has missed and sends only the newest request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::errors::Fatal;
 use openraft::vote::RaftLeaderId;
 use openraft::{RaftState, ReadPolicy};
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_runtime::backoff::Backoff;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::{TypeConfig, Vote};
-use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 use tokio::sync::{mpsc, watch};
-use tokio::time::{sleep, timeout};
 
 use crate::Inner;
 use crate::messages::{PeerRequest, PeerResponse};
+use crate::voters::Voters;
 
-/// The timeout of one request to a voter.
-const TIMEOUT: Duration = Duration::from_secs(2);
-/// How long the leader waits for a majority to confirm its leadership if some voters run a release that does
-/// not support the confirmation request. After that, it proves its leadership by committing an empty entry.
-const MIXED_RELEASE_TIMEOUT: Duration = Duration::from_millis(100);
-/// The pause before retrying an unreachable voter.
-const RETRY: Duration = Duration::from_millis(50);
 /// The capacity of the channel that carries the voters' responses to the leadership check.
 const RESPONSES_MAX: usize = 64;
 
@@ -71,8 +60,7 @@ struct Response {
 struct Claim {
     vote: Vote,
     index: u64,
-    /// The voters of the membership: one set, or two during joint consensus.
-    voters: Vec<BTreeSet<u64>>,
+    voters: Voters,
 }
 
 impl Claim {
@@ -86,11 +74,15 @@ impl Claim {
         // Until a leader has committed an entry of its own term, it does not know what earlier leaders
         // committed. It then uses its last log index instead.
         let index = committed.or(state.log_ids.last())?.index();
-        Some(Claim { vote, index, voters: state.membership_state.effective().get_joint_config().clone() })
+        Some(Claim {
+            vote,
+            index,
+            voters: Voters(state.membership_state.effective().get_joint_config().clone()),
+        })
     }
 
     fn is_majority(&self, of: &BTreeSet<u64>) -> bool {
-        self.voters.iter().all(|voters| voters.intersection(of).count() > voters.len() / 2)
+        self.voters.has_quorum(|voter| of.contains(&voter))
     }
 }
 
@@ -108,32 +100,23 @@ impl LeadershipCheck {
     /// # Cancel safety
     /// Cancel safe: the next round ignores responses to a cancelled one.
     pub async fn round(&mut self) -> Option<u64> {
+        if self.inner.has_resigned() {
+            return None;
+        }
         let member = self.inner.member.0;
         let claim = self.inner.raft.with_raft_state(move |state| Claim::of(state, member)).await.ok()??;
-        let voters: BTreeSet<u64> = claim.voters.iter().flatten().copied().collect();
-        let supports = |voter: &u64| *voter == member || self.inner.peer_table.has_handshake(*voter);
-        let supporting: BTreeSet<u64> = voters.iter().copied().filter(supports).collect();
+        let voters: BTreeSet<u64> = claim.voters.0.iter().flatten().copied().collect();
         if is_injected(InjectedBug::TrustsOpenraftsReadIndex) {
             return Some(self.inner.raft.get_read_log_id(ReadPolicy::ReadIndex).await.ok()?.0.index());
         }
-        if supporting == voters || is_injected(InjectedBug::OldMembersIgnored) {
-            return self.majority_agrees(&claim, supporting).await.then_some(claim.index);
-        }
-        if claim.is_majority(&supporting)
-            && let Ok(true) = timeout(MIXED_RELEASE_TIMEOUT, self.majority_agrees(&claim, supporting)).await
-        {
-            return Some(claim.index);
-        }
-        let committed = self.inner.raft.write_blank().await.ok()?;
-        Some(committed.log_id().index())
+        self.majority_agrees(&claim, voters).await.then_some(claim.index)
     }
 
-    /// Asks the voters in `supporting` to confirm that this member is still the leader. These are the voters
-    /// whose release supports such a request. Returns `true` once a majority has agreed, and `false` once a
-    /// majority is no longer possible.
-    async fn majority_agrees(&mut self, claim: &Claim, supporting: BTreeSet<u64>) -> bool {
-        self.start_round(&supporting, claim.vote);
-        let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), supporting);
+    /// Asks `voters` to confirm that this member is still the leader. Returns `true` once a majority has agreed, and
+    /// `false` once a majority is no longer possible.
+    async fn majority_agrees(&mut self, claim: &Claim, voters: BTreeSet<u64>) -> bool {
+        self.start_round(&voters, claim.vote);
+        let (mut agree, mut may_agree) = (BTreeSet::from([self.inner.member.0]), voters);
         while !claim.is_majority(&agree) && !is_injected(InjectedBug::OneVoterConfirms) {
             if !claim.is_majority(&may_agree) {
                 return false;
@@ -148,9 +131,9 @@ impl LeadershipCheck {
         true
     }
 
-    fn start_round(&mut self, supporting: &BTreeSet<u64>, vote: Vote) {
-        self.voters.retain(|voter, _| supporting.contains(voter));
-        for voter in supporting.iter().filter(|voter| **voter != self.inner.member.0) {
+    fn start_round(&mut self, voters: &BTreeSet<u64>, vote: Vote) {
+        self.voters.retain(|voter, _| voters.contains(voter));
+        for voter in voters.iter().filter(|voter| **voter != self.inner.member.0) {
             self.voters.entry(*voter).or_insert_with(|| {
                 let task = query_voter(
                     self.inner.clone(),
@@ -176,22 +159,20 @@ async fn query_voter(
 ) {
     // The request for which this task was spawned may already have been published.
     requests.mark_changed();
+    let mut backoff = Backoff::default();
     while requests.changed().await.is_ok() {
         let Some(Request { round, vote }) = *requests.borrow_and_update() else { continue };
-        let agrees = match inner.call_member(voter, &PeerRequest::Confirm(vote), TIMEOUT).await {
+        let timeout = inner.timing.of_peer(voter).quorum_round();
+        let agrees = match inner.call_member(voter, &PeerRequest::Confirm(vote), timeout).await {
             Ok(PeerResponse::Confirmed(agrees)) => Some(agrees),
-            Err(PeerError::Rejected(Rejection::Malformed(_))) => {
-                // Only release 0.1.0 cannot decode this request, so the voter was downgraded to it.
-                inner.peer_table.forget_handshake(voter);
-                None
-            }
             Ok(_) | Err(_) => None,
         };
         if responses.send(Response { round, voter, agrees }).await.is_err() {
             return;
         }
-        if agrees.is_none() {
-            sleep(RETRY).await;
+        match agrees {
+            Some(_) => backoff.reset(),
+            None => backoff.wait().await,
         }
     }
 }

@@ -1,47 +1,164 @@
-//! The leader's lease, as measured by a follower. The lease expires a fixed time after the last message that
-//! renewed it.
+//! The lease: how long this member supports the current leader or candidate. Until it expires, the member
+//! neither campaigns nor grants a pre-vote. It only prevents needless elections; no read depends on it.
+//!
+//! - A leader has the lease while its messages arrive *and* this member's read index rounds complete. The second
+//!   condition replaces a leader that can send heartbeats but has no quorum, or accepts no connections.
+//! - A candidate has it for the length of an election, which grows while elections have no result.
 
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_storage::types::Vote;
 use tokio::time::Instant;
 
-/// A period of fixed length that restarts on each renewal.
+use crate::timing::TimingModel;
+
+/// What this member has seen of the current leader or candidate.
 #[derive(Debug)]
-pub(super) struct Lease {
-    length: Duration,
-    renewed: Mutex<Option<Instant>>,
+pub struct Lease {
+    timing: Arc<TimingModel>,
+    /// `None` until a leader or candidate has contacted this process.
+    holder: Mutex<Option<Holder>>,
 }
 
+#[derive(Debug)]
+struct Holder {
+    /// The holder's Raft vote. Messages with a lower vote come from a deposed leader, and are ignored.
+    vote: Vote,
+    /// When the election or the leadership transfer began, if one is in progress.
+    electing_since: Option<Instant>,
+    /// The number of terms that have begun since a read index round last completed.
+    unconfirmed_terms: u32,
+    heard_at: Instant,
+    confirmed_at: Instant,
+    /// The heartbeats that wait for this member's disk. The leader sends the next only after the response.
+    heartbeats: usize,
+    /// When a part of an incomplete append last arrived. On a slow link, it delays all other messages.
+    receiving_at: Option<Instant>,
+    /// Whether the leader's append stream has closed since its last message.
+    is_disconnected: bool,
+}
+
+/// Renews the lease for as long as a heartbeat is being handled.
+pub(crate) struct HeartbeatGuard<'a>(&'a Lease, Vote);
+
 impl Lease {
-    /// Creates a lease of the given length that is not yet held.
-    pub(super) fn new(length: Duration) -> Lease {
-        Lease { length, renewed: Mutex::new(None) }
+    pub(crate) fn new(timing: Arc<TimingModel>) -> Lease {
+        Lease { timing, holder: Mutex::default() }
     }
 
-    /// Returns how long the lease lasts after a renewal.
-    pub(super) fn length(&self) -> Duration {
-        self.length
+    /// Returns the time until the lease expires, or `None` if it has.
+    pub(crate) fn remaining(&self) -> Option<Duration> {
+        let (quorum, now, holder) = (self.timing.of_quorum(), Instant::now(), self.lock());
+        let holder = holder.as_ref()?;
+        let election = quorum.election(holder.unconfirmed_terms.saturating_sub(1));
+        let receiving_until = holder.receiving_at.map(|at| at + quorum.stall()).filter(|until| *until > now);
+        let expiry = match (holder.electing_since, receiving_until) {
+            (Some(since), _) => since + election,
+            (None, Some(until)) => until,
+            (None, None) => {
+                let heard_at = if holder.heartbeats > 0 { now } else { holder.heard_at };
+                let lease = self.timing.of_peer(holder.vote.leader_id().node_id).lease();
+                (heard_at + lease).min(holder.confirmed_at + quorum.stall().max(election))
+            }
+        };
+        (expiry > now).then(|| expiry - now)
     }
 
-    /// Restarts the lease from now.
-    pub(super) fn renew(&self) {
-        *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+    /// Records a message of a leader, or a vote for a candidate.
+    pub(crate) fn renew(&self, vote: Vote) {
+        let (now, mut holder) = (Instant::now(), self.lock());
+        match &mut *holder {
+            Some(known) if known.vote == vote => (known.heard_at, known.is_disconnected) = (now, false),
+            Some(known) if known.vote > vote => {}
+            previous => {
+                let unconfirmed_terms = previous.as_ref().map_or(1, |known| {
+                    known.unconfirmed_terms + u32::from(known.vote.leader_id().term < vote.leader_id().term)
+                });
+                *previous = Some(Holder {
+                    vote,
+                    electing_since: (!vote.is_committed()).then_some(now),
+                    unconfirmed_terms,
+                    heard_at: now,
+                    confirmed_at: now,
+                    heartbeats: 0,
+                    receiving_at: None,
+                    is_disconnected: false,
+                });
+            }
+        }
     }
 
-    /// Ends the lease immediately.
-    pub(super) fn revoke(&self) {
-        *self.renewed.lock().unwrap_or_else(PoisonError::into_inner) = None;
+    /// Records the arrival of a heartbeat.
+    pub(crate) fn heartbeat(&self, vote: Vote) -> HeartbeatGuard<'_> {
+        self.renew(vote);
+        self.update(vote, |holder| holder.heartbeats += 1);
+        HeartbeatGuard(self, vote)
     }
 
-    /// Returns whether the lease is held and has not expired.
-    pub(super) fn is_valid(&self) -> bool {
-        self.end().is_some_and(|end| end > Instant::now())
+    /// Records a completed read index round, which also shows that the leader is alive.
+    pub(crate) fn confirm(&self) {
+        if let Some(holder) = &mut *self.lock() {
+            (holder.confirmed_at, holder.unconfirmed_terms) = (Instant::now(), 0);
+            // A suspended leader of release 0.3 closes its streams, but still serves reads.
+            if !holder.is_disconnected {
+                holder.heard_at = holder.confirmed_at;
+            }
+        }
     }
 
-    /// Returns when the lease expires, or `None` if it was never renewed or has been revoked.
-    pub(super) fn end(&self) -> Option<Instant> {
-        let renewed = *self.renewed.lock().unwrap_or_else(PoisonError::into_inner);
-        renewed.map(|renewed| renewed + self.length)
+    /// Records that the leader with `vote` is transferring its leadership. It takes no more writes, even if the
+    /// transfer fails, so its messages no longer renew the lease.
+    pub(crate) fn begin_transfer(&self, vote: Vote) {
+        self.renew(vote);
+        self.update(vote, |holder| _ = holder.electing_since.get_or_insert_with(Instant::now));
+    }
+
+    /// Returns whether a leadership transfer should have completed by now.
+    pub(crate) fn is_transfer_overdue(&self) -> bool {
+        let is_transferring = |holder: &Holder| holder.vote.is_committed() && holder.electing_since.is_some();
+        let is_transferring = self.lock().as_ref().is_some_and(is_transferring);
+        is_transferring && self.remaining().is_none()
+    }
+
+    /// Records whether an append has arrived in part.
+    pub(crate) fn set_receiving(&self, is_receiving: bool) {
+        if let Some(holder) = &mut *self.lock() {
+            holder.receiving_at = is_receiving.then(Instant::now);
+        }
+    }
+
+    pub(crate) fn is_receiving(&self) -> bool {
+        self.lock().as_ref().is_some_and(|holder| holder.receiving_at.is_some())
+    }
+
+    /// Records that the append stream of the leader with `vote` has closed.
+    pub(crate) fn disconnect(&self, vote: Vote) {
+        self.update(vote, |holder| holder.is_disconnected = true);
+    }
+
+    /// Returns the leader's id if its append stream has closed, which suggests that it has crashed.
+    pub(crate) fn disconnected_leader(&self) -> Option<u64> {
+        let holder = self.lock();
+        holder.as_ref().filter(|holder| holder.is_disconnected).map(|holder| holder.vote.leader_id().node_id)
+    }
+
+    fn update(&self, vote: Vote, change: impl FnOnce(&mut Holder)) {
+        if let Some(holder) = self.lock().as_mut().filter(|holder| holder.vote == vote) {
+            change(holder);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Holder>> {
+        self.holder.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for HeartbeatGuard<'_> {
+    fn drop(&mut self) {
+        self.0.update(self.1, |holder| {
+            holder.heartbeats -= 1;
+            holder.heard_at = Instant::now();
+        });
     }
 }

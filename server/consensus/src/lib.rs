@@ -13,8 +13,8 @@
 //!   them. [`peer_table`] holds the result of each [`handshake`].
 //! - Membership: [`membership`] validates changes, [`quorum_check`] checks that they keep a quorum, and
 //!   [`reconfiguration`] executes them.
-//! - Failures: [`serving`] tracks whether this member is current, [`fast_failover`] replaces a crashed leader early, and
-//!   `watchdog` suspends a leader that blocks writes.
+//! - Failures: [`timing`] derives all timeouts from measured delays. [`serving`] tracks whether this member is current,
+//!   `election` replaces a leader whose [`lease`] has expired, and `watchdog` suspends one that blocks writes.
 //! - Checkpoints: [`snapshots`] writes them, transfers them and purges the log. `snapshot_export` serves backups.
 //! - Monitoring: `status`, `digests`, `configuration_conflicts`, [`health_report`], [`session_details`] and
 //!   [`link_lags`].
@@ -27,13 +27,13 @@ pub mod config;
 mod configuration_conflicts;
 mod digests;
 pub mod discovery_calls;
+mod election;
 pub mod fair_queue;
-pub mod fast_failover;
 pub mod handshake;
 pub mod health_report;
 mod leadership;
 mod leadership_check;
-mod lease;
+pub mod lease;
 pub mod link_lags;
 mod log_retention;
 pub mod membership;
@@ -47,7 +47,6 @@ mod proposal_queue;
 mod proposals;
 pub mod proposer;
 pub mod quorum_check;
-pub mod raft_ticker;
 pub mod read_barrier;
 pub mod reconfiguration;
 pub mod recover;
@@ -61,8 +60,9 @@ pub mod snapshots;
 pub mod startup;
 pub mod state_machine;
 mod status;
-pub mod suspension;
 mod throttle;
+pub mod timing;
+mod voters;
 mod watchdog;
 mod window;
 
@@ -74,7 +74,6 @@ pub use replica::{QuorateRaft, Replica, Wiring};
 pub use session_touches::SessionTouches;
 
 use replica::Inner;
-use status::STATUS_TIMEOUT;
 
 /// The log filter for openraft, which lets only fatal errors through. Without it, openraft would log an
 /// unreachable member several times per second, and an error on every clean shutdown.

@@ -8,8 +8,8 @@ use std::sync::{Mutex, PoisonError};
 use quorate_core::id::MemberId;
 use tokio::time::Instant;
 
+use crate::Replica;
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{Replica, STATUS_TIMEOUT};
 
 /// For each remote cluster that this cluster imports services from, the time up to which its changes have
 /// been imported. Keyed by the name of the link to that cluster.
@@ -51,7 +51,7 @@ impl Replica {
         if leader == self.inner.member.0 {
             return self.inner.link_lags.now();
         }
-        match self.inner.call_member(leader, &PeerRequest::LinkLags, STATUS_TIMEOUT).await {
+        match self.inner.query_member(leader, &PeerRequest::LinkLags).await {
             Ok(PeerResponse::LinkLags(lags)) => lags,
             _ => BTreeMap::new(),
         }

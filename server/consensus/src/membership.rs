@@ -10,11 +10,12 @@ use std::time::Duration;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
+use quorate_runtime::backoff::Backoff;
 use quorate_storage::types::{MemberAddress, StoredMembership};
 use quorate_transport::peer::PeerError;
 use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::reconfiguration::Change;
@@ -24,23 +25,6 @@ use crate::{Inner, Replica, reconfiguration};
 pub(super) const PROMOTE_LAG_MAX: u64 = 1_000;
 /// How long a promotion waits for its learner to catch up.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(120);
-/// The timeout of a membership change that is forwarded to the leader.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(150);
-/// How long a membership change waits for a quorum.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The timeout of the liveness check before a replacement. A member that does not respond in time counts as
-/// lost and may be replaced.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long the leader may take to reset a learner's replication progress.
-const RESET_LEARNER_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// How long to wait, before removing a member, for its id to appear in the znode [`PUBLISHED`]. That znode
-/// lists all ids ever used, which prevents their reuse. The leader updates it twice per second.
-const PUBLISH_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the znode [`PUBLISHED`] is polled for the id of a member that is about to be removed.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The path of the znode in which the leader publishes the membership.
 pub const PUBLISHED: &str = "/zookeeper/config";
@@ -146,7 +130,7 @@ impl Replica {
     }
 
     async fn change(&self, change: MembershipChange, healthy: IfHealthy) -> Result<(), Error> {
-        let confirmed = timeout(QUORUM_TIMEOUT, self.read_barrier()).await;
+        let confirmed = timeout(self.timing().of_quorum().stall(), self.read_barrier()).await;
         confirmed.map_err(|_| {
             unavailable("no quorum is reachable, and a membership change needs one; start more members")
         })??;
@@ -166,7 +150,9 @@ impl Replica {
                     }
                     (change, _) => PeerRequest::Membership(change),
                 };
-                match self.inner.call_member(leader, &request, FORWARD_TIMEOUT).await {
+                // A replacement waits for its learner, and commits about six entries.
+                let limit = CATCH_UP_TIMEOUT + 6 * self.timing().of_quorum().new_leader();
+                match self.inner.call_member(leader, &request, limit).await {
                     Ok(PeerResponse::Done) => Ok(()),
                     Ok(PeerResponse::Failed(error)) => Err(error),
                     Ok(other) => {
@@ -275,13 +261,11 @@ impl Inner {
                 self.raft.trigger().transfer_leader(to).await.map_err(unavailable)?;
                 let mut leadership = self.leadership.clone();
                 let moved = leadership.wait_for(|now| now.leader == Some(MemberId(to)));
-                match timeout(Duration::from_secs(5), moved).await {
+                match timeout(self.timing.of_quorum().new_leader(), moved).await {
                     Ok(Ok(_)) => Ok(()),
                     _ => Err(Error::new(
                         ErrorKind::OutcomeUnknown,
-                        format!(
-                            "member {to} did not become the leader within 5 s; run: quorate cluster status"
-                        ),
+                        format!("member {to} did not become the leader in time; run: quorate cluster status"),
                     )),
                 }
             }
@@ -290,7 +274,7 @@ impl Inner {
 
     /// Fails if `member` responds, because only an unreachable member may be replaced as lost.
     async fn check_unreachable(&self, member: u64) -> Result<(), Error> {
-        match self.call_member(member, &PeerRequest::Status, PROBE_TIMEOUT).await {
+        match self.query_member(member, &PeerRequest::Status).await {
             Ok(_) => Err(bad_arguments(format!(
                 "member {member} still responds, and replacement is for members that have lost their disk; \
                  to replace it anyway, pass --allow-healthy"
@@ -388,11 +372,12 @@ impl Inner {
     /// prevents the reuse of ids, so a member must not be removed before it is listed.
     async fn wait_published(&self, member: u64) -> Result<(), Error> {
         let published = async {
+            let mut backoff = Backoff::default();
             while !self.ids_used().contains(&member) {
-                sleep(POLL_INTERVAL).await;
+                backoff.wait().await;
             }
         };
-        timeout(PUBLISH_TIMEOUT, published).await.map_err(|_| {
+        timeout(self.timing.of_quorum().new_leader(), published).await.map_err(|_| {
             unavailable(format!(
                 "cannot remove member {member} yet: the cluster has not finished recording its id in the \
                  node {PUBLISHED}; try again"
@@ -416,8 +401,7 @@ impl Inner {
             )),
             Some(leader) if leader == self.member => self.reset_learner_on_leader(member).await,
             Some(MemberId(leader)) => {
-                let pending =
-                    self.call_member(leader, &PeerRequest::ResetLearner(member), RESET_LEARNER_TIMEOUT).await;
+                let pending = self.query_member(leader, &PeerRequest::ResetLearner(member)).await;
                 pending.map(drop).map_err(unavailable)
             }
         }

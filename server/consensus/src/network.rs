@@ -8,14 +8,12 @@
 //! openraft then backs off instead of retrying at once.
 
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{FutureExt, Stream, StreamExt};
+use futures_util::{Stream, StreamExt};
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential, v2::RaftNetworkV2};
@@ -24,25 +22,16 @@ use openraft::raft::{
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
-use quorate_runtime::tasks::TaskGuard;
 use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
 use quorate_transport::peer::{Inbound, PeerError, PeerTransport, StreamKind};
+use tokio::sync::watch;
 
+use crate::lease::Lease;
 use crate::messages::{Envelope, PeerRequest, PeerResponse, SnapshotOffer, decode, encode};
 use crate::peer_table::PeerTable;
+use crate::serving::StaleReason;
 use crate::snapshots::{SnapshotHandle, Snapshots};
-use crate::suspension::Suspension;
-
-/// An append stream is abandoned when the peer neither responds nor acknowledges more bytes for this long.
-const APPEND_STALL: Duration = Duration::from_secs(5);
-/// The stall timeout of a snapshot stream. It is longer because the peer installs the snapshot before it
-/// responds.
-const SNAPSHOT_STALL: Duration = Duration::from_secs(30);
-/// The minimum timeout of a heartbeat request. openraft itself waits for only one heartbeat interval, after
-/// which the request continues in the background.
-const HEARTBEAT_TIMEOUT_MIN: Duration = Duration::from_millis(400);
-/// The maximum number of heartbeats per peer that stay in flight after openraft has stopped waiting for them.
-const LATE_HEARTBEATS_MAX: usize = 8;
+use crate::timing::{RESPONSE_WAIT_MAX, Timeouts, TimingModel};
 
 /// Makes a [`PeerNetwork`] for each peer.
 #[derive(Clone, Debug)]
@@ -59,20 +48,20 @@ pub struct PeerNetworkFactory {
     pub peer_table: Arc<PeerTable>,
     /// Blocks outgoing Raft messages while this member has a fault that would stall writes, so that the other
     /// members elect a new leader.
-    pub suspension: Arc<Suspension>,
+    pub suspension: watch::Sender<Option<StaleReason>>,
+    /// Provides the timeouts, instead of those that openraft passes.
+    pub timing: Arc<TimingModel>,
+    /// The lease, which a leadership transfer ends.
+    pub lease: Arc<Lease>,
 }
 
 /// openraft's client for one peer.
 #[derive(Debug)]
 pub struct PeerNetwork {
+    shared: PeerNetworkFactory,
     is_for_heartbeats: bool,
-    transport: Arc<dyn PeerTransport>,
-    snapshots: Arc<Snapshots>,
     envelope: Envelope,
-    peer_table: Arc<PeerTable>,
     stored_address: String,
-    suspension: Arc<Suspension>,
-    late_heartbeats: Vec<TaskGuard>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
@@ -89,28 +78,24 @@ impl RaftNetworkFactory<TypeConfig> for PeerNetworkFactory {
 
 impl PeerNetworkFactory {
     fn network(&self, target: u64, node: &MemberAddress, is_for_heartbeats: bool) -> PeerNetwork {
-        PeerNetwork {
-            is_for_heartbeats,
-            transport: self.transport.clone(),
-            snapshots: self.snapshots.clone(),
-            envelope: Envelope { cluster: self.cluster, from: self.member, to: target },
-            peer_table: self.peer_table.clone(),
-            stored_address: node.peer.clone(),
-            suspension: self.suspension.clone(),
-            late_heartbeats: Vec::new(),
-        }
+        let envelope = Envelope { cluster: self.cluster, from: self.member, to: target };
+        PeerNetwork { shared: self.clone(), is_for_heartbeats, envelope, stored_address: node.peer.clone() }
     }
 }
 
 impl PeerNetwork {
+    fn timeouts(&self) -> Timeouts {
+        self.shared.timing.of_peer(self.envelope.to)
+    }
+
     /// Returns the peer's current address. Fails if the handshake with the peer is incomplete, or if this
     /// member has suspended its outgoing Raft messages because of a fault.
     async fn address(&self) -> Result<String, PeerError> {
-        if let Some(reason) = self.suspension.reason() {
+        if let Some(reason) = *self.shared.suspension.borrow() {
             return Err(PeerError::Unreachable(format!("this member is suspended: {reason}")));
         }
-        self.peer_table.check(self.envelope.to).await?;
-        Ok(self.peer_table.address_of(self.envelope.to, &self.stored_address))
+        self.shared.peer_table.check(self.envelope.to).await?;
+        Ok(self.shared.peer_table.address_of(self.envelope.to, &self.stored_address))
     }
 
     async fn send_request(
@@ -120,7 +105,7 @@ impl PeerNetwork {
     ) -> Result<PeerResponse, PeerError> {
         let address = self.address().await?;
         let request = encode(&self.envelope, request);
-        let response = self.transport.call(&address, request, timeout).await?;
+        let response = self.shared.transport.call(&address, request, timeout).await?;
         Ok(decode(&response)?.1)
     }
 }
@@ -131,19 +116,13 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     async fn append_entries(
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        let address = self.address().await.map_err(unreachable)?;
-        let request = encode(&self.envelope, &PeerRequest::Append(rpc));
-        let timeout = (4 * option.hard_ttl()).max(HEARTBEAT_TIMEOUT_MIN);
-        let (suspension, peer) = (self.suspension.clone(), self.envelope.to);
-        let call = self.transport.call(&address, request, timeout).inspect(move |response| {
-            if response.is_ok() {
-                suspension.record_response(peer);
-            }
-        });
-        let response = Heartbeat { call: Some(call.boxed()), late: &mut self.late_heartbeats }.await;
-        match response.and_then(|bytes| decode(&bytes)).map_err(unreachable)?.1 {
+        match self
+            .send_request(&PeerRequest::Append(rpc), self.timeouts().stall())
+            .await
+            .map_err(unreachable)?
+        {
             PeerResponse::Append(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
@@ -191,11 +170,13 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 encode(&envelope, &request)
             });
             let inbound = self
+                .shared
                 .transport
-                .stream(&address, StreamKind::Append, Box::pin(outbound))
+                .stream(&address, StreamKind::Append, Box::pin(outbound), self.timeouts().quorum_round())
                 .await
                 .map_err(unreachable)?;
-            let (transport, peer) = (&self.transport, Arc::<str>::from(address));
+            let (PeerNetworkFactory { transport, timing, .. }, peer) =
+                (&self.shared, Arc::<str>::from(address));
             let responses = futures_util::stream::unfold(Some((inbound, 0_u64)), move |state| {
                 let (sent, peer) = (sent.clone(), peer.clone());
                 async move {
@@ -204,7 +185,8 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                         let is_waiting = sent.load(Ordering::Relaxed) > answered;
                         is_waiting.then(|| transport.progress(&peer, StreamKind::Append).acknowledged)
                     };
-                    match next_response(&mut inbound, APPEND_STALL, position).await {
+                    match next_response(&mut inbound, timing.of_peer(envelope.to).stall() * 3, position).await
+                    {
                         None => None,
                         Some(Ok(bytes)) => match decode::<StreamAppendResult<TypeConfig>>(&bytes) {
                             Ok((_, result)) => {
@@ -219,7 +201,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             });
             // End the stream when this member is suspended. Further entries would renew this leader's lease
             // on the follower, whereas a closed stream triggers an early election.
-            let mut suspension = self.suspension.subscribe();
+            let mut suspension = self.shared.suspension.subscribe();
             let suspended = async move { _ = suspension.wait_for(Option::is_some).await };
             let responses: BoxStream<'s, _> = Box::pin(responses.take_until(suspended));
             Ok(responses)
@@ -229,20 +211,9 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     async fn vote(
         &mut self,
         rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.send_request(&PeerRequest::Vote(rpc), option.soft_ttl()).await.map_err(unreachable)? {
-            PeerResponse::Vote(response) => Ok(response),
-            other => Err(unexpected(&other)),
-        }
-    }
-
-    async fn pre_vote(
-        &mut self,
-        rpc: VoteRequest<TypeConfig>,
-        option: RPCOption,
-    ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        match self.send_request(&PeerRequest::PreVote(rpc), option.soft_ttl()).await.map_err(unreachable)? {
+        match self.send_request(&PeerRequest::Vote(rpc), RESPONSE_WAIT_MAX).await.map_err(unreachable)? {
             PeerResponse::Vote(response) => Ok(response),
             other => Err(unexpected(&other)),
         }
@@ -258,7 +229,7 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
         drop(snapshot); // openraft's handle holds no data; the latest checkpoint is sent, which may be newer
         let send = async {
             let address = self.address().await?;
-            let opened = self.snapshots.open_for_peer(self.envelope.to).await;
+            let opened = self.shared.snapshots.open_for_peer(self.envelope.to).await;
             let (meta, chunks, transfer) = opened.map_err(PeerError::rejected)?;
             let offer = encode(&self.envelope, &SnapshotOffer { vote, meta });
             // A read error truncates the stream. The receiver then finds no footer and rejects the snapshot.
@@ -267,15 +238,21 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
             let counter = chunks_sent.clone();
             let chunks = chunks.inspect(move |_| _ = counter.fetch_add(1, Ordering::Relaxed));
             let outbound = futures_util::stream::once(async move { offer }).chain(chunks);
-            let mut inbound =
-                self.transport.stream(&address, StreamKind::Snapshot, Box::pin(outbound)).await?;
+            let mut inbound = self
+                .shared
+                .transport
+                .stream(&address, StreamKind::Snapshot, Box::pin(outbound), self.timeouts().quorum_round())
+                .await?;
             // Older releases do not acknowledge bytes, so chunks that the transport has taken also count as
             // progress.
             let position = || {
-                let acknowledged = self.transport.progress(&address, StreamKind::Snapshot).acknowledged;
+                let acknowledged =
+                    self.shared.transport.progress(&address, StreamKind::Snapshot).acknowledged;
                 Some(acknowledged + chunks_sent.load(Ordering::Relaxed))
             };
-            let response: Bytes = match next_response(&mut inbound, SNAPSHOT_STALL, position).await {
+            let response: Bytes = match next_response(&mut inbound, self.timeouts().snapshot(), position)
+                .await
+            {
                 Some(response) => response?,
                 None => {
                     return Err(PeerError::Unreachable("snapshot stream ended without a response".into()));
@@ -297,49 +274,17 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
     async fn transfer_leader(
         &mut self,
         request: TransferLeaderRequest<TypeConfig>,
-        option: RPCOption,
+        _option: RPCOption,
     ) -> Result<TransferLeaderResponse<TypeConfig>, RPCError<TypeConfig>> {
+        self.shared.lease.begin_transfer(*request.from_leader());
         match self
-            .send_request(&PeerRequest::TransferLeader(request), option.soft_ttl())
+            .send_request(&PeerRequest::TransferLeader(request), RESPONSE_WAIT_MAX)
             .await
             .map_err(unreachable)?
         {
             PeerResponse::TransferLeader(Ok(())) => Ok(Ok(())),
             PeerResponse::TransferLeader(Err(reason)) => Err(unreachable(PeerError::rejected(reason))),
             other => Err(unexpected(&other)),
-        }
-    }
-}
-
-/// A heartbeat that continues in the background if openraft stops waiting for it.
-///
-/// Cancelling the call would close its connection. If connecting takes longer than a heartbeat interval,
-/// every attempt would then be cancelled, and no heartbeat would ever be delivered.
-struct Heartbeat<'a> {
-    call: Option<BoxFuture<'static, Result<Bytes, PeerError>>>,
-    late: &'a mut Vec<TaskGuard>,
-}
-
-impl Future for Heartbeat<'_> {
-    type Output = Result<Bytes, PeerError>;
-
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let call = self.call.as_mut().expect("a future is not polled after it has completed");
-        let response = std::task::ready!(call.as_mut().poll(context));
-        self.call = None;
-        Poll::Ready(response)
-    }
-}
-
-impl Drop for Heartbeat<'_> {
-    fn drop(&mut self) {
-        self.late.retain(|task| !task.is_finished());
-        // Spawning needs a runtime, which is gone if this heartbeat is dropped during runtime shutdown.
-        if let Some(call) = self.call.take()
-            && self.late.len() < LATE_HEARTBEATS_MAX
-            && tokio::runtime::Handle::try_current().is_ok()
-        {
-            self.late.push(TaskGuard::spawn("late heartbeat", call.map(drop)));
         }
     }
 }

@@ -8,7 +8,7 @@ use quorate_core::id::MemberId;
 use quorate_transport::peer::PeerError;
 
 use crate::bootstrap::BootstrapError;
-use crate::handshake::HandshakeResponse;
+use crate::handshake::Greeting;
 use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use crate::{Inner, Replica, handshake};
 
@@ -24,12 +24,9 @@ pub struct MemberVersion {
 }
 
 impl MemberVersion {
-    pub(crate) fn new(member: MemberId, response: Option<HandshakeResponse>) -> MemberVersion {
+    pub(crate) fn new(member: MemberId, response: Option<Greeting>) -> MemberVersion {
         let (release, newest) = match response {
-            Some(HandshakeResponse::Greeting(greeting)) => {
-                (greeting.release, Some(ClusterVersion(greeting.rules_newest)))
-            }
-            Some(HandshakeResponse::Old) => ("0.1.0".into(), Some(ClusterVersion::FIRST)),
+            Some(greeting) => (greeting.release, Some(ClusterVersion(greeting.rules_newest))),
             None => (String::new(), None),
         };
         MemberVersion { member, release, newest }
@@ -54,14 +51,7 @@ impl Replica {
 
     /// Returns whether `member` responds at a peer address. It need not have been added to the cluster yet.
     pub async fn responds_at(&self, member: u64, address: &str) -> bool {
-        let envelope = self.inner.envelope(member);
-        let greeting = handshake::base_message(self.inner.member.0);
-        let response =
-            handshake::exchange(self.inner.transport.as_ref(), address, &envelope, &greeting).await;
-        response.is_ok_and(|response| match response {
-            handshake::HandshakeResponse::Greeting(theirs) => theirs.member == member,
-            handshake::HandshakeResponse::Old => true,
-        })
+        self.inner.identify(member, address).await.is_some_and(|theirs| theirs.member == member)
     }
 
     /// Returns each member's ZooKeeper client address, where known.
@@ -84,6 +74,23 @@ impl Inner {
         let request = encode(&self.envelope(member), request);
         let response = self.transport.call(&address, request, timeout).await?;
         Ok(decode(&response)?.1)
+    }
+
+    /// Sends a request that the member responds to at once, without its disk or other members.
+    pub(crate) async fn query_member(
+        &self,
+        member: u64,
+        request: &PeerRequest,
+    ) -> Result<PeerResponse, PeerError> {
+        self.call_member(member, request, self.timing.of_peer(member).request()).await
+    }
+
+    /// Returns the handshake of the server at `address`, where `member` is expected.
+    pub(crate) async fn identify(&self, member: u64, address: &str) -> Option<Greeting> {
+        let (own, timeout) = (handshake::base_message(self.member.0), self.timing.of_peer(member).request());
+        handshake::exchange(self.transport.as_ref(), address, &self.envelope(member), &own, timeout)
+            .await
+            .ok()
     }
 
     pub(crate) fn envelope(&self, to: u64) -> Envelope {

@@ -63,7 +63,7 @@ impl PeerHandler for PeerService {
 
     fn message_arriving(&self, kind: StreamKind) {
         if kind == StreamKind::Append {
-            self.inner.append_arriving.renew();
+            self.inner.lease.set_receiving(true);
         }
     }
 }
@@ -108,30 +108,23 @@ impl PeerService {
 
     async fn handle(&self, from: u64, request: PeerRequest) -> Result<PeerResponse, PeerError> {
         let inner = &self.inner;
-        inner.suspension.record_request(from);
         if is_raft_request(&request) {
             inner.check_sender(from).await?;
         }
         match request {
             PeerRequest::Append(request) => {
-                inner.fast_failover.renew_lease();
-                let response = inner.raft.append_entries(request).await.map_err(rejected)?;
-                if response.is_success() {
-                    inner.raft_ticker.accepted();
-                }
-                Ok(PeerResponse::Append(response))
+                let _renewing = inner.lease.heartbeat(request.vote);
+                inner.raft.append_entries(request).await.map(PeerResponse::Append).map_err(rejected)
             }
             PeerRequest::Vote(request) => {
-                inner.raft.vote(request).await.map(PeerResponse::Vote).map_err(rejected)
+                inner.handle_vote(request).await.map(PeerResponse::Vote).map_err(rejected)
             }
-            PeerRequest::PreVote(_) if inner.append_arriving.is_valid() => Err(rejected(
-                "pre-vote rejected: this member is still receiving entries from the current leader",
-            )),
             PeerRequest::PreVote(request) => {
-                inner.raft.pre_vote(request).await.map(PeerResponse::Vote).map_err(rejected)
+                inner.handle_pre_vote(request).await.map(PeerResponse::Vote).map_err(rejected)
             }
             PeerRequest::TransferLeader(request) => {
-                if let Some(reason) = inner.suspension.reason() {
+                inner.lease.begin_transfer(*request.from_leader());
+                if let Some(reason) = inner.suspension() {
                     return Ok(PeerResponse::TransferLeader(Err(reason.to_string())));
                 }
                 let taken = inner.raft.handle_transfer_leader(request).await.map_err(rejected)?;
@@ -169,7 +162,6 @@ impl PeerService {
                 Ok(PeerResponse::Done)
             }
             PeerRequest::Hello { is_initial_member, .. } => {
-                inner.check_release(from)?;
                 // A joining member may already have been promoted to voter, so it must get the current,
                 // committed membership. If that cannot be confirmed with a quorum, the member retries.
                 if !is_initial_member && !self.prepare_join(from).await {
@@ -210,17 +202,17 @@ impl PeerService {
         let (requests, receiver) = mpsc::channel::<AppendEntriesRequest<TypeConfig>>(APPEND_DEPTH);
         let (responses, outbound) = mpsc::channel(APPEND_DEPTH);
         let reader = async move {
-            let mut end = StreamEnd { inner: service.inner.clone(), from: None };
+            let mut end = StreamEnd { inner: service.inner.clone(), vote: None };
             let feed = async {
                 while let Some(Ok(bytes)) = input.next().await {
                     let (envelope, request) = decode::<AppendEntriesRequest<TypeConfig>>(&bytes)?;
                     service.check(&envelope)?;
-                    if end.from.is_none() {
+                    if end.vote.is_none() {
                         service.inner.check_sender(envelope.from).await?;
                     }
-                    end.from = Some(envelope.from);
-                    service.inner.append_arriving.revoke();
-                    service.inner.fast_failover.renew_lease();
+                    end.vote = Some(request.vote);
+                    service.inner.lease.set_receiving(false);
+                    service.inner.lease.renew(request.vote);
                     if requests.send(request).await.is_err() {
                         break;
                     }
@@ -360,14 +352,14 @@ fn is_for_consensus_thread(request: &PeerRequest) -> bool {
 /// A drop guard that reports the end of an append stream, even if the stream's task is aborted.
 struct StreamEnd {
     inner: Arc<Inner>,
-    from: Option<u64>,
+    vote: Option<Vote>,
 }
 
 impl Drop for StreamEnd {
     fn drop(&mut self) {
-        self.inner.append_arriving.revoke();
-        if let Some(from) = self.from {
-            self.inner.fast_failover.stream_ended(from);
+        self.inner.lease.set_receiving(false);
+        if let Some(vote) = self.vote {
+            self.inner.lease.disconnect(vote);
         }
     }
 }

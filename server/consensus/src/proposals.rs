@@ -39,7 +39,7 @@ impl Replica {
         let last = inner.raft.metrics().borrow_watched().last_log_index;
         inner.queue.depth() > 0
             || last > Some(inner.local.progress_now().index)
-            || inner.append_arriving.is_valid()
+            || inner.lease.is_receiving()
             || leader.is_some_and(|leader| inner.stream_progress(leader.0, StreamKind::Propose).in_flight > 0)
     }
 

@@ -38,7 +38,8 @@ use crate::messages::{Envelope, encode};
 use crate::peer_table::PeerTable;
 use crate::proposal_queue::{LeaderCommand, ProposalReceiver};
 use crate::throttle::Throttle;
-use crate::window::{APPLY_WAIT, Window};
+use crate::timing::TimingModel;
+use crate::window::Window;
 use crate::{Leadership, QuorateRaft};
 
 /// The maximum number of the leader's own commands, such as session expiries, that are dequeued at once. They
@@ -81,6 +82,7 @@ pub struct Proposer {
     pub(super) peer_table: Arc<PeerTable>,
     pub(super) environment: Environment,
     pub(super) clock: Arc<ClusterClock>,
+    pub(super) timing: Arc<TimingModel>,
     pub(super) metrics: Metrics,
     pub(super) lost: watch::Sender<u64>,
     pub(super) capacity: watch::Receiver<Capacity>,
@@ -157,14 +159,8 @@ impl Proposer {
         self.raft.server_metrics().borrow_watched().membership_config.voter_ids().collect()
     }
 
-    fn is_log_committed(&self) -> bool {
-        let metrics = self.raft.data_metrics();
-        let metrics = metrics.borrow_watched();
-        metrics.local_committed >= metrics.last_log
-    }
-
     async fn lead(&mut self, leadership: Leadership) -> Exit {
-        self.clock.settle(&self.voters()).await;
+        self.clock.settle(&self.voters(), self.timing.of_quorum().quorum_round()).await;
         let mut in_flight: FuturesOrdered<InFlight> = FuturesOrdered::new();
         let mut taken: Vec<Group> = Vec::new();
         let mut leader_only: Vec<LeaderCommand> = Vec::new();
@@ -195,10 +191,8 @@ impl Proposer {
                     }
                 }
                 Ok(()) = self.capacity.changed() => {}
-                () = sleep(APPLY_WAIT), if window.can_grow(in_flight.len()) => {
-                    if self.is_log_committed() {
-                        window.grow(in_flight.len());
-                    }
+                () = async { sleep(self.timing.of_quorum().batch()).await }, if window.can_grow(in_flight.len()) => {
+                    window.grow(in_flight.len());
                 }
                 count = self.queue.leader_only.recv_many(&mut leader_only, TAKE_LEADER_ONLY),
                     if window.has_slot(in_flight.len()) && capacity != Capacity::DiskFull => {
@@ -280,8 +274,8 @@ impl Proposer {
         Some(response.map(move |result| (payload, result.ok())).boxed())
     }
 
-    /// Proposes again, in order, the entries that Raft rejected because the leader had not heard from a
-    /// quorum recently. Returns `None` if this member is no longer the leader.
+    /// Proposes again, in order, the entries that Raft rejected because the leader has not heard from a
+    /// quorum yet. Returns `None` if this member is no longer the leader.
     async fn propose_again(
         &mut self,
         leadership: Leadership,
@@ -309,7 +303,8 @@ impl Proposer {
         let (sender, receiver) = mpsc::channel::<Bytes>(FORWARD_DEPTH);
         let outbound = tokio_stream::wrappers::ReceiverStream::new(receiver);
         let address = self.peer_table.address_of(leader, &address.peer);
-        let opening = self.transport.stream(&address, StreamKind::Propose, Box::pin(outbound));
+        let timeout = self.timing.of_peer(leader).quorum_round();
+        let opening = self.transport.stream(&address, StreamKind::Propose, Box::pin(outbound), timeout);
         let opened = tokio::select! {
             biased;
             exit = self.wait_for_change() => return exit,

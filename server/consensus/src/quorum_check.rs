@@ -7,7 +7,6 @@
 //! and waits for the acknowledgements.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
@@ -16,9 +15,6 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::Inner;
 use crate::messages::PeerRequest;
 use crate::watchdog::PROGRESS_BYTES_MIN;
-
-/// A member whose log does not advance for this long counts as unreachable.
-const PROGRESS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks that the members in `reachable` are a quorum of `voters`.
 ///
@@ -58,7 +54,7 @@ impl Inner {
         new: &BTreeSet<u64>,
     ) -> Result<(), Error> {
         let unavailable = |detail| Error::new(ErrorKind::Unavailable, detail);
-        let committed = timeout(PROGRESS_TIMEOUT, self.raft.write_blank()).await;
+        let committed = timeout(self.timing.of_quorum().stall(), self.raft.write_blank()).await;
         let committed = committed
             .map_err(|_| {
                 let detail = "the membership was not changed, because the current voters cannot commit a \
@@ -94,7 +90,7 @@ impl Inner {
             Error::new(ErrorKind::Unavailable, detail)
         };
         let last = self.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
-        self.call_member(target, &PeerRequest::Status, PROGRESS_TIMEOUT).await.map_err(|_| unreachable())?;
+        self.query_member(target, &PeerRequest::Status).await.map_err(|_| unreachable())?;
         let check = |replicating: &BTreeSet<u64>| replicating.get(&target).map(drop).ok_or_else(unreachable);
         self.wait_replicated(last, &BTreeSet::from([target]), check).await
     }
@@ -125,7 +121,11 @@ impl Inner {
             let replicating = members.iter().copied().filter(|member| position(member) == Some(index));
             let Err(error) = check(&replicating.collect()) else { return Ok(()) };
             if positions != progress {
-                (progress, deadline) = (positions, Instant::now() + PROGRESS_TIMEOUT);
+                let others = members.iter().filter(|member| **member != self.member.0);
+                let stall = others
+                    .map(|member| self.timing.of_peer(*member).stall())
+                    .fold(self.timing.of_quorum().stall(), Ord::max);
+                (progress, deadline) = (positions, Instant::now() + stall);
             }
             // Bytes that a member receives do not wake this loop. So when the deadline expires, check for
             // progress once more before failing.

@@ -6,11 +6,11 @@
 //! serves the requests of all members from its own shared rounds.
 
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_runtime::backoff::Backoff;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
@@ -20,12 +20,6 @@ use crate::{Inner, Leadership, Replica};
 
 /// The maximum number of reads that wait for a read index round. Further reads are rejected.
 const WAITING_MAX: usize = 200_000;
-/// The pause after a failed read index round.
-const RETRY: Duration = Duration::from_millis(10);
-/// The pause before the next read index round, after the leader has responded that this member was removed.
-const REMOVED_RETRY: Duration = Duration::from_secs(1);
-/// The timeout of one read index round.
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The queue of reads that wait for the next read index round.
 #[derive(Debug, Default)]
@@ -69,7 +63,7 @@ pub(super) async fn run(inner: Arc<Inner>, mut leadership: watch::Receiver<Leade
     let mut confirmation = LeadershipCheck::new(inner.clone());
     loop {
         inner.barrier.ready.notified().await;
-        let mut waiting = inner.barrier.take();
+        let (mut waiting, mut backoff) = (inner.barrier.take(), Backoff::default());
         while !waiting.is_empty() {
             let leader = leadership.borrow_and_update().leader;
             let index = tokio::select! {
@@ -80,13 +74,21 @@ pub(super) async fn run(inner: Arc<Inner>, mut leadership: watch::Receiver<Leade
             };
             match index {
                 Some(index) => {
+                    backoff.reset();
+                    inner.lease.confirm();
                     inner.serving.is_removed.send_if_modified(std::mem::take);
                     for reader in waiting.drain(..) {
                         let _ = reader.send(index);
                     }
                 }
                 None => {
-                    sleep(RETRY).await;
+                    if leadership.borrow().leader == leader {
+                        tokio::select! {
+                            biased;
+                            Ok(()) = leadership.changed() => backoff.reset(),
+                            () = backoff.wait() => {}
+                        }
+                    }
                     waiting.retain(|reader| !reader.is_closed());
                 }
             }
@@ -96,18 +98,18 @@ pub(super) async fn run(inner: Arc<Inner>, mut leadership: watch::Receiver<Leade
 }
 
 async fn round(inner: &Inner, confirmation: &mut LeadershipCheck, leader: Option<MemberId>) -> Option<u64> {
-    let leader = leader?;
+    let (leader, limit) = (leader?, inner.timing.of_quorum().quorum_round());
     if leader == inner.member {
-        return timeout(TIMEOUT, confirmation.round()).await.ok().flatten();
+        return timeout(limit, confirmation.round()).await.ok().flatten();
     }
     if is_injected(InjectedBug::FollowersSkipReadIndex) {
         return Some(inner.local.progress_now().index);
     }
-    match inner.call_member(leader.0, &PeerRequest::ReadIndex, TIMEOUT).await {
+    match inner.call_member(leader.0, &PeerRequest::ReadIndex, limit).await {
         Ok(PeerResponse::ReadIndex(index)) => Some(index),
         Ok(PeerResponse::NotMember) => {
             inner.serving.is_removed.send_replace(true);
-            sleep(REMOVED_RETRY).await;
+            sleep(limit / 2).await;
             None
         }
         Ok(_) | Err(_) => None,

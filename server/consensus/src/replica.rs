@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::time::Duration;
 
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::cluster::Boot;
@@ -25,8 +24,9 @@ use quorate_transport::peer::PeerTransport;
 use tokio::sync::watch;
 
 use crate::cluster_clock::ClusterClock;
-use crate::fast_failover::FastFailover;
+use crate::election::{self, Campaign};
 use crate::leadership::follow_leadership;
+use crate::lease::Lease;
 use crate::link_lags::LinkLags;
 use crate::messages::Envelope;
 use crate::opaque::Opaque;
@@ -34,17 +34,17 @@ use crate::peer_service::PeerService;
 use crate::peer_table::PeerTable;
 use crate::proposal_queue::{ProposalQueue, proposal_queue};
 use crate::proposer::{Capacity, Proposer};
-use crate::raft_ticker::RaftTicker;
 use crate::read_barrier::Barrier;
 use crate::reconfiguration::Steps;
-use crate::serving::{ServingState, Timeouts};
+use crate::serving::{ServingState, StaleReason};
 use crate::snapshots::Snapshots;
+use crate::startup::Started;
 use crate::state_machine::StateMachine;
-use crate::suspension::Suspension;
 use crate::throttle::Throttle;
+use crate::timing::TimingModel;
 use crate::{
-    Leadership, SessionTouches, fast_failover, health_report, lease, peer_table, raft_ticker, read_barrier,
-    reconfiguration, serving, snapshots, watchdog,
+    Leadership, SessionTouches, health_report, peer_table, read_barrier, reconfiguration, serving, snapshots,
+    watchdog,
 };
 
 /// openraft's `Raft` with Quorate's types.
@@ -69,8 +69,6 @@ pub(crate) struct Inner {
     pub(crate) queue: ProposalQueue,
     pub(crate) steps: Steps,
     pub(crate) barrier: Barrier,
-    pub(crate) fast_failover: FastFailover,
-    pub(crate) raft_ticker: RaftTicker,
     pub(crate) leadership: watch::Receiver<Leadership>,
     pub(crate) lost: watch::Sender<u64>,
     pub(crate) incarnation_ids: BTreeMap<u64, IncarnationId>,
@@ -94,56 +92,33 @@ pub(crate) struct Inner {
     pub(crate) discovery_handler:
         std::sync::OnceLock<std::sync::Weak<crate::discovery_calls::DiscoveryHandler>>,
     pub(crate) ticker: Ticker,
-    pub(crate) timeouts: Timeouts,
     pub(crate) serving: ServingState,
-    pub(crate) suspension: Arc<Suspension>,
-    /// A lease that is valid while a large append request from the leader is still arriving. Each received
-    /// part renews the lease. On a slow link, such a request delays heartbeats although the leader is alive.
-    /// So this member neither starts an election nor grants pre-votes while the lease is valid.
-    pub(crate) append_arriving: lease::Lease,
-    /// How long the current log write has been stalled.
-    pub(crate) disk_stall: watch::Sender<Duration>,
+    /// Why the watchdog has suspended this member, if it has.
+    pub(crate) suspension: watch::Sender<Option<StaleReason>>,
+    pub(crate) timing: Arc<TimingModel>,
+    pub(crate) lease: Arc<Lease>,
+    pub(crate) campaign: Campaign,
+    pub(crate) log: LogReader,
 }
 
 /// The components from which a [`Replica`] is built.
 pub struct Wiring {
-    /// This member's id.
-    pub member: MemberId,
-    /// The cluster's id.
-    pub cluster: u128,
     /// The running Raft node.
-    pub raft: QuorateRaft,
-    /// Carries messages to peers.
-    pub transport: Arc<dyn PeerTransport>,
+    pub started: Started,
     /// Receives session heartbeats.
     pub touches: Arc<dyn SessionTouches>,
     /// The local state to which committed entries are applied.
     pub local: Arc<LocalState>,
     /// The worker threads, which serve those peer requests that must lock the replicated state.
     pub workers: Executor,
-    /// The manager of checkpoints and snapshot transfers.
-    pub snapshots: Arc<Snapshots>,
     /// The random id that each initial member generated when it first used its empty data directory, by
     /// member id.
     pub incarnation_ids: BTreeMap<u64, IncarnationId>,
     /// A provisional cluster id, derived from the cluster's name. Members use it while they bootstrap or
     /// join, before they know the cluster's unique id.
     pub name_id: u128,
-    /// The handshake state and addresses of each peer.
-    pub peer_table: Arc<PeerTable>,
-    /// Each member's latest boot (process start), by member id. The boots are read at startup from the log
-    /// entries that are not yet applied. They are used to detect a member whose disk was rolled back.
-    pub boots_in_log: BTreeMap<u64, Boot>,
     /// The file with this member's boot counter.
     pub boot_counter_file: BootCounterFile,
-    /// A reader of Raft's log.
-    pub log: LogReader,
-    /// Whether this member is suspended from sending Raft messages. Shared with Raft's network layer.
-    pub suspension: Arc<Suspension>,
-    /// The length of the leader lease.
-    pub lease: Duration,
-    /// The interval between a leader's heartbeats.
-    pub heartbeat: Duration,
     /// Clock and randomness.
     pub environment: Environment,
     /// The member's metrics.
@@ -165,6 +140,7 @@ impl fmt::Debug for Inner {
 impl Replica {
     /// Builds the replica and spawns its background tasks. Dropping the guards stops them.
     pub fn start(wiring: Wiring) -> (Replica, Vec<TaskGuard>) {
+        let Started { raft, network, boots_in_log, log } = wiring.started;
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
         let handoff = Arc::new(Handoff::new(wiring.workers.clone()));
         let (queue, queued) = proposal_queue(wiring.local.tenants(), handoff.clone());
@@ -172,15 +148,16 @@ impl Replica {
         let lost = watch::Sender::new(0);
         let capacity = watch::Sender::new(Capacity::Sufficient);
         let write_rejection = watch::Sender::new(None);
-        let envelope = Envelope { cluster: wiring.cluster, from: wiring.member.0, to: 0 };
+        let envelope = Envelope { cluster: network.cluster, from: network.member, to: 0 };
         let clock = Arc::new(ClusterClock::new(wiring.environment.clone(), wiring.local.clone()));
         let proposer = Proposer {
-            raft: wiring.raft.clone(),
-            transport: wiring.transport.clone(),
+            raft: raft.clone(),
+            transport: network.transport.clone(),
             leadership: leadership.clone(),
             envelope,
-            peer_table: wiring.peer_table.clone(),
-            environment: wiring.environment,
+            peer_table: network.peer_table.clone(),
+            environment: wiring.environment.clone(),
+            timing: network.timing.clone(),
             clock: clock.clone(),
             metrics: wiring.metrics,
             lost: lost.clone(),
@@ -190,24 +167,22 @@ impl Replica {
             throttle: Throttle::new(wiring.local.clone()),
         };
         let inner = Arc::new(Inner {
-            member: wiring.member,
-            cluster: wiring.cluster,
-            raft: Opaque::new(wiring.raft.clone()),
-            transport: wiring.transport,
+            member: MemberId(network.member),
+            cluster: network.cluster,
+            raft: Opaque::new(raft.clone()),
+            transport: network.transport,
             touches: wiring.touches,
             local: wiring.local,
             workers: wiring.workers,
-            snapshots: wiring.snapshots,
+            snapshots: network.snapshots,
             queue,
             steps,
             barrier: Barrier::default(),
-            fast_failover: FastFailover::new(wiring.lease),
-            raft_ticker: RaftTicker::new(wiring.heartbeat, wiring.lease),
             leadership: leadership.clone(),
             lost,
             incarnation_ids: wiring.incarnation_ids,
-            peer_table: wiring.peer_table.clone(),
-            boots_in_log: wiring.boots_in_log,
+            peer_table: network.peer_table.clone(),
+            boots_in_log,
             boot_counter_file: wiring.boot_counter_file,
             name_id: wiring.name_id,
             fatal: watch::Sender::new(None),
@@ -218,23 +193,22 @@ impl Replica {
             health_reporter: Default::default(),
             discovery_handler: Default::default(),
             ticker: Ticker::start(),
-            timeouts: Timeouts::new(wiring.lease),
             serving: ServingState::default(),
-            suspension: wiring.suspension,
-            append_arriving: lease::Lease::new(Timeouts::new(wiring.lease).stall),
-            disk_stall: watch::Sender::default(),
+            suspension: network.suspension,
+            timing: network.timing,
+            lease: network.lease,
+            campaign: Campaign::default(),
+            log,
         });
         let tasks = vec![
-            TaskGuard::spawn("leadership", follow_leadership(wiring.raft, leadership_sender)),
+            TaskGuard::spawn("leadership", follow_leadership(raft, leadership_sender)),
             TaskGuard::spawn("proposer", proposer.run()),
             inner.workers.spawn("proposal handoff", handoff.run()),
             TaskGuard::spawn("read barrier", read_barrier::run(inner.clone(), leadership)),
             TaskGuard::spawn("reconfiguration", reconfiguration::run(inner.clone(), pending)),
-            TaskGuard::spawn("fast failover", fast_failover::run(inner.clone())),
-            TaskGuard::spawn("raft ticker", raft_ticker::run(inner.clone())),
+            TaskGuard::spawn("elections", election::run(inner.clone(), wiring.environment)),
             TaskGuard::spawn("serving state", serving::run(inner.clone())),
             TaskGuard::spawn("watchdog", watchdog::run(inner.clone())),
-            TaskGuard::spawn("disk monitor", watchdog::monitor_disk(inner.clone(), wiring.log)),
             TaskGuard::spawn("checkpoints", snapshots::run_checkpoints(inner.clone())),
             TaskGuard::spawn("handshakes", peer_table::run(inner.clone())),
             TaskGuard::spawn("boot counter", peer_table::record_boot(inner.clone())),
@@ -245,6 +219,11 @@ impl Replica {
     /// Returns the ticker that this member's periodic tasks share.
     pub fn ticker(&self) -> Ticker {
         self.inner.ticker
+    }
+
+    /// Returns the measured delays, and the timeouts that follow from them.
+    pub fn timing(&self) -> &TimingModel {
+        &self.inner.timing
     }
 
     /// Returns the cluster id.

@@ -3,7 +3,7 @@
 //!
 //! Twice a second, the member requests a Raft read index. Once it has applied that index, it has everything
 //! that was committed when it sent the request. The member is stale if the latest such request is too old, or
-//! if it has a fault such as a stalled disk. The age limit is several times the duration of an election, so
+//! if the member is suspended or removed. The age limit is several times the duration of an election, so
 //! that an election disconnects no client.
 
 use std::collections::VecDeque;
@@ -22,8 +22,6 @@ const ROUND_PERIOD: Duration = Duration::from_millis(500);
 /// The maximum number of completed read index rounds whose index has not been applied yet. Beyond this, the
 /// oldest round is dropped.
 const ROUNDS_MAX: usize = 64;
-/// A write to the log is reported as stalled after this time.
-const DISK_STALL_REPORTED: Duration = Duration::from_secs(1);
 
 /// Whether this member serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,9 +62,6 @@ pub enum StaleReason {
         "the member cannot forward writes to the leader, although small requests arrive; check the network's MTU"
     )]
     CannotForward,
-    /// While this member was the leader, it could connect to its followers, but they could not connect to it.
-    #[error("the other members cannot connect to this member's peer port; check its firewall")]
-    Unreachable,
     /// The member is shutting down.
     #[error("the member is stopping")]
     Stopping,
@@ -75,27 +70,6 @@ pub enum StaleReason {
 impl From<StaleReason> for Error {
     fn from(reason: StaleReason) -> Error {
         Error::new(ErrorKind::Unavailable, format!("this member is not serving: {reason}"))
-    }
-}
-
-/// The staleness and stall timeouts, which are derived from Raft's election timeout.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Timeouts {
-    /// A member whose data is this old is stale.
-    pub stale: Duration,
-    /// A leader that makes no progress for this long is suspended.
-    pub stall: Duration,
-}
-
-impl Timeouts {
-    /// Derives the `stale` and `stall` timeouts from `election_max`, Raft's maximum election timeout. Both
-    /// timeouts are long enough for an election to finish. An election takes up to `2 * election_max`, and
-    /// each split vote adds another `election_max`.
-    pub(super) fn new(election_max: Duration) -> Timeouts {
-        Timeouts {
-            stale: (5 * election_max).max(Duration::from_secs(3)),
-            stall: (3 * election_max).max(Duration::from_secs(2)),
-        }
     }
 }
 
@@ -156,11 +130,6 @@ impl Replica {
         self.inner.leadership.borrow().leader == Some(self.inner.member)
             && self.serving_now() == Serving::Current
     }
-
-    /// Returns how long the current log write has been in progress, or `None` if that is less than a second.
-    pub fn disk_stalled_for(&self) -> Option<Duration> {
-        Some(*self.inner.disk_stall.borrow()).filter(|duration| *duration >= DISK_STALL_REPORTED)
-    }
 }
 
 /// The start times of the read index rounds so far.
@@ -189,7 +158,7 @@ impl Rounds {
         }
     }
 
-    /// Returns the serving state based on the read index rounds only, ignoring faults such as a stalled disk.
+    /// Returns the serving state based on the read index rounds only, ignoring faults.
     fn state(&self, previous: Serving, uptime: Duration, stale_after: Duration) -> Serving {
         // Apply hysteresis: a stale member must meet a stricter age limit to become current again, so that
         // its state does not flap.
@@ -241,15 +210,20 @@ pub(super) async fn run(inner: Arc<Inner>) {
         rounds.apply(inner.local.progress_now().index);
         inner.serving.current_at.send_replace(rounds.current_at);
         let now = Instant::now();
-        // A late wakeup means that this process was paused. Give a new round one period to complete before
+        // A late wakeup means that this process was paused. Give a new round time to complete before
         // the member becomes stale and disconnects its clients.
         if now - std::mem::replace(&mut last_wakeup, now) > 3 * ROUND_PERIOD {
-            paused_until = now + ROUND_PERIOD;
+            paused_until = now + ROUND_PERIOD + inner.timing.of_quorum().network_delay();
         }
         let previous = *inner.serving.state.borrow();
         let state = match fault(&inner) {
             Some(reason) => Serving::Stale(reason),
-            None => rounds.state(previous, now - started, inner.timeouts.stale),
+            None => match rounds.state(previous, now - started, inner.timing.of_quorum().stale()) {
+                Serving::Stale(_) if inner.timing.disk_stall().is_some() => {
+                    Serving::Stale(StaleReason::DiskStalled)
+                }
+                state => state,
+            },
         };
         if state == Serving::Current || now >= paused_until {
             inner.serving.publish(state);
@@ -265,10 +239,8 @@ fn fault(inner: &Inner) -> Option<StaleReason> {
     let is_absent = was_member && inner.membership().membership().get_node(&inner.member.0).is_none();
     if is_absent || *inner.serving.is_removed.borrow() {
         Some(StaleReason::Removed)
-    } else if *inner.disk_stall.borrow() >= inner.timeouts.stale {
-        Some(StaleReason::DiskStalled)
     } else {
-        inner.suspension.reason()
+        inner.suspension()
     }
 }
 

@@ -8,7 +8,7 @@ use quorate_core::id::SessionId;
 use serde::{Deserialize, Serialize};
 
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{Inner, Replica, STATUS_TIMEOUT};
+use crate::{Inner, Replica};
 
 /// The details of a session that are not replicated, and must be collected from the members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +42,7 @@ impl Replica {
         let mut known = self.inner.session_details(&sessions);
         let request = PeerRequest::Sessions(sessions);
         let others = self.members().into_iter().filter(|member| member.id != self.inner.member);
-        let pending = others.map(|member| self.inner.call_member(member.id.0, &request, STATUS_TIMEOUT));
+        let pending = others.map(|member| self.inner.query_member(member.id.0, &request));
         for response in futures_util::future::join_all(pending).await {
             let Ok(PeerResponse::Sessions(theirs)) = response else { continue };
             for (session, facts) in theirs {

@@ -10,9 +10,6 @@ use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use crate::messages::{PeerRequest, PeerResponse, TouchResponse};
 use crate::{Inner, Replica};
 
-/// How long the leader may take to confirm session heartbeats.
-const TOUCH_TIMEOUT: Duration = Duration::from_secs(2);
-
 /// Receives session heartbeats on the leader. Implementations must not block.
 pub trait SessionTouches: Send + Sync + fmt::Debug + 'static {
     /// Records a heartbeat for each session. Returns the sessions that are already being expired: their
@@ -54,17 +51,18 @@ impl Inner {
         leader: Option<MemberId>,
         sessions: Vec<(SessionId, AttachEpoch)>,
     ) -> Result<TouchResponse, Error> {
+        let timeout = self.timing.of_quorum().quorum_round();
         match leader {
             None => {
                 Err(Error::new(ErrorKind::Unavailable, "cannot renew sessions: no leader is known; retry"))
             }
             Some(leader) if leader == self.member => {
-                let touched = tokio::time::timeout(TOUCH_TIMEOUT, self.touch_on_leader(&sessions)).await;
+                let touched = tokio::time::timeout(timeout, self.touch_on_leader(&sessions)).await;
                 touched
                     .map_err(|_| Error::new(ErrorKind::Unavailable, "no quorum responded in time; retry"))?
             }
             Some(MemberId(leader)) => self
-                .call_member(leader, &PeerRequest::Touch(sessions), TOUCH_TIMEOUT)
+                .call_member(leader, &PeerRequest::Touch(sessions), timeout)
                 .await
                 .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))
                 .and_then(|response| match response {

@@ -9,13 +9,6 @@ use tokio::time::Instant;
 
 use crate::{Replica, snapshots};
 
-/// How long a snapshot export waits for a new checkpoint to become durable.
-const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
-
-/// How long a snapshot export waits for a newly bootstrapped cluster to store its id in the replicated state,
-/// so that the snapshot includes the id.
-const CLUSTER_ID_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The interval at which a snapshot request polls for a durable checkpoint.
 const SNAPSHOT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -28,12 +21,13 @@ impl Replica {
         let unavailable = |reason: String| Error::new(ErrorKind::Unavailable, reason);
         self.wait_for_id().await;
         let applied = self.inner.local.progress_now().index;
-        let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
+        let limit = 2 * self.timing().of_quorum().snapshot();
+        let deadline = Instant::now() + limit;
         while self.inner.snapshots.durable_index() < applied {
             if Instant::now() >= deadline {
                 return Err(unavailable(format!(
                     "cannot export a snapshot: no checkpoint completed within {} s",
-                    SNAPSHOT_TIMEOUT.as_secs()
+                    limit.as_secs()
                 )));
             }
             self.inner.raft.trigger().snapshot().await.map_err(|fatal| unavailable(fatal.to_string()))?;
@@ -64,7 +58,11 @@ impl Replica {
         let mut progress = self.inner.local.progress();
         let is_stored = || self.inner.local.cluster().id != 0;
         if self.has_own_id() && !is_stored() {
-            let _ = tokio::time::timeout(CLUSTER_ID_TIMEOUT, progress.wait_for(|_| is_stored())).await;
+            let _ = tokio::time::timeout(
+                self.timing().of_quorum().new_leader(),
+                progress.wait_for(|_| is_stored()),
+            )
+            .await;
         }
     }
 }

@@ -31,7 +31,7 @@ use quorate_storage::checkpoint::{
 use quorate_storage::log_store::LogReader;
 use quorate_storage::snapshot_store::{ReceivedSnapshot, SnapshotReceiver, SnapshotStore};
 use quorate_storage::types::{Entry, SnapshotMeta, TypeConfig};
-use quorate_transport::peer::{Inbound, PeerError};
+use quorate_transport::peer::Inbound;
 use tokio::time::{Duration, Instant};
 
 use crate::Inner;
@@ -326,13 +326,7 @@ impl FrozenSource for Snapshots {
 }
 
 async fn next_piece(input: &mut Inbound) -> Result<Option<Bytes>, String> {
-    match input.next().await {
-        None => Ok(None),
-        Some(Ok(piece)) => Ok(Some(piece)),
-        Some(Err(error @ (PeerError::Unreachable(_) | PeerError::Timeout(_) | PeerError::Rejected(_)))) => {
-            Err(error.to_string())
-        }
-    }
+    input.next().await.transpose().map_err(|error| error.to_string())
 }
 
 /// Returns the name that errors use for a received snapshot, in place of a file path.

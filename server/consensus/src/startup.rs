@@ -32,11 +32,12 @@ use quorate_transport::peer::PeerTransport;
 use crate::QuorateRaft;
 use crate::bootstrap::{self, BootstrapError};
 use crate::config::ReplicaConfig;
+use crate::lease::Lease;
 use crate::network::PeerNetworkFactory;
 use crate::peer_table::PeerTable;
 use crate::snapshots::Snapshots;
 use crate::state_machine::StateMachine;
-use crate::suspension::Suspension;
+use crate::timing::TimingModel;
 
 /// An error while opening the data directory or starting Raft.
 #[derive(Debug, thiserror::Error)]
@@ -134,15 +135,13 @@ pub struct Stores {
 pub struct Started {
     /// The running Raft node.
     pub raft: QuorateRaft,
-    /// The manager of checkpoints and snapshot transfers.
-    pub snapshots: Arc<Snapshots>,
+    /// The components that Raft's network shares with the replica.
+    pub network: PeerNetworkFactory,
     /// Each member's latest boot (process start), by member id. The boots are read at startup from the log
     /// entries that are not yet applied. They are used to detect a member whose disk was rolled back.
     pub boots_in_log: BTreeMap<u64, Boot>,
     /// A reader of Raft's log.
     pub log: LogReader,
-    /// Whether this member is suspended from sending Raft messages. Shared with Raft's network layer.
-    pub suspension: Arc<Suspension>,
 }
 
 /// Opens the log and loads the checkpoint.
@@ -216,18 +215,20 @@ pub async fn start_raft(
         config.disk_reserve_bytes,
         durable,
     ));
-    let suspension = Arc::new(Suspension::default());
+    let timing = Arc::new(TimingModel::new(config.timing, log.reader()));
     let network = PeerNetworkFactory {
         transport,
         snapshots: snapshots.clone(),
         cluster: bootstrapped.cluster,
         member: config.member.0,
         peer_table,
-        suspension: suspension.clone(),
+        suspension: Default::default(),
+        lease: Arc::new(Lease::new(timing.clone())),
+        timing,
     };
     let mut tail = log.reader();
     let machine = StateMachine::new(local.clone(), snapshots.clone(), metrics.clone(), applied, membership);
-    let raft = QuorateRaft::new(config.member.0, Arc::new(raft_config), network, log, machine)
+    let raft = QuorateRaft::new(config.member.0, Arc::new(raft_config), network.clone(), log, machine)
         .await
         .map_err(|fatal| StorageError::Raft(fatal.to_string()))?;
     if bootstrapped.is_new {
@@ -244,7 +245,7 @@ pub async fn start_raft(
         bootstrap::mark_as_member(disk.as_ref(), &config.data_dir, bootstrapped)?;
     }
     let boots_in_log = read_boots(&mut tail, local.progress_now().index).await?;
-    Ok(Started { raft, snapshots, boots_in_log, log: tail, suspension })
+    Ok(Started { raft, network, boots_in_log, log: tail })
 }
 
 /// Returns each member's latest boot (process start) that the log records after index `applied`. A member
@@ -273,12 +274,15 @@ async fn read_boots(log: &mut LogReader, applied: u64) -> Result<BTreeMap<u64, B
 }
 
 fn raft_config(config: &ReplicaConfig) -> Result<openraft::Config, StorageError> {
-    let millis = |duration: std::time::Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+    const HOUR_MS: u64 = 3_600_000;
     let raft_config = openraft::Config {
         cluster_name: config.cluster_name.clone(),
-        heartbeat_interval: millis(config.timing.heartbeat),
-        election_timeout_min: millis(config.timing.election_min),
-        election_timeout_max: millis(config.timing.election_max),
+        // election.rs triggers heartbeats and elections. openraft also uses these durations as timeouts of
+        // requests and as the leader's lease for writes, so they are longer than any delay.
+        enable_tick: false,
+        heartbeat_interval: HOUR_MS,
+        election_timeout_min: 2 * HOUR_MS,
+        election_timeout_max: 3 * HOUR_MS,
         // openraft does not know which state is durable, so its snapshot policy is disabled. snapshots.rs
         // triggers checkpoints and log purges instead.
         snapshot_policy: SnapshotPolicy::Never,
@@ -288,7 +292,6 @@ fn raft_config(config: &ReplicaConfig) -> Result<openraft::Config, StorageError>
         // Raft queues one small command for apply per commit, and stops responding while that queue is full.
         // Make it long enough for any wait for the state lock. It takes memory only as it fills.
         state_machine_channel_size: Some(1 << 20),
-        enable_pre_vote: Some(true),
         // A leader sends entries before its own write is durable, so after a crash it may lack entries that
         // followers have. If it resumed its term, it would write different entries under the same log ids. A
         // restarted leader must therefore win a new election.

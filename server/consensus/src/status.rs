@@ -1,7 +1,6 @@
 //! Reports this member's status and problems and, on the leader, the replication progress of its followers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use openraft::Instant as _;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -11,12 +10,6 @@ use quorate_transport::peer::{StreamKind, StreamProgress};
 use crate::messages::MemberStatus;
 use crate::proposer::Capacity;
 use crate::{Inner, Replica, membership};
-
-/// A follower that has not responded to the leader for this long no longer counts as healthy.
-const FOLLOWER_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// The timeout of a status request to a peer.
-pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Replica {
     /// Returns this member's status.
@@ -36,10 +29,10 @@ impl Replica {
                 "free disk space is below a quarter of the reserve (disk_reserve_mb); free up disk space",
             ),
         };
-        let disk = self.disk_stalled_for().map(|duration| {
+        let disk = self.timing().disk_stall().map(|duration| {
             format!("this member's disk has not completed a write for {} s", duration.as_secs())
         });
-        let suspended = self.inner.suspension.reason().filter(|_| disk.is_none());
+        let suspended = self.inner.suspension().filter(|_| disk.is_none());
         let suspended =
             suspended.map(|reason| format!("this member will not lead until it recovers: {reason}"));
         capacity
@@ -67,22 +60,25 @@ impl Replica {
     /// Returns the followers that have responded recently and are nearly caught up. Empty unless this member
     /// is the leader.
     pub fn healthy_followers(&self) -> BTreeSet<MemberId> {
-        let metrics = self.inner.raft.metrics();
-        let metrics = metrics.borrow_watched();
-        let last = metrics.last_log_index.unwrap_or(0);
-        let answered = metrics
-            .heartbeat
-            .iter()
-            .flatten()
-            .filter(|(_, at)| at.as_ref().is_some_and(|at| at.elapsed() < FOLLOWER_TIMEOUT));
-        let matched = |id: &u64| metrics.replication.as_ref()?.get(id)?.as_ref().map(|log_id| log_id.index());
-        let near = answered
-            .filter(|(id, _)| matched(id).is_some_and(|index| index + membership::PROMOTE_LAG_MAX >= last));
-        near.map(|(id, _)| MemberId(*id)).filter(|id| *id != self.inner.member).collect()
+        let last = self.inner.raft.metrics().borrow_watched().last_log_index.unwrap_or(0);
+        let matched = self.matched_indexes();
+        let is_near =
+            |id: &MemberId| matched.get(id).is_some_and(|index| index + membership::PROMOTE_LAG_MAX >= last);
+        self.inner.responding_followers().into_iter().map(MemberId).filter(is_near).collect()
     }
 }
 
 impl Inner {
+    /// Returns the followers that have acknowledged a recent heartbeat. Empty unless this member is the leader.
+    pub(crate) fn responding_followers(&self) -> BTreeSet<u64> {
+        let metrics = self.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        let responding = metrics.heartbeat.iter().flatten().filter(|(id, sent)| {
+            sent.as_ref().is_some_and(|sent| sent.elapsed() < self.timing.of_peer(**id).stall() * 3 / 4)
+        });
+        responding.map(|(id, _)| *id).filter(|id| *id != self.member.0).collect()
+    }
+
     pub(crate) fn own_status(&self) -> MemberStatus {
         let (term, last_log_index) = {
             let metrics = self.raft.metrics();

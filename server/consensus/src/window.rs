@@ -1,18 +1,12 @@
 //! Limits how many log entries the leader has in flight (proposed but not yet applied).
 //!
-//! The limit is normally low, so that commands accumulate into larger batches. But the leader can be much
-//! slower than its followers to apply an entry, for example if its own clients have many watches. A low limit
-//! would then block writes from the clients of all members. So the leader raises the limit, as long as the
-//! additional entries are small.
-
-use std::time::Duration;
+//! The limit is normally low, so that commands accumulate into larger batches. But an entry can take long,
+//! because the quorum is far away or the leader's clients have many watches. A low limit would then delay the
+//! writes of all clients. So the leader raises the limit, as long as the additional entries are small.
 
 /// The usual number of entries in flight: one being synced and one being sent, while new commands accumulate. A
 /// higher limit would produce more and smaller entries, and each entry has a fixed cost on every member.
 pub(super) const ENTRIES_IN_FLIGHT: usize = 2;
-/// How long the leader waits at its limit of entries in flight before it allows one more. It does so only if
-/// all of those entries are committed, and are just waiting to be applied.
-pub(super) const APPLY_WAIT: Duration = Duration::from_millis(10);
 /// The maximum number of log entries in flight (proposed but not yet applied), however slowly they are
 /// applied.
 const SLOTS_MAX: usize = 512;

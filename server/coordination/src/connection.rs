@@ -107,7 +107,11 @@ impl Coordinator {
     /// session would exceed a limit.
     pub async fn connect(&self, connect: Connect) -> Result<Connection, Error> {
         self.ensure_serving().await?;
-        self.wait_zxid(connect.last_zxid_seen, CATCH_UP_TIMEOUT).await?;
+        self.wait_zxid(
+            connect.last_zxid_seen,
+            CATCH_UP_TIMEOUT + self.shared.replica.timing().of_quorum().network_delay(),
+        )
+        .await?;
         let timeout_ms = self.shared.limits.session_timeout_ms(connect.timeout_ms);
         let member = self.shared.member;
         let operation = match connect.resume {

@@ -23,9 +23,6 @@ use crate::next_due::NextDue;
 
 /// How often the leader checks for timed-out sessions.
 const SESSION_TICK: Duration = Duration::from_millis(200);
-/// How long the leader waits for a quorum to respond before it expires sessions or nodes. If this times out,
-/// the leader assumes that it has lost the quorum, and expires nothing.
-const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often TTL nodes are checked.
 const TTL_TICK: Duration = Duration::from_secs(1);
 /// How often a follower scans the TTL and container nodes for changes. A member measures a node's age from
@@ -190,7 +187,14 @@ impl Coordinator {
     /// Returns whether a quorum currently responds. Nothing may be expired without one.
     async fn has_quorum(&self) -> bool {
         is_injected(InjectedBug::ExpireByLocalClock)
-            || matches!(timeout(QUORUM_TIMEOUT, self.shared.replica.touch(Vec::new())).await, Ok(Ok(_)))
+            || matches!(
+                timeout(
+                    self.shared.replica.timing().of_quorum().request(),
+                    self.shared.replica.touch(Vec::new())
+                )
+                .await,
+                Ok(Ok(_))
+            )
     }
 
     /// Proposes the removal of the expired TTL nodes in `due`, and also of its container nodes if

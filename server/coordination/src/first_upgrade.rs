@@ -1,8 +1,6 @@
 //! Validates writes to the znodes that define roles and links to other clusters. In a newly created cluster,
 //! these writes wait until the cluster version (which enables features such as roles) has been set.
 
-use std::time::Duration;
-
 use quorate_core::access::acl::Identity;
 use quorate_core::access::validation;
 use quorate_core::cluster::version::ClusterVersion;
@@ -11,9 +9,6 @@ use quorate_core::operations::command::Operation;
 use tokio::time::timeout;
 
 use crate::Coordinator;
-
-/// How long a write to roles or links waits for a newly created cluster to set its cluster version.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Coordinator {
     /// Authorizes and validates a write to the znodes that define roles or links to other clusters. At
@@ -46,7 +41,7 @@ impl Coordinator {
     pub async fn wait_first_upgrade(&self) -> Result<(), Error> {
         let mut applied = self.shared.local.progress();
         let upgraded = async { while self.awaits_first_upgrade() && applied.changed().await.is_ok() {} };
-        timeout(UPGRADE_TIMEOUT, upgraded).await.map_err(|_| {
+        timeout(self.shared.replica.timing().of_quorum().new_leader(), upgraded).await.map_err(|_| {
             Error::new(
                 ErrorKind::Unavailable,
                 "cannot change roles or links until the new cluster has elected its first leader; try again",

@@ -23,8 +23,6 @@ use crate::Coordinator;
 
 /// How long a read waits for this member to reach the zxid that the client names.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a readiness check waits for a quorum.
-const READY_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The resolution of tokio's timers. Shorter pauses yield instead of sleeping.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 
@@ -94,7 +92,11 @@ impl Coordinator {
         if let Some(reason) = self.shared.replica.write_rejection() {
             return Err(Error::new(ErrorKind::Overloaded, reason));
         }
-        let confirmed = timeout(READY_TIMEOUT, self.shared.replica.read_barrier()).await;
+        let confirmed = timeout(
+            self.shared.replica.timing().of_quorum().stall() * 3 / 4,
+            self.shared.replica.read_barrier(),
+        )
+        .await;
         confirmed.unwrap_or_else(|_| {
             Err(Error::new(
                 ErrorKind::Unavailable,

@@ -75,10 +75,14 @@ impl Coordinator {
     /// Returns whether a load balancer should send clients to this member.
     ///
     /// # Errors
-    /// This member is stale, or all writes are rejected because the leader's disk is full.
+    /// This member is stale, its disk has stalled, or all writes are rejected because the leader's disk is full.
     pub fn check_ready(&self) -> Result<(), Error> {
         if let Serving::Stale(reason) = self.serving() {
             return Err(reason.into());
+        }
+        let timing = self.shared.replica.timing();
+        if timing.disk_stall() >= Some(timing.of_quorum().stale()) {
+            return Err(Error::new(ErrorKind::Unavailable, StaleReason::DiskStalled.to_string()));
         }
         self.shared
             .replica

@@ -29,14 +29,8 @@ use crate::Coordinator;
 
 /// How long a write without a session waits for its result.
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a write without a request id keeps waiting for its result after a leader change. It then fails
-/// with `OutcomeUnknown`.
-const CALL_GRACE: Duration = Duration::from_secs(2);
-/// How long the member may be stalled before it proposes its pending writes again. The member counts as
-/// stalled while it applies no log entries and has no command in flight to the leader.
-const RESEND_AFTER: Duration = Duration::from_secs(2);
 /// How often the member checks whether pending writes must be proposed again. It checks less often once
-/// nothing has been applied for [`RESEND_AFTER`].
+/// nothing has been applied for a while.
 const RESEND_TICK: Duration = Duration::from_millis(100);
 
 impl Coordinator {
@@ -222,8 +216,10 @@ impl Coordinator {
         let (mut moved, mut stalled_since) = (Instant::now(), Instant::now());
         let mut calls_lost: VecDeque<(Instant, u64)> = VecDeque::new();
         loop {
-            let is_quiet = moved.elapsed() > RESEND_AFTER && calls_lost.is_empty();
-            let pause = if is_quiet { RESEND_AFTER } else { RESEND_TICK };
+            // A write that shows no progress for this long is resent, or fails if it has no request id.
+            let stall = self.shared.replica.timing().of_quorum().stall();
+            let is_quiet = moved.elapsed() > stall && calls_lost.is_empty();
+            let pause = if is_quiet { stall } else { RESEND_TICK };
             let (changed, broken) = tokio::select! {
                 changed = leadership.changed() => match changed {
                     Ok(()) => (true, false),
@@ -253,13 +249,13 @@ impl Coordinator {
                 // calls from later ones.
                 let ticket = self.next_ticket();
                 self.shared.local.fail_connects_before(ticket);
-                calls_lost.push_back((now + CALL_GRACE, ticket));
+                calls_lost.push_back((now + stall, ticket));
             }
             if self.shared.replica.has_commands_in_flight() {
                 // Commands in flight are slow, not lost. Resending them would add load to a connection that
                 // is already busy.
                 stalled_since = now;
-            } else if now.duration_since(stalled_since) > RESEND_AFTER {
+            } else if now.duration_since(stalled_since) > stall {
                 (stalled_since, resend) = (now, true);
             }
             while let Some((when, ticket)) = calls_lost.front().copied()

@@ -58,10 +58,8 @@ use quorate_coordination::auth::Authenticator;
 use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_proto::keda::external_scaler_server::ExternalScalerServer;
-use quorate_proto::quorate::peer::v1::peer_server::PeerServer;
 use quorate_proto::v1;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_transport::grpc_server::PeerListener;
 use quorate_transport::security::socket::Socket;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -231,19 +229,6 @@ async fn run_health(health: HealthReporter, mut readiness: watch::Receiver<bool>
 async fn report_health(health: &HealthReporter, status: ServingStatus) {
     for service in HEALTH_SERVICES {
         health.set_service_status(service, status).await;
-    }
-}
-
-/// Serves other members until the future is dropped.
-pub async fn serve_peers(incoming: BoxStream<'static, Socket>, service: PeerServer<PeerListener>) {
-    let served = server()
-        .initial_stream_window_size(8 << 20)
-        .initial_connection_window_size(16 << 20)
-        .add_service(service)
-        .serve_with_incoming(reject_plaintext(incoming))
-        .await;
-    if let Err(error) = served {
-        tracing::error!(%error, "the peer gRPC server failed");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Facilities that all server crates share: clock and randomness, threads and owned tasks, logs, metrics and traces.
 
+pub mod backoff;
 pub mod environment;
 pub mod handoff;
 mod log_escape;

@@ -9,9 +9,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, try_join_all};
 use futures_util::{FutureExt, StreamExt};
+use prost::Message;
 use quorate_consensus::bootstrap::{BootstrapError, Bootstrapped, Hello, bootstrap_or_join};
 use quorate_consensus::cluster_id;
-use quorate_consensus::messages::{Envelope, MALFORMED, PeerRequest, PeerResponse, decode, encode};
+use quorate_consensus::handshake::{self, Greeting};
+use quorate_consensus::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
 use quorate_consensus::startup::Disk;
 use quorate_core::cluster::version::NEWEST_VERSION;
 use quorate_runtime::environment::Environment;
@@ -38,16 +40,28 @@ impl PeerTransport for FakePeers {
         let response = self.0.clone().ok_or_else(|| PeerError::Unreachable("connection refused".into()));
         async move {
             let (Envelope { cluster, from, to }, request) = decode::<PeerRequest>(&request)?;
-            if let PeerRequest::Handshake(_) = request {
-                // Release 0.1.0 does not know the handshake request.
-                return Err(PeerError::rejected(format!("{MALFORMED}: unknown variant")));
-            }
-            Ok(encode(&Envelope { cluster, from: to, to: from }, &PeerResponse::Hello(response?)))
+            let response = match (request, response?) {
+                (PeerRequest::Handshake(_), _) => {
+                    // The id of a cluster that release 0.1.0 created.
+                    let cluster = handshake::id_bytes(cluster_id::by_name(NAME));
+                    PeerResponse::Handshake(
+                        Greeting { cluster, ..handshake::base_message(to) }.encode_to_vec().into(),
+                    )
+                }
+                (_, hello) => PeerResponse::Hello(hello),
+            };
+            Ok(encode(&Envelope { cluster, from: to, to: from }, &response))
         }
         .boxed()
     }
 
-    fn stream(&self, _: &str, _: StreamKind, _: Outbound) -> BoxFuture<'static, Result<Inbound, PeerError>> {
+    fn stream(
+        &self,
+        _: &str,
+        _: StreamKind,
+        _: Outbound,
+        _: Duration,
+    ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
         async { Err(PeerError::Unreachable("connection refused".into())) }.boxed()
     }
 }
@@ -78,6 +92,7 @@ impl PeerTransport for LocalPeers {
         address: &str,
         kind: StreamKind,
         input: Outbound,
+        _: Duration,
     ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
         let handler = self.handler(address);
         async move { Ok(handler?.stream(kind, Box::pin(input.map(Ok)))) }.boxed()

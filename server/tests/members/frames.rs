@@ -1,4 +1,4 @@
-//! Tests the peer transport over real sockets: calls, streams, and the fallback to gRPC.
+//! Tests the peer transport over real sockets: calls, streams, and peers that speak only gRPC.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -11,7 +11,6 @@ use quorate_grpc::{self as grpc, peer_port};
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_transport::frames::client::FrameTransport;
-use quorate_transport::grpc_server::peer_server;
 use quorate_transport::listener::Listener;
 use quorate_transport::peer::PeerSwitch;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerTransport, StreamKind};
@@ -89,9 +88,10 @@ async fn open(address: &str, protocol: PeerProtocol) -> (String, Arc<AtomicUsize
     switch.set(Arc::new(echo));
     let listener_task = match protocol {
         PeerProtocol::Frames => TaskGuard::spawn("members", peer_port::serve(listener, switch)),
-        PeerProtocol::Grpc => {
-            TaskGuard::spawn("members", grpc::serve_peers(listener.into_stream(), peer_server(switch)))
-        }
+        PeerProtocol::Grpc => TaskGuard::spawn("members", async {
+            let (_running, stopped) = tokio::sync::oneshot::channel();
+            grpc::startup::serve(listener.into_stream(), switch, stopped).await
+        }),
     };
     (address, waiting, listener_task)
 }
@@ -110,33 +110,38 @@ async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
 }
 
 #[tokio::test]
-async fn calls_and_streams_work_over_frames_and_grpc() {
-    for protocol in [PeerProtocol::Frames, PeerProtocol::Grpc] {
-        let (address, _, _listener) = open("127.0.0.1:0", protocol).await;
-        let transport = FrameTransport::default();
-        assert_eq!(call(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
-        let rejected = Err(PeerError::rejected("rejected for the test".to_owned()));
-        assert_eq!(call(&transport, &address, "no").await, rejected);
-        assert_eq!(call(&transport, &address, "two").await, Ok(Bytes::from_static(b"two")));
+async fn a_peer_that_speaks_only_grpc_is_rejected_with_the_upgrade_path() {
+    let (address, _, _listener) = open("127.0.0.1:0", PeerProtocol::Grpc).await;
+    let error = call(&FrameTransport::default(), &address, "one").await.expect_err("the peer has no frames");
+    assert!(error.to_string().contains("must go through 0.2"), "{error}");
+}
 
-        let large = Bytes::from(vec![7; 5 << 20]);
-        let (sender, receiver) = mpsc::channel(4);
-        let input = Box::pin(ReceiverStream::new(receiver));
-        let opened = transport.stream(&address, StreamKind::Append, input).await;
-        let mut responses = opened.expect("an open stream");
-        for message in [Bytes::from_static(b"one"), large, Bytes::new()] {
-            sender.send(message.clone()).await.expect("the stream is open");
-            assert_eq!(responses.next().await, Some(Ok(message)));
-        }
-        drop(sender);
-        assert_eq!(responses.next().await, None, "the stream ends when its sender is dropped");
+#[tokio::test]
+async fn calls_and_streams_carry_messages_and_rejections() {
+    let (address, _, _listener) = open("127.0.0.1:0", PeerProtocol::Frames).await;
+    let transport = FrameTransport::default();
+    assert_eq!(call(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
+    let rejected = Err(PeerError::rejected("rejected for the test".to_owned()));
+    assert_eq!(call(&transport, &address, "no").await, rejected);
+    assert_eq!(call(&transport, &address, "two").await, Ok(Bytes::from_static(b"two")));
 
-        let input =
-            futures_util::stream::iter(["one", "no", "two"]).map(|text| Bytes::from_static(text.as_bytes()));
-        let opened = transport.stream(&address, StreamKind::Propose, Box::pin(input)).await;
-        let responses: Vec<_> = opened.expect("an open stream").collect().await;
-        assert_eq!(responses, [Ok(Bytes::from_static(b"one")), rejected]);
+    let large = Bytes::from(vec![7; 5 << 20]);
+    let (sender, receiver) = mpsc::channel(4);
+    let input = Box::pin(ReceiverStream::new(receiver));
+    let opened = transport.stream(&address, StreamKind::Append, input, WAIT_TIMEOUT).await;
+    let mut responses = opened.expect("an open stream");
+    for message in [Bytes::from_static(b"one"), large, Bytes::new()] {
+        sender.send(message.clone()).await.expect("the stream is open");
+        assert_eq!(responses.next().await, Some(Ok(message)));
     }
+    drop(sender);
+    assert_eq!(responses.next().await, None, "the stream ends when its sender is dropped");
+
+    let input =
+        futures_util::stream::iter(["one", "no", "two"]).map(|text| Bytes::from_static(text.as_bytes()));
+    let opened = transport.stream(&address, StreamKind::Propose, Box::pin(input), WAIT_TIMEOUT).await;
+    let responses: Vec<_> = opened.expect("an open stream").collect().await;
+    assert_eq!(responses, [Ok(Bytes::from_static(b"one")), rejected]);
 }
 
 #[tokio::test]
@@ -161,7 +166,7 @@ async fn a_peer_restart_ends_streams_and_the_next_call_succeeds() {
     let transport = FrameTransport::default();
     assert_eq!(call(&transport, &address, "one").await, Ok(Bytes::from_static(b"one")));
     let silent = Box::pin(futures_util::stream::pending());
-    let opened = transport.stream(&address, StreamKind::Append, silent).await;
+    let opened = transport.stream(&address, StreamKind::Append, silent, WAIT_TIMEOUT).await;
     let mut responses = opened.expect("an open stream");
     drop(listener_task);
     let end = timeout(WAIT_TIMEOUT, responses.next()).await.expect("the stream ends");

@@ -3,14 +3,11 @@
 //! - [`listener`], [`admin_socket`]: accept connections; [`connection_limit`], [`permit`]: limit and time them out;
 //! - [`security`]: TLS and certificates; [`http_server`]: serves HTTP on a listener;
 //! - [`peer`]: the interface that consensus uses, with its typed [`rejection`]s; [`frames`] implements it over TCP;
-//! - [`pinned`]: keeps the connections to peers on the consensus thread;
-//! - [`grpc_client`], [`grpc_server`]: the same interface over gRPC, for peers of release 0.1.0.
+//! - [`pinned`]: keeps the connections to peers on the consensus thread.
 
 pub mod admin_socket;
 pub mod connection_limit;
 pub mod frames;
-pub mod grpc_client;
-pub mod grpc_server;
 pub mod http_server;
 pub mod listener;
 pub mod peer;

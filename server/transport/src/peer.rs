@@ -30,6 +30,12 @@ pub enum PeerError {
     /// The peer rejected the request, with this reason.
     #[error("peer rejected the request: {0}")]
     Rejected(Rejection),
+    /// The address responds with another protocol. This error is never sent to a peer.
+    #[error(
+        "the address does not serve the peer protocol: it is not a peer port, it requires TLS (peer_tls), or \
+         its member runs release 0.1, from which a rolling upgrade must go through 0.2"
+    )]
+    Incompatible,
 }
 
 impl PeerError {
@@ -72,12 +78,14 @@ pub trait PeerTransport: Send + Sync + fmt::Debug + 'static {
         timeout: Duration,
     ) -> BoxFuture<'static, Result<Bytes, PeerError>>;
 
-    /// Opens a bidirectional stream that sends `input`, and returns the peer's responses.
+    /// Opens a bidirectional stream that sends `input`, and returns the peer's responses. `timeout` limits
+    /// the opening, and later the time without any byte from the peer.
     fn stream(
         &self,
         address: &str,
         kind: StreamKind,
         input: Outbound,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Inbound, PeerError>>;
 
     /// Returns the progress of streams to a peer; zero if this transport does not measure it.

@@ -69,8 +69,9 @@ impl PeerTransport for PinnedTransport {
         address: &str,
         kind: StreamKind,
         input: Outbound,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
-        self.inner.stream(address, kind, input)
+        self.inner.stream(address, kind, input, timeout)
     }
 
     fn progress(&self, address: &str, kind: StreamKind) -> StreamProgress {

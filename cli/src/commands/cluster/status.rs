@@ -2,6 +2,8 @@
 //!
 //! The command works without a quorum, as long as one member responds.
 
+use std::collections::BTreeMap;
+
 use clap::Args;
 use quorate_core::health::{CLOCK_SKEW_MS, Cause, MemberState};
 use quorate_core::id::Timestamp;
@@ -18,9 +20,31 @@ use crate::output::json::hex;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
 
-/// Show each member's role, state and applied log index.
+const COLUMNS: [&str; 13] = [
+    "ID",
+    "ROLE",
+    "STATE",
+    "CLIENTS",
+    "LAG",
+    "RTT",
+    "SYNC",
+    "VERSION",
+    "PEERS",
+    "APPLIED",
+    "CONNECTIONS",
+    "WATCHES",
+    "UPTIME",
+];
+/// The number of columns that are shown without `--wide`. They fit a terminal of 80 characters.
+const NARROW_COLUMNS: usize = 8;
+
+/// Show each member's role, state, lag, round trip and sync time.
 #[derive(Args, Debug)]
-pub struct StatusArguments {}
+pub struct StatusArguments {
+    /// Also show the peer address, applied log index, connections, watches and uptime.
+    #[arg(long)]
+    wide: bool,
+}
 
 #[derive(Debug, Serialize)]
 struct StatusJson {
@@ -77,6 +101,10 @@ struct SelfReportJson {
     uptime_ms: u64,
     connections: u64,
     watches: u64,
+    /// The usual duration of a synced write to the member's log.
+    sync_us: Option<u64>,
+    /// The round trip to each peer, by member id.
+    round_trips_us: BTreeMap<u64, u64>,
     /// When the member's certificate expires, in milliseconds since the Unix epoch.
     certificate_end_ms: Option<i64>,
     /// Whether any client may administer the cluster without a role.
@@ -120,10 +148,10 @@ struct CountsJson {
     request_ids: u64,
 }
 
-pub async fn run(_arguments: StatusArguments, context: &mut Context) -> Outcome {
+pub async fn run(arguments: StatusArguments, context: &mut Context) -> Outcome {
     let health = health::examine(context, Depth::Reports).await?;
     let document = document(&health);
-    context.output.show(&document, |style| render(style, &document, &health))
+    context.output.show(&document, |style| render(style, &document, &health, arguments.wide))
 }
 
 fn document(health: &v1::HealthResponse) -> StatusJson {
@@ -180,6 +208,7 @@ fn backup_json(backup: &v1::Backup) -> BackupJson {
 
 fn self_report_json(own: &v1::StatusResponse) -> SelfReportJson {
     let counts = own.counts.unwrap_or_default();
+    let peers = own.diagnostics.iter().flat_map(|diagnostics| &diagnostics.peers);
     SelfReportJson {
         term: own.term,
         last_log_index: own.last_log_index,
@@ -202,23 +231,15 @@ fn self_report_json(own: &v1::StatusResponse) -> SelfReportJson {
         }),
         connections: counts.connections,
         watches: counts.watches,
+        sync_us: own.diagnostics.as_ref().and_then(|diagnostics| diagnostics.sync_us),
+        round_trips_us: peers.filter_map(|peer| Some((peer.id, peer.round_trip_us?))).collect(),
     }
 }
 
-fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> String {
-    let mut table = Table::new(&[
-        "ID",
-        "ROLE",
-        "STATE",
-        "CLIENTS",
-        "PEERS",
-        "APPLIED",
-        "LAG",
-        "CONNECTIONS",
-        "WATCHES",
-        "UPTIME",
-        "VERSION",
-    ]);
+fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse, is_wide: bool) -> String {
+    let columns = if is_wide { &COLUMNS[..] } else { &COLUMNS[..NARROW_COLUMNS] };
+    let mut table = Table::new(columns);
+    let origin = document.leader.or(health.status.as_ref().map(|reporter| reporter.member_id));
     let applied = |member: &MemberStatusJson| member.own.as_ref().map(|own| own.applied_index);
     let furthest = document.members.iter().filter_map(applied).max().unwrap_or_default();
     for member in &document.members {
@@ -230,19 +251,25 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
             "unreachable" => Cell::text("unreachable").painted(Style::bad),
             state => Cell::text(state).painted(Style::bad),
         };
-        let mut row =
-            vec![Cell::number(member.id), role, state, Cell::text(&member.client), Cell::text(&member.peer)];
-        match &member.own {
-            Some(own) => row.extend([
-                Cell::number(own.applied_index),
-                Cell::number(furthest - own.applied_index),
-                Cell::number(own.connections),
-                Cell::number(own.watches),
-                Cell::number(duration(own.uptime_ms)),
-                Cell::text(&own.version),
-            ]),
-            None => row.extend((0..6).map(|_| Cell::number("-").painted(Style::dim))),
-        }
+        let own = |value: &dyn Fn(&SelfReportJson) -> Option<String>| {
+            member.own.as_ref().and_then(value).map_or(Cell::number("-").painted(Style::dim), Cell::number)
+        };
+        let mut row = vec![
+            Cell::number(member.id),
+            role,
+            state,
+            Cell::text(&member.client),
+            own(&|own| Some((furthest - own.applied_index).to_string())),
+            own(&|own| own.round_trips_us.get(&origin?).copied().map(milliseconds)),
+            own(&|own| own.sync_us.map(milliseconds)),
+            Cell::text(member.own.as_ref().map_or("-", |own| &own.version)),
+            Cell::text(&member.peer),
+            own(&|own| Some(own.applied_index.to_string())),
+            own(&|own| Some(own.connections.to_string())),
+            own(&|own| Some(own.watches.to_string())),
+            own(&|own| Some(duration(own.uptime_ms))),
+        ];
+        row.truncate(columns.len());
         table.row(row);
     }
     let voters = || document.members.iter().filter(|member| member.role == "voter");
@@ -260,8 +287,7 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
     let (cluster_version, supported_version) = (document.rules_version, document.rules_version_known);
     let cluster_version = match supported_version > cluster_version {
         true => Cell::text(format!(
-            "{cluster_version}; all responding members support version {supported_version}: run `quorate \
-             cluster upgrade`"
+            "{cluster_version}; run `quorate cluster upgrade` to raise it to {supported_version}"
         ))
         .painted(Style::warn),
         false => Cell::text(cluster_version.to_string()),
@@ -277,6 +303,9 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
         })
         .collect();
     let clocks = match wrong.is_empty() {
+        true if document.members.iter().all(|member| member.clock_ahead_ms.is_none()) => {
+            Cell::text("unknown")
+        }
         true => Cell::text("in sync"),
         false => {
             Cell::text(format!("{}: synchronize the clock with NTP", wrong.join(", "))).painted(Style::warn)
@@ -307,10 +336,7 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
     let is_open =
         |member: &&MemberStatusJson| member.own.as_ref().is_some_and(|own| own.administration_is_open);
     if let Some(open) = document.members.iter().find(is_open) {
-        let text = format!(
-            "any client of member {} can administer the cluster; set admin_access = \"roles\" to restrict this",
-            open.id
-        );
+        let text = format!("any client of member {} is an admin; set admin_access = \"roles\"", open.id);
         facts.push(("roles", Cell::text(text)));
     }
     facts.extend(document.backups.iter().map(|backup| {
@@ -331,12 +357,15 @@ fn render(style: &Style, document: &StatusJson, health: &v1::HealthResponse) -> 
         ("backup", Cell::text(coverage))
     }));
     if let Some((end, member)) = document.members.iter().filter_map(expiry).min() {
-        let first =
-            format!("valid until {}; member {member}'s certificate expires first", instant(Timestamp(end)));
+        let first = format!("valid until {} (member {member} expires first)", instant(Timestamp(end)));
         facts.push(("certificates", Cell::text(first)));
     }
     facts.extend(problems.map(|problem| ("problem", Cell::text(problem).painted(Style::bad))));
     format!("{}\n{}", table.render(style), Table::facts(style, &facts))
+}
+
+fn milliseconds(micros: u64) -> String {
+    format!("{:.*} ms", usize::from(micros < 10_000), micros as f64 / 1000.0)
 }
 
 #[cfg(test)]
@@ -387,15 +416,28 @@ mod tests {
         let document = document(&health);
         assert_eq!((document.leader, document.term, document.zxid), (Some(2), 5, 12));
         assert!(document.has_quorum);
-        let text = render(&Style::plain(), &document, &health);
+        let text = render(&Style::plain(), &document, &health, false);
         assert!(text.contains("unreachable") && text.contains("member 2 leads in term 5"), "{text}");
+    }
+
+    #[test]
+    fn the_table_shows_delays_within_80_columns() {
+        let peers = vec![v1::PeerDiagnostics { id: 1, round_trip_us: Some(140_200), ..Default::default() }];
+        let diagnostics = Some(v1::Diagnostics { sync_us: Some(2_340), peers, ..Default::default() });
+        let follower =
+            v1::StatusResponse { diagnostics, administration_is_open: true, ..status(2, Some(1), 4, 10) };
+        let health = evaluated([Some(status(1, Some(1), 4, 10)), Some(follower), None]);
+        let mut document = document(&health);
+        document.members[0].client = "192.168.100.101:7400".into();
+        let text = render(&Style::plain(), &document, &health, false);
+        assert!(text.contains("140 ms  2.3 ms") && text.lines().all(|line| line.len() <= 80), "{text}");
     }
 
     #[test]
     fn a_leader_without_a_quorum_is_not_shown_as_one() {
         let health = evaluated([Some(status(1, Some(1), 4, 10)), None, None]);
         let document = document(&health);
-        let text = render(&Style::plain(), &document, &health);
+        let text = render(&Style::plain(), &document, &health, false);
         assert!(text.contains("none: 1 of 3 voters are reachable") && !text.contains("leader"), "{text}");
         let json = serde_json::to_value(&document).expect("serializes");
         assert!(json["has_quorum"] == false && json["members"][0]["is_leader"] == false, "{json}");

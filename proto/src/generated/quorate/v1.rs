@@ -2015,6 +2015,9 @@ pub struct Diagnostics {
     /// The ids of removed members that still contact this member.
     #[prost(uint64, repeated, tag = "10")]
     pub removed_running: ::prost::alloc::vec::Vec<u64>,
+    /// The usual duration of a synced write to the member's log. Absent before its first write.
+    #[prost(uint64, optional, tag = "11")]
+    pub sync_us: ::core::option::Option<u64>,
 }
 /// A member's measurements of one peer.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
@@ -2031,6 +2034,9 @@ pub struct PeerDiagnostics {
     /// On the leader: a lower bound on the age of the oldest entry that the peer is missing.
     #[prost(uint64, tag = "4")]
     pub replication_lag_ms: u64,
+    /// The round trip to the peer. Absent until it has responded.
+    #[prost(uint64, optional, tag = "5")]
+    pub round_trip_us: ::core::option::Option<u64>,
 }
 /// Requests an evaluation of the cluster.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_consensus::health_report::{HealthReporter, PeerReport};
+use quorate_consensus::timing::TimingModel;
 use quorate_coordination::Coordinator;
 use quorate_core::health::Evaluation;
 use quorate_core::id::MemberId;
@@ -44,8 +45,6 @@ use crate::{Backups, ClusterAdmin};
 
 /// How often the other members' reports are collected.
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The timeout of a report request. A member that does not respond in time counts as unreachable.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a health check waits for probes. Later results appear in the next report.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(4_500);
 /// How often open files are counted. Counting is slow with many clients, so reports use the last count.
@@ -270,7 +269,7 @@ impl Monitor {
         let response = self
             .coordinator()
             .replica()
-            .request_report(member, self.report_request(false), REPORT_TIMEOUT)
+            .request_report(member, self.report_request(false), self.report_timeout(member))
             .await;
         let round_trip = response.is_ok().then(|| sent.elapsed());
         let mut observed = self.observed();
@@ -278,8 +277,7 @@ impl Monitor {
         let previous = std::mem::take(&mut peer.health);
         peer.is_reachable = Some(response.is_ok());
         peer.health.responds = Some(response.is_ok());
-        peer.health.round_trip_us =
-            round_trip.map(|time| u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
+        peer.health.round_trip_us = round_trip.map(status::micros);
         match response {
             Ok(PeerReport::Full(status)) => peer.health.status = Some(*status),
             Ok(PeerReport::Partial(status)) => {
@@ -293,6 +291,15 @@ impl Monitor {
             }
         }
         round_trip
+    }
+
+    /// Returns the time after which a member that does not respond counts as unreachable.
+    fn report_timeout(&self, member: MemberId) -> Duration {
+        self.timing().of_peer(member.0).quorum_round()
+    }
+
+    fn timing(&self) -> &TimingModel {
+        self.coordinator().replica().timing()
     }
 
     fn report_request(&self, probe: bool) -> ReportRequest {

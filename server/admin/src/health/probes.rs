@@ -8,14 +8,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
+use quorate_core::access::acl::Identity;
 use quorate_core::health::STALL_MS;
 use quorate_core::id::MemberId;
 use quorate_core::operations::command::Operation;
 use quorate_proto::v1;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::Monitor;
-use super::{PROBE_TIMEOUT, REPORT_TIMEOUT};
+use super::progress::Replication;
+use super::{Monitor, PROBE_TIMEOUT};
 
 /// How often the network paths to peers are probed in the background, between health checks.
 const BACKGROUND_INTERVAL: Duration = Duration::from_secs(10);
@@ -26,14 +27,8 @@ const ROUND_PAUSE: Duration = Duration::from_millis(100);
 /// exceeds the Ethernet MTU, so it is sent in full-size packets.
 const PACKETS_BYTES: usize = 4 << 10;
 /// The size in bytes of the probe message that detects a slow network. The peer echoes the message, which
-/// takes longer than [`TRANSFER_TIMEOUT`] if the bandwidth is below about 1 Mbit/s.
+/// times out if the bandwidth is below about 1 Mbit/s.
 const BULK_BYTES: usize = 128 << 10;
-/// The timeout of a large probe message, before the allowance for network latency is added.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The number of round trips that TCP slow start needs to send [`BULK_BYTES`] in both directions.
-const SLOW_START_ROUND_TRIPS: u32 = 8;
-/// Upper bound on the time added to [`TRANSFER_TIMEOUT`] to allow for latency.
-const SLOW_START_MAX: Duration = Duration::from_secs(1);
 /// How long to wait for a test write. It is slightly longer than [`STALL_MS`], so that a stuck write is
 /// pending long enough to be reported as stalled.
 const WRITE_TIMEOUT: Duration = Duration::from_millis(STALL_MS + 200);
@@ -66,7 +61,8 @@ impl Monitor {
             return Vec::new();
         }
         let Ok(Ok(compared)) =
-            timeout(WRITE_TIMEOUT, self.admin.compare_digests(false, REPORT_TIMEOUT)).await
+            timeout(WRITE_TIMEOUT, self.admin.compare_digests(false, self.timing().of_quorum().stall()))
+                .await
         else {
             return Vec::new();
         };
@@ -104,10 +100,12 @@ impl Monitor {
         }
     }
 
-    /// Proposes a test write, which changes no data but takes the same path as a client's write.
-    pub(super) fn send_test_write(&self) {
-        if let Err(error) = self.coordinator().propose_without_waiting(Operation::DigestMark) {
-            tracing::debug!(%error, "failed to queue a test write");
+    /// Executes a write that changes no data, exactly as a client's write is executed.
+    pub(super) async fn test_write(&self) {
+        if let Err(error) =
+            self.coordinator().write(vec![Identity::superuser()], Operation::DigestMark, None).await
+        {
+            tracing::debug!(%error, "a test write failed");
         }
     }
 
@@ -117,29 +115,18 @@ impl Monitor {
         if !self.is_writable() {
             return;
         }
-        let deadline = Instant::now() + WRITE_TIMEOUT;
-        let stall = Duration::from_millis(STALL_MS);
-        self.send_test_write();
-        self.sample_after_test_write();
-        let mut target_index = None;
-        while Instant::now() < deadline {
-            sleep(WRITE_SAMPLE_INTERVAL).await;
-            let stalls = self.sample_progress();
-            if stalls.writes >= stall {
-                return;
+        let replicated = async {
+            // The stall of a write counts from the first sample in which it is pending.
+            tokio::join!(biased; self.test_write(), async { self.sample_progress() });
+            let index = self.coordinator().local().progress_now().index;
+            let is_pending = |member: &Replication| {
+                member.matched_index < index && member.stalled < Duration::from_millis(STALL_MS)
+            };
+            while self.sample_progress().replication.values().any(is_pending) {
+                sleep(WRITE_SAMPLE_INTERVAL).await;
             }
-            if target_index.is_some() || stalls.writes.is_zero() {
-                let target =
-                    *target_index.get_or_insert_with(|| self.coordinator().local().progress_now().index);
-                if stalls
-                    .replication
-                    .values()
-                    .all(|member| member.matched_index >= target || member.stalled >= stall)
-                {
-                    return;
-                }
-            }
-        }
+        };
+        let _ = timeout(WRITE_TIMEOUT, replicated).await;
     }
 
     async fn probe_paths(&self, is_check: bool) {
@@ -154,9 +141,9 @@ impl Monitor {
     }
 
     async fn probe_path(&self, member: MemberId, is_check: bool) {
-        let sent = Instant::now();
-        let is_reachable = self.coordinator().replica().echo(member, 0, REPORT_TIMEOUT).await.is_ok();
-        let limit = TRANSFER_TIMEOUT + (sent.elapsed() * SLOW_START_ROUND_TRIPS).min(SLOW_START_MAX);
+        let is_reachable =
+            self.coordinator().replica().echo(member, 0, self.report_timeout(member)).await.is_ok();
+        let limit = self.timing().of_peer(member.0).transfer();
         let had_fault = {
             let mut observed = self.observed();
             let peer = observed.peers.entry(member.0).or_default();
@@ -171,7 +158,7 @@ impl Monitor {
         for (size, fault) in steps.into_iter().take(if is_check || had_fault { 2 } else { 1 }) {
             let sent = Instant::now();
             if self.coordinator().replica().echo(member, size, limit).await.is_err() {
-                if sent.elapsed() < TRANSFER_TIMEOUT / 2 {
+                if sent.elapsed() < limit / 2 {
                     // A failure long before the timeout means that the connection broke. That is unrelated to
                     // the message size, so record no fault.
                     return;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use quorate_consensus::health_report::LeaderProgress;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::Monitor;
 
@@ -89,7 +89,7 @@ impl Monitor {
             // A stall counts as over only when a write completes. The clients may have stopped writing, so
             // send a test write.
             if self.sample_progress().writes >= RETEST_AFTER {
-                self.send_test_write();
+                let _ = timeout(SAMPLE_INTERVAL, self.test_write()).await;
             }
             self.coordinator().replica().ticker().next(SAMPLE_INTERVAL).await;
         }
@@ -97,14 +97,15 @@ impl Monitor {
 
     /// Takes a sample, and returns the stalls as of now.
     pub(super) fn sample_progress(&self) -> Stalls {
-        self.sample_with(false)
-    }
-
-    /// Samples the progress counters right after a test write was proposed, and returns how long each kind of
-    /// work has stalled. The sample always shows a pending write, because the normal count of pending writes
-    /// omits test writes.
-    pub(super) fn sample_after_test_write(&self) -> Stalls {
-        self.sample_with(true)
+        let sizes = self.coordinator().local().sizes();
+        let sample = Sample {
+            leader: self.coordinator().replica().leader_progress(),
+            is_writable: self.is_writable(),
+            has_pending_writes: sizes.in_flight + sizes.calls > 0,
+            completed_writes: sizes.completed_writes,
+            has_queued_proposals: self.coordinator().replica().proposal_queue_depth() > 0,
+        };
+        self.observed().progress.update(Instant::now(), &sample)
     }
 
     /// Returns whether writes through this member should succeed: it is serving, and the leader is not
@@ -112,25 +113,17 @@ impl Monitor {
     pub(super) fn is_writable(&self) -> bool {
         self.is_serving() && self.coordinator().replica().write_rejection().is_none()
     }
-
-    fn sample_with(&self, has_test_write: bool) -> Stalls {
-        let sizes = self.coordinator().local().sizes();
-        let sample = Sample {
-            leader: self.coordinator().replica().leader_progress(),
-            is_writable: self.is_writable(),
-            has_pending_writes: has_test_write || sizes.in_flight + sizes.calls > 0,
-            completed_writes: sizes.completed_writes,
-            has_queued_proposals: self.coordinator().replica().proposal_queue_depth() > 0,
-        };
-        self.observed().progress.update(Instant::now(), &sample)
-    }
 }
 
 impl ProgressTracker {
     fn update(&mut self, now: Instant, sample: &Sample) -> Stalls {
         let is_waiting = sample.has_pending_writes || self.writes.is_at(&sample.completed_writes);
         let mut stalls = match &sample.leader {
-            Some(progress) => self.leader.update(now, progress),
+            Some(progress) => self.leader.update(
+                now,
+                progress,
+                sample.is_writable && (is_waiting || sample.has_queued_proposals),
+            ),
             None => {
                 self.leader = LeaderTracker::default();
                 Stalls::default()
@@ -143,7 +136,8 @@ impl ProgressTracker {
 }
 
 impl LeaderTracker {
-    fn update(&mut self, now: Instant, progress: &LeaderProgress) -> Stalls {
+    /// Records a sample. `has_writes` says whether writes are waiting, even if they have not reached the log.
+    fn update(&mut self, now: Instant, progress: &LeaderProgress, has_writes: bool) -> Stalls {
         let LeaderProgress { term, last_index, committed_index, ref members } = *progress;
         if self.term != term {
             *self = LeaderTracker { term, ..LeaderTracker::default() };
@@ -169,7 +163,7 @@ impl LeaderTracker {
         // transfer before it can commit.
         let voters = members.values().filter(|member| member.is_voter);
         let transferred = voters.fold(0_u64, |sum, member| sum.wrapping_add(member.bytes_acknowledged));
-        let is_outstanding = committed_index < last_index;
+        let is_outstanding = has_writes || committed_index < last_index;
         Stalls {
             commit: self.commit_or_transfer.update(now, is_outstanding, (committed_index, transferred)),
             has_backlog: self.commit_index.update(now, is_outstanding, committed_index) >= BACKLOG,
@@ -226,6 +220,12 @@ mod tests {
         assert_eq!(seconds(&after_nine_seconds(|_| leading(6, 5, 0))), [9, 9, 9], "stuck");
         assert_eq!(seconds(&after_nine_seconds(|second| leading(6, 5, second))), [0, 0, 9], "a large entry");
         assert_eq!(seconds(&after_nine_seconds(|second| leading(second + 2, second, 0))), [0, 0, 1], "busy");
+    }
+
+    #[test]
+    fn writes_that_never_reach_the_log_are_a_commit_stall() {
+        let queued = |_| Sample { is_writable: true, has_queued_proposals: true, ..leading(5, 5, 0) };
+        assert_eq!(seconds(&after_nine_seconds(queued)), [9, 0, 0]);
     }
 
     #[test]

@@ -117,6 +117,7 @@ impl Monitor {
                 path: observed.peers.get(&id).map_or(v1::PeerPath::Unspecified, Peer::path).into(),
                 replication_stalled_ms: millis(replication.stalled),
                 replication_lag_ms: millis(replication.lag),
+                round_trip_us: self.timing().round_trip(id).map(micros),
             }
         });
         v1::Diagnostics {
@@ -125,7 +126,8 @@ impl Monitor {
                 Serving::Current => String::new(),
             },
             is_removed: self.coordinator().serving() == Serving::Stale(StaleReason::Removed),
-            disk_stalled_ms: self.coordinator().replica().disk_stalled_for().map_or(0, millis),
+            disk_stalled_ms: self.timing().disk_stall().map_or(0, millis),
+            sync_us: self.timing().own_sync().map(micros),
             commit_stalled_ms: millis(stalls.commit),
             writes_stalled_ms: millis(stalls.writes),
             has_backlog: stalls.has_backlog,
@@ -215,4 +217,8 @@ pub(super) fn from_partial(status: MemberStatus) -> v1::StatusResponse {
 
 fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+pub(super) fn micros(duration: Duration) -> u64 {
+    u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }

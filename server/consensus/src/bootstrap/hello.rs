@@ -9,29 +9,26 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, Stream, StreamExt};
 use prost::Message;
 use quorate_core::cluster::Boot;
 use quorate_core::id::MemberId;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
+use quorate_runtime::backoff::Backoff;
 use quorate_storage::bootstrap_file::IncarnationId;
 use quorate_storage::types::MemberAddress;
 use quorate_transport::peer::{Inbound, PeerError, PeerHandler, PeerSwitch, PeerTransport, StreamKind};
-use quorate_transport::rejection::Rejection;
 use serde::{Deserialize, Serialize};
-use tokio::time::sleep;
 
 use super::BootstrapError;
 use crate::config::ReplicaConfig;
-use crate::handshake::{self, Greeting, HandshakeResponse};
+use crate::handshake::{self, Greeting};
 use crate::messages::{Envelope, PeerRequest, PeerResponse, decode, encode};
+use crate::timing::{RESPONSE_WAIT_MAX, Timeouts};
 use crate::{MemberVersion, cluster_id};
 
-/// The pause between rounds of `Hello` requests.
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// The timeout of one `Hello` request.
-const TIMEOUT: Duration = Duration::from_secs(1);
 /// A member that is waiting for its peers logs the reason once per this many rounds of `Hello` requests.
 const ROUNDS_PER_LOG_LINE: u32 = 50;
 
@@ -72,7 +69,9 @@ pub(super) struct Bootstrap {
     incarnation_id: IncarnationId,
     incarnation_ids: Arc<Mutex<BTreeMap<u64, IncarnationId>>>,
     /// The latest handshake response of each peer.
-    handshakes: Mutex<BTreeMap<u64, HandshakeResponse>>,
+    handshakes: Mutex<BTreeMap<u64, Greeting>>,
+    /// The timeout of each request. It doubles whenever one times out, because no delay is measured yet.
+    timeout: Mutex<Duration>,
     name: String,
     /// The cluster's record of the last time that a member with this id started. Set when this member is
     /// admitted as a learner; see [`super::Bootstrapped::earlier_boot`].
@@ -100,6 +99,7 @@ impl Bootstrap {
             incarnation_id,
             incarnation_ids: Arc::new(Mutex::new(BTreeMap::from([(member, incarnation_id)]))),
             handshakes: Mutex::default(),
+            timeout: Mutex::new(Timeouts::unmeasured(config.timing).request()),
             name: config.cluster_name.clone(),
             earlier_boot: OnceLock::new(),
         }
@@ -130,7 +130,7 @@ impl Bootstrap {
         &self,
         switch: &PeerSwitch,
     ) -> Result<(u128, BTreeMap<u64, IncarnationId>), BootstrapError> {
-        let mut round = 0_u32;
+        let (mut round, mut backoff) = (0_u32, Backoff::default());
         loop {
             let pending_peers = match self.joins() {
                 true => self.join_round().await?,
@@ -146,7 +146,7 @@ impl Bootstrap {
                 }
             }
             round = round.wrapping_add(1);
-            sleep(RETRY_INTERVAL).await;
+            backoff.wait().await;
         }
     }
 
@@ -168,8 +168,9 @@ impl Bootstrap {
     async fn bootstrap_round(&self) -> Result<Option<String>, BootstrapError> {
         let mut complete = true;
         let mut pending_peers = Vec::new();
-        for (peer, address) in &self.others {
-            match self.send_hello(*peer, &address.peer).await {
+        let mut responses = self.send_hellos();
+        while let Some((peer, address, response)) = responses.next().await {
+            match response {
                 Ok(Hello::Bootstrap { incarnation_id, incarnation_ids }) => {
                     self.incarnation_ids
                         .lock()
@@ -203,9 +204,13 @@ impl Bootstrap {
                 Err(PeerError::Rejected(reason)) => {
                     return Err(BootstrapError::Disagreement { peer: *peer, reason: reason.to_string() });
                 }
+                Err(error @ PeerError::Incompatible) => {
+                    pending_peers.push(format!("{peer} ({}: {error})", address.peer))
+                }
                 Ok(Hello::NoQuorum) | Err(_) => pending_peers.push(format!("{peer} ({})", address.peer)),
             }
         }
+        pending_peers.sort();
         if pending_peers.is_empty() && complete {
             return Ok(None);
         }
@@ -223,9 +228,10 @@ impl Bootstrap {
     /// if the cluster lists this member as a learner, and otherwise a message that says what this member is
     /// waiting for.
     async fn join_round(&self) -> Result<Option<String>, BootstrapError> {
-        let mut has_quorum = true;
-        for (peer, address) in &self.others {
-            match self.send_hello(*peer, &address.peer).await {
+        let mut obstacle = None;
+        let mut responses = self.send_hellos();
+        while let Some((peer, address, response)) = responses.next().await {
+            match response {
                 Ok(Hello::Member { incarnation_ids, members }) => {
                     return match members.get(&self.member) {
                         Some(true) => Err(self.disk_lost(&incarnation_ids, &members)),
@@ -246,30 +252,50 @@ impl Bootstrap {
                     };
                 }
                 Ok(Hello::Bootstrap { .. }) => {}
-                Ok(Hello::NoQuorum) => has_quorum = false,
+                Ok(Hello::NoQuorum) => obstacle = Some("the cluster has no quorum now".to_owned()),
+                Err(error @ PeerError::Incompatible) => obstacle = Some(format!("{}: {error}", address.peer)),
                 Err(PeerError::Rejected(reason)) => {
                     return Err(BootstrapError::Disagreement { peer: *peer, reason: reason.to_string() });
                 }
                 Err(_) => {}
             }
         }
-        let waits = match has_quorum {
-            true => {
-                "no member named in initial_cluster responds; to join, list running members in initial_cluster"
-            }
-            false => "waiting to join: the cluster has no quorum now",
-        };
-        Ok(Some(waits.into()))
+        Ok(Some(match obstacle {
+            Some(obstacle) => format!("waiting to join: {obstacle}"),
+            None => "no member named in initial_cluster responds; to join, list running members in \
+                     initial_cluster"
+                .into(),
+        }))
+    }
+
+    /// Contacts all peers at once, and yields their responses as they arrive.
+    fn send_hellos(&self) -> impl Stream<Item = (&u64, &MemberAddress, Result<Hello, PeerError>)> + Unpin {
+        let pending = FuturesUnordered::new();
+        for (peer, address) in &self.others {
+            pending.push(async move {
+                let response = self.send_hello(*peer, &address.peer).await;
+                if let Err(PeerError::Timeout(waited)) = response {
+                    *self.timeout.lock().unwrap_or_else(PoisonError::into_inner) =
+                        (2 * waited).min(RESPONSE_WAIT_MAX);
+                }
+                (peer, address, response)
+            });
+        }
+        pending
+    }
+
+    fn timeout(&self) -> Duration {
+        *self.timeout.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sends a peer a handshake, which identifies its cluster, and then a `Hello` request.
     async fn send_hello(&self, peer: u64, address: &str) -> Result<Hello, PeerError> {
         let envelope = Envelope { cluster: self.cluster, from: self.member, to: peer };
         let greeting = handshake::base_message(self.member);
-        let response = handshake::exchange(self.transport.as_ref(), address, &envelope, &greeting).await?;
-        if let HandshakeResponse::Greeting(theirs) = &response
-            && theirs.member == self.member
-        {
+        let response =
+            handshake::exchange(self.transport.as_ref(), address, &envelope, &greeting, self.timeout())
+                .await?;
+        if response.member == self.member {
             // This member replaces `peer` on the same machine, and the configuration still lists this address
             // under the old id.
             return Err(PeerError::Unreachable(format!("{address} is this member's own address")));
@@ -277,14 +303,7 @@ impl Bootstrap {
         self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).insert(peer, response);
         let hello =
             PeerRequest::Hello { incarnation_id: self.incarnation_id, is_initial_member: !self.joins() };
-        let response = match self.transport.call(address, encode(&envelope, &hello), TIMEOUT).await {
-            // The peer has restarted and forgotten the handshake, so it assumes that this member runs an old
-            // release. Report it as unreachable, so that the caller retries.
-            Err(PeerError::Rejected(reason @ Rejection::ReleaseTooOld(_))) => {
-                return Err(PeerError::Unreachable(reason.to_string()));
-            }
-            response => response?,
-        };
+        let response = self.transport.call(address, encode(&envelope, &hello), self.timeout()).await?;
         match decode::<PeerResponse>(&response)?.1 {
             PeerResponse::Hello(hello) => Ok(hello),
             other => Err(PeerError::rejected(format!("unexpected response {other:?}"))),
@@ -295,32 +314,24 @@ impl Bootstrap {
     async fn recorded_boot(&self, peer: u64, address: &str, cluster: u128) -> Result<Boot, PeerError> {
         let envelope = Envelope { cluster, from: self.member, to: peer };
         let own = Greeting { cluster: handshake::id_bytes(cluster), ..handshake::base_message(self.member) };
-        Ok(match handshake::exchange(self.transport.as_ref(), address, &envelope, &own).await? {
-            HandshakeResponse::Greeting(theirs) => handshake::boot_from_wire(theirs.your_start),
-            HandshakeResponse::Old => Boot::default(),
-        })
+        let theirs =
+            handshake::exchange(self.transport.as_ref(), address, &envelope, &own, self.timeout()).await?;
+        Ok(handshake::boot_from_wire(theirs.your_start))
     }
 
-    /// Returns whether the peer `member` has reported its cluster id in a handshake. Also returns true for a
-    /// peer on release 0.1.0, whose cluster id can be computed from the cluster name.
+    /// Returns whether the peer `member` has reported its cluster id in a handshake.
     fn has_reported_id(&self, member: u64) -> bool {
-        match self.handshakes.lock().unwrap_or_else(PoisonError::into_inner).get(&member) {
-            Some(HandshakeResponse::Greeting(theirs)) => !theirs.cluster.is_empty(),
-            Some(HandshakeResponse::Old) => true,
-            None => false,
-        }
+        let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
+        handshakes.get(&member).is_some_and(|theirs| !theirs.cluster.is_empty())
     }
 
     /// Returns the cluster id. If no peer has reported one, it is computed from the cluster name and the
-    /// random ids of the initial members' data directories, or from the name alone if a peer runs release
-    /// 0.1.0.
+    /// random ids of the initial members' data directories.
     fn id(&self) -> Result<u128, BootstrapError> {
         let handshakes = self.handshakes.lock().unwrap_or_else(PoisonError::into_inner);
         let incarnation_ids = self.known_incarnation_ids();
-        let reported = handshakes.iter().find_map(|(peer, response)| match response {
-            HandshakeResponse::Greeting(theirs) => Some((*peer, handshake::id_of(&theirs.cluster)?)),
-            HandshakeResponse::Old => None,
-        });
+        let reported =
+            handshakes.iter().find_map(|(peer, theirs)| Some((*peer, handshake::id_of(&theirs.cluster)?)));
         match reported {
             Some((_, reported)) if cluster_id::is_valid(reported, &self.name, &incarnation_ids) => {
                 Ok(reported)
@@ -331,9 +342,6 @@ impl Bootstrap {
                     "the peer belongs to cluster {reported:032x}, which has a different name or different initial members"
                 ),
             }),
-            None if handshakes.values().any(|response| *response == HandshakeResponse::Old) => {
-                Ok(self.cluster)
-            }
             None => Ok(cluster_id::by_initial_members(&self.name, &incarnation_ids)),
         }
     }

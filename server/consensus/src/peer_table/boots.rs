@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use quorate_core::cluster::Boot;
 use quorate_core::operations::command::{Command, Operation, Origin};
+use quorate_runtime::threads::blocking_io;
 use quorate_storage::boot_counter_file::BootCounter;
 use tokio::time::{sleep, timeout};
 
@@ -105,7 +106,9 @@ pub(crate) async fn record_boot(inner: Arc<Inner>) {
     }
     let number = own.latest_boot().number + 1;
     let start = Boot { number, mark: own.mark };
-    if let Err(error) = inner.boot_counter_file.write(BootCounter::Latest(start)) {
+    let writer = inner.clone();
+    if let Err(error) = blocking_io(move || writer.boot_counter_file.write(BootCounter::Latest(start))).await
+    {
         inner.fatal.send_replace(Some(error.to_string()));
         return;
     }

@@ -8,6 +8,8 @@
 //!   and the operator must choose which of the two clusters to keep.
 //! - The peer belongs to another cluster. The two exchange no messages, and both cluster ids are logged.
 //! - Otherwise, the two may exchange Raft messages.
+//!
+//! Handshakes are repeated, and supply the measurements of [`crate::timing`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,24 +19,21 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use prost::Message;
-use quorate_core::cluster::Boot;
-use quorate_core::cluster::version::ClusterVersion;
+use quorate_runtime::backoff::Backoff;
 use quorate_storage::boot_counter_file::BootCounter;
 use quorate_transport::peer::PeerError;
-use quorate_transport::rejection::Rejection;
 use tokio::time::{Instant, sleep_until};
 
 use crate::Inner;
 use crate::bootstrap::BootstrapError;
-use crate::handshake::{self, Greeting, HandshakeResponse};
+use crate::handshake::{self, Greeting};
 use crate::messages::Envelope;
+use crate::timing::RESPONSE_WAIT_MAX;
 
-/// The initial delay before a failed handshake is retried. It doubles up to [`REFRESH`].
-const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
 /// The delay between a change in the peer table and the handshake that it triggers.
 const CHANGE_DELAY: Duration = Duration::from_millis(10);
-/// How often a successful handshake is repeated, because addresses and releases change.
-const REFRESH: Duration = Duration::from_secs(10);
+/// How often a successful handshake is repeated, because addresses, releases and delays change.
+const REFRESH: Duration = Duration::from_secs(2);
 
 /// The outcome of a handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,9 +48,6 @@ impl Inner {
     /// Handles a peer's handshake and returns the encoded response.
     pub(crate) fn handle_handshake(&self, from: u64, bytes: &[u8]) -> Result<Bytes, PeerError> {
         let theirs = handshake::read(bytes)?;
-        if !self.peer_table.has_handshake(from) {
-            self.peer_table.update(from, |other| other.has_handshake = true);
-        }
         let mut response = self.handshake_message();
         if handshake::id_of(&theirs.cluster) == Some(self.cluster) {
             self.peer_table.set_zookeeper_address(from, &theirs.zookeeper);
@@ -68,20 +64,6 @@ impl Inner {
         Ok(response.encode_to_vec().into())
     }
 
-    /// Rejects a bootstrapping or joining member whose release is too old to decode the cluster's log
-    /// entries. A member that has sent no handshake is assumed to run release 0.1.0, which supports only the
-    /// first cluster version.
-    pub(crate) fn check_release(&self, member: u64) -> Result<(), PeerError> {
-        let cluster_version = self.local.cluster().cluster_version;
-        if cluster_version == ClusterVersion::FIRST || self.peer_table.has_handshake(member) {
-            return Ok(());
-        }
-        let release = cluster_version.release().unwrap_or_default();
-        Err(PeerError::Rejected(Rejection::ReleaseTooOld(format!(
-            "{release}: upgrade member {member} to that release or a later one"
-        ))))
-    }
-
     fn handshake_message(&self) -> Greeting {
         let own = &self.peer_table.own;
         let cluster = self.local.cluster();
@@ -96,6 +78,7 @@ impl Inner {
             },
             address: self.advertised_address().map(handshake::address_to_wire),
             wall_clock_ms: Some(self.clock.wall().0),
+            sync_us: self.timing.own_sync().map_or(0, |sync| sync.as_micros() as u64),
             zookeeper: own.address.zookeeper.clone(),
             ..handshake::base_message(own.member)
         }
@@ -107,22 +90,35 @@ impl Inner {
         &self,
         member: u64,
         addresses: Vec<String>,
-    ) -> Result<Option<(String, HandshakeResponse)>, BootstrapError> {
+        timeout: Duration,
+    ) -> Result<Option<(String, Greeting)>, BootstrapError> {
         let own = self.handshake_message();
         let envelope = Envelope { cluster: self.cluster, from: self.member.0, to: member };
         for address in addresses {
             let sent = Instant::now();
-            let theirs = match handshake::exchange(self.transport.as_ref(), &address, &envelope, &own).await {
-                Ok(HandshakeResponse::Greeting(theirs)) => theirs,
-                Ok(HandshakeResponse::Old) => {
-                    self.clock.record_sample(member, None, sent, Instant::now());
-                    return Ok(Some((address, HandshakeResponse::Old)));
+            let theirs = match handshake::exchange(
+                self.transport.as_ref(),
+                &address,
+                &envelope,
+                &own,
+                timeout,
+            )
+            .await
+            {
+                Ok(theirs) => theirs,
+                Err(error @ PeerError::Incompatible) => {
+                    self.peer_table
+                        .warn_once(member, format!("cannot use member {member} at {address}: {error}"));
+                    continue;
                 }
                 Err(error) => {
                     tracing::debug!(%error, member, address, "handshake failed");
                     continue;
                 }
             };
+            if theirs.member == member {
+                self.timing.record(member, sent.elapsed(), Duration::from_micros(theirs.sync_us));
+            }
             let cluster = handshake::id_of(&theirs.cluster);
             if theirs.came_from.iter().any(|id| handshake::id_of(id) == Some(self.cluster)) {
                 return Err(BootstrapError::ClusterRestored {
@@ -154,9 +150,14 @@ impl Inner {
                 );
                 continue;
             }
-            self.clock.record_sample(member, theirs.wall_clock_ms, sent, Instant::now());
+            // A late response does not show when the peer read its clock.
+            if let Some(wall_ms) = theirs.wall_clock_ms
+                && sent.elapsed() < self.timing.of_peer(member).request()
+            {
+                self.clock.record_sample(member, wall_ms, sent, Instant::now());
+            }
             self.peer_table.set_zookeeper_address(member, &theirs.zookeeper);
-            return Ok(Some((address, HandshakeResponse::Greeting(theirs))));
+            return Ok(Some((address, theirs)));
         }
         Ok(None)
     }
@@ -166,35 +167,30 @@ impl Inner {
         &self,
         member: u64,
         addresses: Vec<String>,
+        timeout: Duration,
     ) -> Result<HandshakeOutcome, BootstrapError> {
-        let Some((address, response)) = self.find(member, addresses).await? else {
+        let Some((address, theirs)) = self.find(member, addresses, timeout).await? else {
             return Ok(HandshakeOutcome::No);
         };
-        let (known, reaches_us_at) = match response {
-            HandshakeResponse::Greeting(theirs) => {
-                (handshake::boot_from_wire(theirs.your_start), theirs.reached_you_at)
-            }
-            HandshakeResponse::Old => (Boot::default(), String::new()),
-        };
-        self.check_rollback(known)?;
-        self.record_handshake(member, address, reaches_us_at);
+        self.check_rollback(handshake::boot_from_wire(theirs.your_start))?;
+        self.record_handshake(member, address, theirs.reached_you_at);
         Ok(HandshakeOutcome::Accepted)
     }
 
     /// Returns a fresh handshake response from every member, including this one; `None` for unreachable
     /// members.
-    pub(crate) async fn handshake_responses(&self) -> BTreeMap<u64, Option<HandshakeResponse>> {
+    pub(crate) async fn handshake_responses(&self) -> BTreeMap<u64, Option<Greeting>> {
         let stored = self.membership();
         let others =
             self.others().into_iter().filter(|(member, _)| stored.membership().get_node(member).is_some());
         let pending = others.map(|(member, addresses)| async move {
             // A member of another cluster counts as unreachable.
-            (member, self.find(member, addresses).await.ok().flatten().map(|(_, response)| response))
+            let timeout = self.timing.of_peer(member).request();
+            (member, self.find(member, addresses, timeout).await.ok().flatten().map(|(_, response)| response))
         });
-        let mut responses: BTreeMap<u64, Option<HandshakeResponse>> =
+        let mut responses: BTreeMap<u64, Option<Greeting>> =
             futures_util::future::join_all(pending).await.into_iter().collect();
-        responses
-            .insert(self.member.0, Some(HandshakeResponse::Greeting(Box::new(self.handshake_message()))));
+        responses.insert(self.member.0, Some(self.handshake_message()));
         responses
     }
 
@@ -217,8 +213,9 @@ impl Inner {
     /// # Errors
     /// [`BootstrapError`] if this member must not take part in the cluster.
     pub(crate) async fn handshake_with_all(&self) -> Result<(), BootstrapError> {
-        let handshakes =
-            self.others().into_iter().map(|(member, addresses)| self.handshake_with(member, addresses));
+        let handshakes = self.others().into_iter().map(|(member, addresses)| {
+            self.handshake_with(member, addresses, self.timing.of_peer(member).request())
+        });
         for outcome in futures_util::future::join_all(handshakes).await {
             outcome?;
         }
@@ -264,9 +261,12 @@ impl Inner {
 /// The handshake schedule for one peer.
 struct Schedule {
     due: Instant,
-    /// The current backoff after a failed handshake.
-    pause: Duration,
-    is_in_flight: bool,
+    backoff: Backoff,
+    /// When the handshake in flight becomes overdue. Another one may then start, but a late response still counts.
+    overdue: Option<Instant>,
+    /// Whether a handshake is in flight that waits for up to [`RESPONSE_WAIT_MAX`]. One is enough to measure
+    /// a round trip that has grown, so the others end when they are overdue.
+    is_waiting_long: bool,
 }
 
 /// Runs handshakes until shutdown: with backoff for unreachable peers, and periodically for the rest.
@@ -280,23 +280,35 @@ pub(crate) async fn run(inner: Arc<Inner>) {
         let others = inner.others();
         // Drop the schedules of removed members.
         schedules.retain(|member, _| others.contains_key(member));
+        inner.timing.set_peers(|member| others.contains_key(&member), inner.voters());
         for (member, addresses) in others {
+            let backoff = Backoff::new(10 * CHANGE_DELAY, REFRESH);
             let schedule = schedules.entry(member).or_insert(Schedule {
                 due: now,
-                pause: RETRY_DELAY_MIN,
-                is_in_flight: false,
+                backoff,
+                overdue: None,
+                is_waiting_long: false,
             });
-            if schedule.due <= now && !schedule.is_in_flight {
-                schedule.is_in_flight = true;
-                let inner = inner.clone();
-                in_flight.push(async move { (member, inner.handshake_with(member, addresses).await) });
+            if schedule.overdue.unwrap_or(schedule.due) <= now {
+                let usual = inner.timing.of_peer(member).request();
+                let is_long = !std::mem::replace(&mut schedule.is_waiting_long, true);
+                schedule.overdue = Some(now + usual);
+                let handshake = inner.handshake_with(
+                    member,
+                    addresses,
+                    if is_long { RESPONSE_WAIT_MAX.max(usual) } else { usual },
+                );
+                in_flight.push(async move { (member, is_long, handshake.await) });
             }
         }
-        let waiting = schedules.values().filter(|schedule| !schedule.is_in_flight);
-        let next = waiting.map(|schedule| schedule.due).min().unwrap_or(now + REFRESH);
+        let next = schedules
+            .values()
+            .map(|schedule| schedule.overdue.unwrap_or(schedule.due))
+            .min()
+            .unwrap_or(now + REFRESH);
         tokio::select! {
             biased;
-            Some((member, outcome)) = in_flight.next() => {
+            Some((member, is_long, outcome)) = in_flight.next() => {
                 let succeeded = match outcome {
                     Ok(outcome) => outcome == HandshakeOutcome::Accepted,
                     Err(error @ BootstrapError::ClusterRestored { .. }) => {
@@ -310,9 +322,14 @@ pub(crate) async fn run(inner: Arc<Inner>) {
                     }
                 };
                 if let Some(schedule) = schedules.get_mut(&member) {
-                    schedule.is_in_flight = false;
-                    schedule.pause = if succeeded { RETRY_DELAY_MIN } else { (schedule.pause * 2).min(REFRESH) };
-                    schedule.due = Instant::now() + if succeeded { REFRESH } else { schedule.pause };
+                    schedule.overdue = None;
+                    schedule.is_waiting_long &= !is_long;
+                    schedule.due = if succeeded {
+                        schedule.backoff.reset();
+                        inner.ticker.next(REFRESH).deadline()
+                    } else {
+                        Instant::now() + schedule.backoff.next_delay()
+                    };
                 }
                 inner.update_addresses().await;
             }

@@ -69,8 +69,6 @@ pub struct PeerTable {
 
 #[derive(Clone, Debug, Default)]
 struct Peer {
-    /// Whether the peer has sent a handshake, which implies release 0.2.0 or later.
-    has_handshake: bool,
     /// Whether the peer has accepted this member's handshake.
     has_accepted: bool,
     /// The address at which the peer last responded.
@@ -122,21 +120,6 @@ impl PeerTable {
                 "the handshake with member {member} has not completed yet"
             ))),
         }
-    }
-
-    /// Returns whether `member` has sent a handshake, which implies release 0.2.0 or later.
-    pub fn has_handshake(&self, member: u64) -> bool {
-        self.others
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .get(&member)
-            .is_some_and(|other| other.has_handshake)
-    }
-
-    /// Forgets that `member` has sent a handshake, because it was downgraded to release 0.1.0, which has no
-    /// handshakes. It is treated as running that release until it sends a handshake again.
-    pub fn forget_handshake(&self, member: u64) {
-        self.update(member, |other| other.has_handshake = false);
     }
 
     /// Returns whether this member may exchange Raft messages with `member`.

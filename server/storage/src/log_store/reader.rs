@@ -10,6 +10,7 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, Range, RangeBounds};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
@@ -68,10 +69,21 @@ impl LogReader {
         }
     }
 
-    /// Returns the sequence number of the batch of log records that is being written to disk, if any. If
-    /// repeated calls return the same number for a long time, the disk is stalled.
-    pub fn write_in_progress(&self) -> Option<u64> {
-        lock(&self.view).writing
+    /// Returns how long the current write to the disk has taken so far, or zero if there is none.
+    pub fn write_in_progress(&self) -> Duration {
+        lock(&self.view).writing.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Returns the median duration of the latest synced writes, which a single stall does not affect.
+    pub fn sync_time(&self) -> Option<Duration> {
+        let mut times = lock(&self.view).write_times;
+        times.sort_unstable();
+        times[1].or(times[2])
+    }
+
+    /// Returns whether the entries that wait for the disk exceed the cache's size limit.
+    pub fn is_overfull(&self) -> bool {
+        lock(&self.view).is_overfull()
     }
 
     /// Returns the available entries of `range` in order, stopping after about `bytes_max` bytes. Returns at

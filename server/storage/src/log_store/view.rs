@@ -8,10 +8,13 @@
 //!   `locations` until the truncation is written. Readers never use these stale locations, because each
 //!   truncated index is either past the end of the log or served from the cache.
 
+use tokio::time::Instant;
+
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::locations::{Location, Locations};
 use super::segment::Segment;
@@ -34,8 +37,10 @@ pub struct View {
     pub failure: Option<Arc<str>>,
     /// Bytes written since the log was opened.
     pub bytes_written: u64,
-    /// The sequence number of the batch that the writer is working on.
-    pub writing: Option<u64>,
+    /// When the writer began the batch that it is working on.
+    pub writing: Option<Instant>,
+    /// How long the latest batches took to write and sync, newest first.
+    pub write_times: [Option<Duration>; 3],
     cache: VecDeque<Entry>,
     cache_bytes: usize,
     cache_bytes_max: usize,
@@ -69,6 +74,7 @@ impl View {
             failure: None,
             bytes_written: 0,
             writing: None,
+            write_times: [None; 3],
             cache: VecDeque::new(),
             cache_bytes: 0,
             cache_bytes_max,
@@ -135,6 +141,12 @@ impl View {
     /// Records that a pending truncation has been written.
     pub fn truncated(&mut self) {
         self.truncations_pending = self.truncations_pending.saturating_sub(1);
+    }
+
+    /// Returns whether the entries that wait for the disk exceed the cache's size limit.
+    pub fn is_overfull(&mut self) -> bool {
+        self.trim();
+        self.cache_bytes > self.cache_bytes_max
     }
 
     /// Evicts the oldest written entries until the cache is within its size limit.

@@ -12,6 +12,7 @@ use prometheus::Histogram;
 use quorate_core::injected_bugs::{InjectedBug, is_injected};
 use quorate_runtime::log_throttle::SlowLog;
 use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
 
 use super::LogOptions;
 use super::error::LogError;
@@ -147,7 +148,7 @@ impl Writer {
     ) {
         while let Some(job) = queue.recv().await {
             let mut jobs = group(job, &mut queue);
-            lock(&self.view).writing = Some(self.next_sequence);
+            lock(&self.view).writing = Some(Instant::now());
             tokio::time::sleep(pause()).await;
             self.process(&mut jobs);
         }
@@ -158,7 +159,7 @@ impl Writer {
     pub fn process(&mut self, jobs: &mut Vec<Job>) -> Vec<Segment> {
         let failed_before = {
             let mut view = lock(&self.view);
-            view.writing = Some(self.next_sequence);
+            view.writing.get_or_insert_with(Instant::now);
             view.failure.clone()
         };
         let failure = match failed_before {
@@ -213,6 +214,10 @@ impl Writer {
         }
         if let Some(last) = view.segments.back_mut() {
             *last = self.active.segment.clone();
+        }
+        if !self.batch.is_empty() {
+            view.write_times.rotate_right(1);
+            view.write_times[0] = view.writing.map(|since| since.elapsed());
         }
         view.bytes_written += self.batch.length() as u64;
         view.trim();

@@ -14,25 +14,16 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 use tokio_util::codec::Framed;
 
 use super::stream::{Counters, Options, split};
 use super::{ByteStream, Codec, Frame, OPENING_BYTES, Purpose, closed, unreachable};
-use crate::grpc_client::GrpcTransport;
 use crate::peer::{Inbound, Outbound, PeerError, PeerTransport, StreamKind, StreamProgress};
 use crate::security::dialer::Dialer;
 
-/// A stream fails when nothing arrives for this long, not even a keepalive.
-const STREAM_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for each of the two steps of connecting to a peer: opening the connection, and exchanging the
-/// frame protocol's handshake.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A pooled connection that has been idle for this long is closed.
 const IDLE_MAX: Duration = Duration::from_secs(30);
-/// How long to use gRPC for a peer that does not support the frame protocol. Afterwards the frame protocol is
-/// tried again, because the peer may have been upgraded.
-const FALLBACK_DURATION: Duration = Duration::from_secs(10);
 
 type Connection = Framed<Box<dyn ByteStream>, Codec>;
 
@@ -56,34 +47,21 @@ pub struct FrameTransport {
 }
 
 struct Shared {
-    connector: Arc<dyn Connector>,
-    /// The gRPC transport, for peers whose release does not support this frame protocol.
-    fallback: Arc<dyn PeerTransport>,
+    connector: Box<dyn Connector>,
     /// The connection pool for each peer address. A peer's pool is dropped when a call or stream to it fails.
     pools: Mutex<BTreeMap<String, Pool>>,
     /// The byte counters for each peer address and stream kind. They are kept when a connection fails.
     counters: Mutex<BTreeMap<(String, StreamKind), Arc<Counters>>>,
 }
 
-#[derive(Default)]
-struct Pool {
-    /// Connections without a call in flight, each with the time at which it became idle.
-    idle: Vec<(Instant, Connection)>,
-    /// When the peer was found not to support the frame protocol. The peer is contacted over gRPC instead for
-    /// `FALLBACK_DURATION` after this time.
-    fallback_since: Option<Instant>,
-}
+/// Connections without a call in flight, each with the time at which it became idle.
+type Pool = Vec<(Instant, Connection)>;
 
 impl FrameTransport {
-    /// Creates a transport over real sockets.
-    pub fn new(dialer: Dialer) -> FrameTransport {
-        FrameTransport::over(Arc::new(dialer.clone()), Arc::new(GrpcTransport::new(dialer)))
-    }
-
-    /// Creates a transport that opens its connections with `connector`. It uses `fallback` for peers whose
-    /// response to the handshake shows that they do not support the frame protocol.
-    pub fn over(connector: Arc<dyn Connector>, fallback: Arc<dyn PeerTransport>) -> FrameTransport {
-        let shared = Shared { connector, fallback, pools: Mutex::default(), counters: Mutex::default() };
+    /// Creates a transport that opens its connections with `connector`.
+    pub fn new(connector: impl Connector) -> FrameTransport {
+        let shared =
+            Shared { connector: Box::new(connector), pools: Mutex::default(), counters: Mutex::default() };
         FrameTransport { shared: Arc::new(shared) }
     }
 }
@@ -109,7 +87,7 @@ impl PeerTransport for FrameTransport {
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let (shared, address) = (self.shared.clone(), address.to_owned());
         Box::pin(async move {
-            let response = tokio::time::timeout(timeout, shared.call(&address, request, timeout)).await;
+            let response = tokio::time::timeout(timeout, shared.call(&address, request)).await;
             let response = response.unwrap_or(Err(PeerError::Timeout(timeout)));
             if !matches!(response, Ok(_) | Err(PeerError::Rejected(_))) {
                 shared.forget(&address);
@@ -123,10 +101,13 @@ impl PeerTransport for FrameTransport {
         address: &str,
         kind: StreamKind,
         input: Outbound,
+        timeout: Duration,
     ) -> BoxFuture<'static, Result<Inbound, PeerError>> {
         let (shared, address) = (self.shared.clone(), address.to_owned());
         Box::pin(async move {
-            let opened = shared.open_stream(&address, kind, input).await;
+            let opened =
+                tokio::time::timeout(timeout, shared.open_stream(&address, kind, input, timeout)).await;
+            let opened = opened.unwrap_or(Err(PeerError::Timeout(timeout)));
             if opened.is_err() {
                 shared.forget(&address);
             }
@@ -140,13 +121,13 @@ impl PeerTransport for FrameTransport {
 }
 
 impl Shared {
-    async fn call(&self, address: &str, request: Bytes, timeout: Duration) -> Result<Bytes, PeerError> {
+    async fn call(&self, address: &str, request: Bytes) -> Result<Bytes, PeerError> {
         let mut connection = match self.idle(address) {
             Some(connection) => connection,
-            None => match self.open(address, Purpose::Calls).await? {
-                Some(socket) => Framed::new(socket, Codec::new()),
-                None => return self.fallback.call(address, request, timeout).await,
-            },
+            None => Framed::new(
+                self.open(address, Purpose::Calls).await?.ok_or(PeerError::Incompatible)?,
+                Codec::new(),
+            ),
         };
         connection.send(Frame::Message(request)).await.map_err(|error| unreachable(&error))?;
         let response = match connection.next().await {
@@ -164,15 +145,19 @@ impl Shared {
         address: &str,
         kind: StreamKind,
         input: Outbound,
+        timeout: Duration,
     ) -> Result<Inbound, PeerError> {
-        let Some(socket) = self.open(address, Purpose::Stream(kind)).await? else {
-            return self.fallback.stream(address, kind, input).await;
+        let (socket, timeout) = match self.open(address, Purpose::Stream(kind)).await? {
+            Some(socket) => (socket, Some(timeout)),
+            None => (
+                self.open(address, Purpose::StreamWithoutKeepalives(kind))
+                    .await?
+                    .ok_or(PeerError::Incompatible)?,
+                None,
+            ),
         };
-        let options = Options {
-            timeout: Some(STREAM_TIMEOUT),
-            counters: self.counters(address, kind),
-            on_partial_message: Box::new(|| {}),
-        };
+        let options =
+            Options { timeout, counters: self.counters(address, kind), on_partial_message: Box::new(|| {}) };
         let (mut responses, sender) = split(socket, options);
         // The peer signals that it accepts the stream by sending an empty first response.
         responses.next().await.ok_or_else(closed)??;
@@ -191,42 +176,22 @@ impl Shared {
         })))
     }
 
-    /// Connects to a peer and performs the frame protocol's handshake, which announces `purpose` (calls or a
-    /// stream). Returns `None` if the peer's release is too old for that, so that the caller must use gRPC.
+    /// Connects to a peer and announces `purpose`. Returns `None` if the peer does not know that purpose.
     async fn open(&self, address: &str, purpose: Purpose) -> Result<Option<Box<dyn ByteStream>>, PeerError> {
-        let pools = self.pools().get(address).and_then(|pools| pools.fallback_since);
-        if pools.is_some_and(|since| since.elapsed() < FALLBACK_DURATION) {
-            return Ok(None);
-        }
-        let dialed = timeout(CONNECT_TIMEOUT, self.connector.connect(address)).await;
-        let mut socket = match dialed {
-            Ok(Ok(socket)) => socket,
-            Ok(Err(error)) => return Err(unreachable(&error)),
-            Err(_) => return Err(PeerError::Timeout(CONNECT_TIMEOUT)),
-        };
         let exchange = async {
+            let mut socket = self.connector.connect(address).await?;
             socket.write_all(&purpose.opening()).await?;
             let mut response = [0; OPENING_BYTES];
             socket.read_exact(&mut response).await?;
-            std::io::Result::Ok(response)
+            Ok((response == purpose.opening()).then_some(socket))
         };
-        match timeout(CONNECT_TIMEOUT, exchange).await {
-            Ok(Ok(response)) if response == purpose.opening() => Ok(Some(socket)),
-            // Any other response comes from an older peer's gRPC server, which sends its HTTP/2 settings
-            // before it reads anything. Use the fallback for this peer.
-            Ok(Ok(_)) => {
-                self.pools().entry(address.to_owned()).or_default().fallback_since = Some(Instant::now());
-                Ok(None)
-            }
-            Ok(Err(error)) => Err(unreachable(&error)),
-            Err(_) => Err(PeerError::Timeout(CONNECT_TIMEOUT)),
-        }
+        exchange.await.map_err(|error| unreachable(&error))
     }
 
     /// Takes an idle connection that is still open from the pool.
     fn idle(&self, address: &str) -> Option<Connection> {
         let mut pools = self.pools();
-        let idle = &mut pools.get_mut(address)?.idle;
+        let idle = pools.get_mut(address)?;
         while let Some((since, mut connection)) = idle.pop() {
             // The peer never sends on an idle connection. If the connection is readable, the peer has closed
             // it.
@@ -239,15 +204,14 @@ impl Shared {
 
     fn return_to_pool(&self, address: &str, connection: Connection) {
         let mut pools = self.pools();
-        for pools in pools.values_mut() {
-            pools.idle.retain(|(since, _)| since.elapsed() < IDLE_MAX);
+        for pool in pools.values_mut() {
+            pool.retain(|(since, _)| since.elapsed() < IDLE_MAX);
         }
-        pools.entry(address.to_owned()).or_default().idle.push((Instant::now(), connection));
+        pools.entry(address.to_owned()).or_default().push((Instant::now(), connection));
     }
 
     /// Drops a peer's connection pool after a failure, because the other connections to that peer are
-    /// probably broken too. This also resets any fallback to gRPC, because the peer may restart with a newer
-    /// release.
+    /// probably broken too.
     fn forget(&self, address: &str) {
         self.pools().remove(address);
     }

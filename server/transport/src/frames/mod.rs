@@ -4,8 +4,7 @@
 //! calls or one stream of a [`StreamKind`]. The dialing side announces which in its first bytes, and the
 //! accepting side echoes those bytes to confirm.
 //!
-//! [`client`] dials and [`server`] accepts. Both fall back to gRPC for older releases: 0.1.0 has no frames,
-//! and 0.2.0 has no keepalives in its streams.
+//! [`client`] dials and [`server`] accepts.
 
 pub mod client;
 pub mod server;
@@ -17,7 +16,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::codec::{Decoder, Encoder, LengthDelimitedCodec};
 
-use crate::grpc_client::MESSAGE_BYTES_MAX;
 use crate::peer::{PeerError, StreamKind};
 
 /// A connection that can carry frames: a socket, or the simulator's substitute.
@@ -25,6 +23,8 @@ pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for S {}
 
+/// The maximum size of a peer message, in bytes.
+const MESSAGE_BYTES_MAX: usize = 128 << 20;
 /// The magic bytes that open every connection. One byte for the [`Purpose`] follows.
 const MAGIC: &[u8; 7] = b"quorate";
 /// The length of the magic bytes plus the purpose byte.
