@@ -38,6 +38,11 @@ impl Context {
         Context::new(&self.global)
     }
 
+    /// Returns whether `--gzip` or `--zstd` is set.
+    pub fn is_compressed(&self) -> bool {
+        self.global.gzip || self.global.zstd
+    }
+
     /// Returns the TLS options.
     pub fn tls(&self) -> &TlsArguments {
         &self.global.tls

@@ -2567,6 +2567,10 @@ pub struct XdsClient {
     /// The number of instances omitted from responses because their address is a host name, keyed by service.
     #[prost(map = "string, uint64", tag = "8")]
     pub left_out: ::std::collections::HashMap<::prost::alloc::string::String, u64>,
+    /// The services that the client may not read, and those whose keys it may send to another instance than
+    /// their owner. Each text names the service and the remedy.
+    #[prost(string, repeated, tag = "9")]
+    pub warnings: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 /// The state of the network path between two members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
