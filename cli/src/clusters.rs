@@ -191,7 +191,7 @@ mod tests {
     use clap::{CommandFactory, FromArgMatches};
 
     use super::*;
-    use crate::arguments::Arguments;
+    use crate::command_line::Arguments;
 
     const FILE: &str = "current = \"test\"\n[clusters.test]\nendpoints = [\"t:1\"]\n\
                         [clusters.prod]\nendpoints = [\"p:1\", \"p:2\"]\ntls_ca = \"ca.pem\"\ntls_cert = \"/a/own.pem\"\n";

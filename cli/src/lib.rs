@@ -1,6 +1,6 @@
 //! `quorate`: the command-line client for a Quorate cluster.
 //!
-//! [`arguments`] defines the command line, and each command is a module of [`commands`]. Most commands use
+//! [`command_line`] lists the commands, and each command is a module of [`commands`]. Most commands use
 //! [`api`], which sends individual RPCs without a session. They avoid sessions because opening a session
 //! needs a quorum, and administration must work even when the quorum is lost. Commands for ephemeral nodes,
 //! locks and elections open a session through the SDK.
@@ -12,6 +12,7 @@ mod api;
 mod arguments;
 mod child;
 mod clusters;
+mod command_line;
 mod commands;
 mod context;
 mod failure;
@@ -23,8 +24,8 @@ mod outage;
 mod output;
 pub mod parsers;
 mod reporter;
+mod shell;
 mod supervisor;
-mod transaction_file;
 mod values;
 mod words;
 
@@ -32,7 +33,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches};
 
-use arguments::{Arguments, Format};
+use arguments::Format;
+use command_line::{Arguments, Command};
 use commands::link::rewrite_remote_options;
 use context::Context;
 use failure::Failure;
@@ -60,7 +62,10 @@ pub fn run() -> ExitCode {
     };
     let outcome = runtime.block_on(async {
         let mut context = Context::new(&arguments.global)?;
-        let outcome = commands::run(arguments.command, &mut context).await;
+        let outcome = match arguments.command {
+            Command::Shell => shell::run(&mut context).await,
+            command => command_line::run(command, &mut context).await,
+        };
         context.close().await;
         outcome
     });

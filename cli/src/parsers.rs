@@ -4,7 +4,7 @@ use bytes::Bytes;
 use quorate_backup::objects::{Entries, Object};
 
 use crate::commands::backup::restore::parse_restore_point;
-use crate::transaction_file;
+use crate::commands::transaction_file;
 
 /// Returns whether `text` is valid input for `quorate txn`.
 pub fn is_transaction(text: &str) -> bool {

@@ -115,6 +115,17 @@ fn only_the_cli_parses_arguments_and_draws_progress() {
 }
 
 #[test]
+fn the_modules_that_commands_share_import_no_command() {
+    let above = ["commands", "command_line.rs", "shell", "parsers.rs", "lib.rs"]
+        .map(|name| root().join("cli/src").join(name));
+    for path in sources("cli").iter().filter(|path| !above.iter().any(|above| path.starts_with(above))) {
+        let text = code(path);
+        let production = text.split("mod tests {").next().unwrap_or_default();
+        assert!(!production.contains("crate::command"), "{} imports a command", path.display());
+    }
+}
+
+#[test]
 fn no_crate_is_too_large() {
     for manifest in files_below(&root(), "Cargo.toml") {
         let sources = manifest.with_file_name("src");

@@ -1,9 +1,8 @@
 //! `quorate completions`: prints a shell completion script.
 
-use clap::{Args, CommandFactory};
+use clap::Args;
 use clap_complete::Shell;
 
-use crate::arguments::Arguments;
 use crate::context::Context;
 use crate::failure::Outcome;
 
@@ -14,9 +13,9 @@ pub struct CompletionsArguments {
     shell: Shell,
 }
 
-pub fn run(arguments: CompletionsArguments, context: &mut Context) -> Outcome {
+pub fn run(arguments: CompletionsArguments, mut command: clap::Command, context: &mut Context) -> Outcome {
     // Generate into a buffer, because the generator panics on a closed pipe.
     let mut script = Vec::new();
-    clap_complete::generate(arguments.shell, &mut Arguments::command(), "quorate", &mut script);
+    clap_complete::generate(arguments.shell, &mut command, "quorate", &mut script);
     context.output.raw(&script)
 }

@@ -1,4 +1,4 @@
-//! `quorate txn`: runs several operations atomically. [`crate::transaction_file`] parses the input.
+//! `quorate txn`: runs several operations atomically. [`crate::commands::transaction_file`] parses the input.
 
 use clap::Args;
 use quorate_core::operations::command::MultiOperation;
@@ -8,10 +8,10 @@ use quorate_proto::v1;
 use serde::Serialize;
 
 use crate::api::Call;
+use crate::commands::transaction_file::{self, NamedOperation};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::json::StatJson;
-use crate::transaction_file::{self, NamedOperation};
 use crate::values::DataArgument;
 
 /// Run several operations as one atomic transaction

@@ -9,11 +9,11 @@ mod reader;
 
 use std::io::IsTerminal;
 
-use clap::{Args, Parser};
+use clap::Parser;
 use tokio::sync::mpsc;
 
-use crate::arguments::{Command, Format};
-use crate::commands;
+use crate::arguments::Format;
+use crate::command_line::{self, Command};
 use crate::commands::link::rewrite_remote_options;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -21,15 +21,11 @@ use crate::job::Signals;
 use crate::words;
 use reader::ShellRequest;
 
-/// Start an interactive shell with history and tab completion.
-#[derive(Args, Debug)]
-pub struct ShellArguments {}
-
 /// The interactive quorate shell. Enter commands without the leading `quorate`, and use exit or Ctrl-D to
 /// leave.
 #[derive(Debug, Parser)]
 #[command(name = "", no_binary_name = true, disable_version_flag = true, max_term_width = 100)]
-pub(super) struct Line {
+struct Line {
     /// Output format for this command. Defaults to the shell's format.
     #[arg(long, short = 'o', global = true, value_enum)]
     output: Option<Format>,
@@ -37,7 +33,7 @@ pub(super) struct Line {
     command: Command,
 }
 
-pub async fn run(_arguments: ShellArguments, context: &mut Context) -> Outcome {
+pub async fn run(context: &mut Context) -> Outcome {
     let is_interactive = std::io::stdin().is_terminal();
     context.is_shell = true;
     if is_interactive {
@@ -142,7 +138,7 @@ async fn run_command(context: &mut Context, command: Command, signals: &mut Opti
         _ => false,
     };
     if handles_signals {
-        let outcome = commands::run_one(command, context).await;
+        let outcome = command_line::run(command, context).await;
         if let Some(signals) = signals {
             // Discard signals that the command has already handled.
             *signals = Signals::new()?;
@@ -150,7 +146,7 @@ async fn run_command(context: &mut Context, command: Command, signals: &mut Opti
         return outcome;
     }
     tokio::select! {
-        outcome = Box::pin(commands::run_one(command, context)) => outcome,
+        outcome = Box::pin(command_line::run(command, context)) => outcome,
         interrupted = tokio::signal::ctrl_c() => {
             interrupted?;
             // In an interactive shell, Ctrl-C cancels only the current command. In a script, it aborts the

@@ -1,0 +1,214 @@
+//! Defines the whole command line, and dispatches it to the [`commands`].
+
+use clap::{CommandFactory, Parser, Subcommand};
+
+use crate::arguments::GlobalArguments;
+use crate::commands;
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0  success
+  1  other error
+  2  usage error: invalid argument, path or ACL
+  3  not found
+  4  conflict: the node exists, has a different version or has children, or a guard failed
+  5  unavailable: no reachable member, no quorum, or session lost; a retry may succeed
+  6  denied: authentication failed or permission denied
+lock and elect exit with the status of the command that they run.";
+
+/// Command-line client for the Quorate coordination service.
+#[derive(Debug, Parser)]
+#[command(name = "quorate", version, max_term_width = 100, after_help = EXIT_CODES, subcommand_required = true)]
+pub struct Arguments {
+    #[command(flatten)]
+    pub global: GlobalArguments,
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+/// The commands, in the order of --help.
+#[derive(Debug, Subcommand)]
+pub enum Command {
+    Create(commands::create::CreateArguments),
+    Get(commands::get::GetArguments),
+    Set(commands::set::SetArguments),
+    Delete(commands::delete::DeleteArguments),
+    Ls(commands::ls::LsArguments),
+    Tree(commands::tree::TreeArguments),
+    Stat(commands::stat::StatArguments),
+    Watch(commands::watch::WatchArguments),
+    Txn(commands::txn::TxnArguments),
+    Sync(commands::sync::SyncArguments),
+    Acl(commands::acl::AclArguments),
+    Auth(commands::auth::AuthArguments),
+    Lock(commands::lock::LockArguments),
+    Elect(commands::elect::ElectArguments),
+    Service(commands::service::ServiceArguments),
+    Link(commands::link::LinkArguments),
+    Ring(commands::ring::RingArguments),
+    Xds(commands::xds::XdsArguments),
+    Config(commands::config::ConfigArguments),
+    Session(commands::session::SessionArguments),
+    Cluster(commands::cluster::ClusterArguments),
+    Snapshot(commands::snapshot::SnapshotArguments),
+    Backup(commands::backup::BackupArguments),
+    Bench(commands::bench::BenchArguments),
+    Import(commands::mirror::ImportArguments),
+    Export(commands::mirror::ExportArguments),
+    Migrate(commands::migrate::MigrateArguments),
+    /// Start an interactive shell with history and tab completion.
+    Shell,
+    Policy(commands::policy::PolicyArguments),
+    Team(commands::team::TeamArguments),
+    Role(commands::role::RoleArguments),
+    User(commands::user::UserArguments),
+    Token(commands::token::TokenArguments),
+    Quota(commands::quota::QuotaArguments),
+    Tls(commands::tls::TlsCommandArguments),
+    Completions(commands::completions::CompletionsArguments),
+}
+
+/// Runs any command except `shell`, which calls this for each line.
+pub async fn run(command: Command, context: &mut Context) -> Outcome {
+    match command {
+        Command::Create(arguments) => commands::create::run(arguments, context).await,
+        Command::Get(arguments) => commands::get::run(arguments, context).await,
+        Command::Set(arguments) => commands::set::run(arguments, context).await,
+        Command::Delete(arguments) => commands::delete::run(arguments, context).await,
+        Command::Ls(arguments) => commands::ls::run(arguments, context).await,
+        Command::Tree(arguments) => commands::tree::run(arguments, context).await,
+        Command::Stat(arguments) => commands::stat::run(arguments, context).await,
+        Command::Watch(arguments) => commands::watch::run(arguments, context).await,
+        Command::Txn(arguments) => commands::txn::run(arguments, context).await,
+        Command::Sync(arguments) => commands::sync::run(arguments, context).await,
+        Command::Acl(arguments) => commands::acl::run(arguments, context).await,
+        Command::Auth(arguments) => commands::auth::run(arguments, context).await,
+        Command::Lock(arguments) => commands::lock::run(arguments, context).await,
+        Command::Elect(arguments) => commands::elect::run(arguments, context).await,
+        Command::Service(arguments) => commands::service::run(arguments, context).await,
+        Command::Link(arguments) => commands::link::run(arguments, context).await,
+        Command::Ring(arguments) => commands::ring::run(arguments, context).await,
+        Command::Xds(arguments) => commands::xds::run(arguments, context).await,
+        Command::Config(arguments) => commands::config::run(arguments, context).await,
+        Command::Session(arguments) => commands::session::run(arguments, context).await,
+        Command::Cluster(arguments) => commands::cluster::run(arguments, context).await,
+        Command::Snapshot(arguments) => commands::snapshot::run(arguments, context).await,
+        Command::Backup(arguments) => commands::backup::run(arguments, context).await,
+        Command::Bench(arguments) => commands::bench::run(arguments, context).await,
+        Command::Import(arguments) => commands::mirror::import(arguments, context).await,
+        Command::Export(arguments) => commands::mirror::export(arguments, context).await,
+        Command::Migrate(arguments) => commands::migrate::run(arguments, context).await,
+        Command::Policy(arguments) => commands::policy::run(arguments, context).await,
+        Command::Team(arguments) => commands::team::run(arguments, context).await,
+        Command::Role(arguments) => commands::role::run(arguments, context).await,
+        Command::User(arguments) => commands::user::run(arguments, context).await,
+        Command::Token(arguments) => commands::token::run(arguments, context).await,
+        Command::Quota(arguments) => commands::quota::run(arguments, context).await,
+        Command::Tls(arguments) => commands::tls::run(arguments, context),
+        Command::Completions(arguments) => {
+            commands::completions::run(arguments, Arguments::command(), context)
+        }
+        Command::Shell => Err(Failure::usage("cannot start a shell inside a shell")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+    use crate::arguments::Format;
+
+    fn parse(line: &str) -> Result<Arguments, clap::Error> {
+        Arguments::try_parse_from(line.split(' '))
+    }
+
+    #[test]
+    fn the_command_line_is_consistent() {
+        Arguments::command().debug_assert();
+    }
+
+    #[test]
+    fn global_options_may_precede_or_follow_the_command() {
+        for line in ["quorate --output json get /a", "quorate get /a --output json", "quorate get -o json /a"]
+        {
+            assert_eq!(parse(line).expect("parses").global.output, Format::Json, "{line}");
+        }
+    }
+
+    #[test]
+    fn config_set_is_an_alias_of_config_put() {
+        parse("quorate set /a 1").expect("parses");
+        parse("quorate config set a 1").expect("parses");
+    }
+
+    #[test]
+    fn released_flag_names_are_still_accepted() {
+        for line in [
+            "quorate service register a b --port 1 --lasting",
+            "quorate service policy a --panic 500",
+            "quorate cluster replace 1 4 --peer a:1 --client a:2 --healthy",
+            "quorate link create a --as b --their-endpoints a:1 --their-tls-ca c --their-tls-server-name d",
+        ] {
+            parse(line).expect(line);
+        }
+    }
+
+    #[test]
+    fn endpoints_are_comma_separated() {
+        let arguments = parse("quorate --endpoints a:1,b:2 sync /").expect("parses");
+        assert_eq!(arguments.global.endpoints, ["a:1", "b:2"]);
+    }
+
+    #[test]
+    fn endpoints_default_to_the_dev_cluster() {
+        // Skip the check if `QUORATE_ENDPOINTS` is set, because that variable overrides the default
+        // endpoints.
+        if std::env::var_os("QUORATE_ENDPOINTS").is_none() {
+            assert_eq!(parse("quorate sync /").expect("parses").global.endpoints.len(), 3);
+        }
+    }
+
+    #[test]
+    fn arguments_after_double_dash_go_to_the_child() {
+        let arguments = parse("quorate lock /l -- run --output json").expect("parses");
+        assert_eq!(arguments.global.output, Format::Table);
+        let Command::Lock(lock) = arguments.command else { panic!("expected the lock command") };
+        assert_eq!(lock.run.command, ["run", "--output", "json"]);
+    }
+
+    #[test]
+    fn invalid_arguments_are_usage_errors() {
+        for line in [
+            "quorate",
+            "quorate get",
+            "quorate --timeout ten get /a",
+            "quorate --timeout 10 get /a",
+            "quorate set /a x --version one",
+            "quorate create /a --ttl -1s",
+            "quorate create -e --container /a",
+            "quorate create -e --ttl 3s /a",
+            "quorate watch /a --since x",
+            "quorate --auth alice get /a",
+            "quorate lock /l",
+            "quorate lock /l --",
+            "quorate cluster add",
+            "quorate cluster add 0 --peer a:1 --client a:2",
+            "quorate cluster add x --peer a:1 --client a:2",
+            "quorate cluster add 4 --peer a --client a:2",
+            "quorate cluster promote -1",
+            "quorate session close zz",
+        ] {
+            let error = parse(line).expect_err(line);
+            assert_eq!(error.exit_code(), 2, "{line}");
+        }
+    }
+
+    #[test]
+    fn version_minus_one_is_accepted() {
+        let arguments = parse("quorate set /a x --version -1").expect("parses");
+        let Command::Set(set) = arguments.command else { panic!("expected the set command") };
+        assert_eq!(set.version, Some(-1));
+    }
+}
