@@ -156,16 +156,16 @@ tests:
       - {series: 'quorate_log_sync_seconds_bucket{job="quorate",instance="m1",le="1"}', values: '0+60x30 1800x40'}
       - {series: 'quorate_log_sync_seconds_bucket{job="quorate",instance="m1",le="+Inf"}', values: '0+60x30 1800x40'}
     alert_rule_test:
-      - {eval_time: 20m, alertname: QuorateSlowDisk, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: p99 log fsync latency is 995ms'}}]}
+      - {eval_time: 20m, alertname: QuorateSlowDisk, exp_alerts: [{exp_labels: {job: quorate, instance: m1, severity: warning}, exp_annotations: {summary: 'm1: p90 log fsync latency is 950ms'}}]}
       - {eval_time: 50m, alertname: QuorateSlowDisk, exp_alerts: []}
   - name: QuorateSlowPeer
     interval: 1m
     input_series:
-      - {series: 'quorate_peer_round_trip_seconds_bucket{job="quorate",instance="m1",peer="2",le="0.1"}', values: '0x60'}
-      - {series: 'quorate_peer_round_trip_seconds_bucket{job="quorate",instance="m1",peer="2",le="0.25"}', values: '0+60x30 1800x40'}
+      - {series: 'quorate_peer_round_trip_seconds_bucket{job="quorate",instance="m1",peer="2",le="0.5"}', values: '0x60'}
+      - {series: 'quorate_peer_round_trip_seconds_bucket{job="quorate",instance="m1",peer="2",le="1"}', values: '0+60x30 1800x40'}
       - {series: 'quorate_peer_round_trip_seconds_bucket{job="quorate",instance="m1",peer="2",le="+Inf"}', values: '0+60x30 1800x40'}
     alert_rule_test:
-      - {eval_time: 20m, alertname: QuorateSlowPeer, exp_alerts: [{exp_labels: {job: quorate, peer: "2", severity: warning}, exp_annotations: {summary: 'quorate: member 2 has a p99 peer round-trip time above 150ms'}}]}
+      - {eval_time: 20m, alertname: QuorateSlowPeer, exp_alerts: [{exp_labels: {job: quorate, peer: "2", severity: warning}, exp_annotations: {summary: 'quorate: member 2 has a p90 peer round-trip time above 500ms'}}]}
       - {eval_time: 50m, alertname: QuorateSlowPeer, exp_alerts: []}
   - name: QuorateFailingRequests
     interval: 1m

@@ -100,18 +100,18 @@ groups:
           summary: "{{ $labels.job }}: the leader has changed {{ $value | humanize }} times in 15 minutes"
       - alert: QuorateSlowDisk
         expr: >-
-          histogram_quantile(0.99, sum by (job, instance, le) (rate(quorate_log_sync_seconds_bucket[5m]))) > 0.5
+          histogram_quantile(0.9, sum by (job, instance, le) (rate(quorate_log_sync_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }}: p99 log fsync latency is {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.instance }}: p90 log fsync latency is {{ $value | humanizeDuration }}"
       - alert: QuorateSlowPeer
         expr: >-
-          histogram_quantile(0.99, sum by (job, peer, le) (rate(quorate_peer_round_trip_seconds_bucket[5m]))) > 0.15
+          histogram_quantile(0.9, sum by (job, peer, le) (rate(quorate_peer_round_trip_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.job }}: member {{ $labels.peer }} has a p99 peer round-trip time above 150ms"
+          summary: "{{ $labels.job }}: member {{ $labels.peer }} has a p90 peer round-trip time above 500ms"
       - alert: QuorateFailingRequests
         # Client errors and requests that the client cancelled do not count as failures.
         expr: >-

@@ -64,7 +64,7 @@ impl PeerMetrics {
             "quorate_peer_round_trip_seconds",
             "Round-trip time of a small request to another member.",
         )
-        .buckets(vec![0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0]);
+        .buckets(vec![0.0005, 0.001, 0.002, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0]);
         PeerMetrics {
             leader_changes: metrics.add(IntCounter::new(
                 "quorate_leader_changes_total",
