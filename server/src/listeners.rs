@@ -5,15 +5,18 @@ use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_runtime::threads::Executor;
+use quorate_storage::bootstrap_file;
 use quorate_transport::connection_limit::ConnectionLimits;
 use quorate_transport::listener::Listener;
 use quorate_transport::security::TlsMode;
 use quorate_transport::security::acceptor::{Acceptor, Port};
-use quorate_transport::security::certificates::{Certificates, Uses};
+use quorate_transport::security::certificates::{Certificates, PeerCheck, Uses};
 use quorate_transport::security::dialer::Dialer;
 use quorate_transport::security::files::TlsError;
 use quorate_transport::security::metrics::{CertificateMetrics, RejectedConnections};
+use quorate_transport::security::revocation_record::RevocationRecord;
 use tokio::net::TcpListener;
+use tokio::signal::unix::{SignalKind, signal};
 
 use crate::config::Config;
 use crate::error::ServerError;
@@ -60,7 +63,9 @@ impl Listeners {
             limits,
         };
         if let Some(address) = &config.zookeeper_listen {
-            listeners.zookeeper.push((listen("zookeeper_listen", address).await?, None));
+            let acceptor =
+                tls.unifies_zookeeper_port.then(|| acceptors.for_port(Port::Zookeeper, TlsMode::Both));
+            listeners.zookeeper.push((listen("zookeeper_listen", address).await?, acceptor));
         }
         if let Some(address) = &config.zookeeper_tls_listen {
             let acceptor = acceptors.for_port(Port::Zookeeper, TlsMode::Required);
@@ -95,24 +100,26 @@ impl Listeners {
 pub struct Acceptors {
     pub certificates: Option<Certificates>,
     rejections: RejectedConnections,
+    reloads_on_hangup: bool,
 }
 
 impl Acceptors {
     pub fn new(config: &Config, metrics: &Metrics, environment: &Environment) -> Result<Acceptors, TlsError> {
         let tls = &config.tls;
-        let uses = Uses {
-            clients: tls.clients != TlsMode::Off || config.zookeeper_tls_listen.is_some(),
-            members: (tls.members != TlsMode::Off).then(|| tls.member_names.clone()),
+        let load = |files| {
+            Certificates::load(files, uses(config), CertificateMetrics::new(metrics), environment.clone())
         };
-        let load =
-            |files| Certificates::load(files, uses, CertificateMetrics::new(metrics), environment.clone());
         let certificates = tls.files.clone().map(load).transpose()?;
         if tls.clients == TlsMode::Required && config.zookeeper_listen.is_some() {
             tracing::warn!(
                 "zookeeper_listen accepts plaintext although client_tls = \"required\"; use zookeeper_tls_listen instead"
             );
         }
-        Ok(Acceptors { certificates, rejections: RejectedConnections::new(metrics) })
+        Ok(Acceptors {
+            certificates,
+            rejections: RejectedConnections::new(metrics),
+            reloads_on_hangup: tls.reloads_on_hangup,
+        })
     }
 
     fn for_port(&self, port: Port, mode: TlsMode) -> Acceptor {
@@ -127,7 +134,32 @@ impl Acceptors {
     /// TLS.
     pub fn renewal(&self) -> Option<TaskGuard> {
         let certificates = self.certificates.clone()?;
-        Some(TaskGuard::spawn("certificates", certificates.run_renewal()))
+        let hangups = self.reloads_on_hangup.then(|| signal(SignalKind::hangup()).ok()).flatten();
+        Some(TaskGuard::spawn("certificates", certificates.run_renewal(hangups)))
+    }
+}
+
+fn uses(config: &Config) -> Uses {
+    let Config { tls, replica, .. } = config;
+    let has_peers = replica.join || replica.initial_members.len() > 1;
+    let (client_host, _) = replica.advertise.client.rsplit_once(':').unwrap_or_default();
+    Uses {
+        clients: tls.clients != TlsMode::Off
+            || config.zookeeper_tls_listen.is_some()
+            || tls.unifies_zookeeper_port,
+        client_auth: tls.client_auth,
+        client_host: client_host.trim_matches(['[', ']']).into(),
+        members: (tls.members != TlsMode::Off).then(|| tls.member_names.clone()),
+        peer_check: match has_peers {
+            true if tls.members == TlsMode::Required => PeerCheck::Fail,
+            false if tls.is_standalone => PeerCheck::Log,
+            _ => PeerCheck::Report,
+        },
+        cipher_suites: tls.cipher_suites.clone(),
+        record: tls.files.as_ref().filter(|files| files.revocations.is_some()).map(|_| RevocationRecord {
+            path: replica.data_dir.join("revocations"),
+            after: replica.data_dir.join(bootstrap_file::NAME),
+        }),
     }
 }
 

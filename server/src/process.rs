@@ -8,12 +8,12 @@ use quorate_runtime::log_queue::LogQueue;
 use quorate_runtime::logging;
 use quorate_runtime::traces::Traces;
 use quorate_transport::security::AdminAccess;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use crate::config::Settings;
 use crate::error::ServerError;
 use crate::server::serve;
-use crate::zoo_cfg;
 
 /// How long the process waits for blocking threads at exit. The wait is bounded because a thread stuck in a
 /// DNS lookup could otherwise delay the exit indefinitely.
@@ -29,16 +29,14 @@ pub fn run(
     zoo_cfg_path: Option<PathBuf>,
     settings: Settings,
 ) -> Result<(), ServerError> {
-    let (settings, ignored) = match (config_path, zoo_cfg_path) {
-        (Some(path), _) => (settings.or(Settings::read(&path)?), Vec::new()),
-        (None, Some(path)) => zoo_cfg::read(&path, settings)?,
-        (None, None) => (settings, Vec::new()),
-    };
+    let (settings, ignored) = settings.with_file(config_path.as_deref(), zoo_cfg_path.as_deref())?;
     crate::keytab::select(&settings)?;
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(ServerError::Runtime)?;
     // Enter the runtime first, because the trace exporter spawns a task on it.
     let entered = runtime.enter();
+    // With a handler, SIGHUP does not end the process, whether or not there are certificates to reload.
+    let _hangups = signal(SignalKind::hangup()).map_err(ServerError::Runtime)?;
     let traces =
         settings.otlp_endpoint.as_deref().map(Traces::start).transpose().map_err(ServerError::Traces)?;
     let (traces, trace_layer) = traces.unzip();
@@ -46,13 +44,14 @@ pub fn run(
     let log = LogQueue::start(std::io::stderr()).map_err(ServerError::Runtime)?;
     logging::install_with(trace_layer, Some(log.clone()), settings.log_json.unwrap_or(false), &filter);
     for warning in ignored {
-        tracing::warn!("zoo.cfg: {warning}");
+        tracing::warn!("{warning}");
     }
     let variables = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
     for warning in crate::config::unknown_variables(variables) {
         tracing::warn!("{warning}");
     }
-    let config = settings.into_config().inspect_err(|_| log.drain())?;
+    let mut config = settings.into_config().inspect_err(|_| log.drain())?;
+    config.tls.reloads_on_hangup = true;
     if config.admin_access == AdminAccess::Anyone && !config.denies_by_default {
         tracing::warn!(
             "any client can change the membership and read all data; set admin_access = \"roles\" to restrict this"
@@ -78,7 +77,6 @@ pub fn run(
 /// # Panics
 /// Panics if called outside a tokio runtime.
 pub fn stop_signal() -> impl Future<Output = ()> {
-    use tokio::signal::unix::{SignalKind, signal};
     let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
     async {
         match signals {

@@ -26,10 +26,7 @@ pub fn run(
     config_path: Option<PathBuf>,
     settings: Settings,
 ) -> Result<(), ServerError> {
-    let settings = match config_path {
-        Some(path) => settings.or(Settings::read(&path)?),
-        None => settings,
-    };
+    let (settings, _) = settings.with_file(config_path.as_deref(), None)?;
     logging::install(settings.log_json.unwrap_or(false), "warn");
     check_literal("--from", from)?;
     let old = Settings { member_id: Some(1), data_dir: Some(from.into()), ..Settings::default() };

@@ -16,10 +16,7 @@ pub fn run(
     config_path: Option<PathBuf>,
     settings: Settings,
 ) -> Result<(), ServerError> {
-    let settings = match config_path {
-        Some(path) => settings.or(Settings::read(&path)?),
-        None => settings,
-    };
+    let (settings, _) = settings.with_file(config_path.as_deref(), None)?;
     logging::install(settings.log_json.unwrap_or(false), "warn");
     let config = settings.into_config()?;
     let restored = quorate_consensus::restore::restore(&config.replica, snapshot, &Environment::system())?;

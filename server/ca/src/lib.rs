@@ -1,184 +1,31 @@
-//! A small certificate authority (CA) for teams without one. Used by `quorate tls` and `quorated dev --tls`.
+//! Issues and verifies certificates, without any network access. Members and `quorate tls` share this code, so
+//! `quorate tls check` reaches the same verdict as a member.
 //!
-//! A member's certificate contains its cluster name and member id, which its peers authenticate. A client's
-//! or operator's certificate contains the identity that ACLs and roles refer to. All identities are SPIFFE
-//! URIs.
+//! - [`CertificateAuthority`]: a small CA for teams without one;
+//! - [`files`]: reads the TLS files; `bundle` and [`key_store`] split them into certificates, keys and lists;
+//! - [`certificate`] and [`names`]: what a certificate states; [`identity`]: how operators may spell it;
+//! - [`key_pair`]: a certificate chain with its private key;
+//! - [`trust`]: which CAs count for clients, members and linked clusters; `authorities` verifies a chain, with
+//!   [`version_1`] for old clients; [`revocation`]: revoked certificates; [`rejection`]: the reasons;
+//! - [`member_names`]: whether a certificate belongs to a member of this cluster.
+//!
+//! webpki builds certificate paths, x509-parser parses, and ring verifies signatures.
 
-mod revocation;
+mod authorities;
+mod bundle;
+pub mod certificate;
+mod der;
+pub mod files;
+pub mod identity;
+mod issue;
+pub mod key_pair;
+pub mod key_store;
+pub mod member_names;
+pub mod names;
+pub mod rejection;
+pub mod revocation;
+pub mod trust;
+pub mod version_1;
 
-use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
-
-use rcgen::string::Ia5String;
-use rcgen::{
-    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, SanType,
-};
-
-/// The SPIFFE trust domain. All clusters can share this name, because each cluster trusts only its own CA.
-const TRUST_DOMAIN: &str = "quorate.internal";
-/// A certificate's validity starts this long before it is issued, to tolerate clock skew.
-const BACKDATE: Duration = Duration::from_secs(3600);
-const DAY: Duration = Duration::from_secs(24 * 3600);
-
-/// An error while creating a CA or issuing a certificate.
-#[derive(Debug, thiserror::Error)]
-pub enum CaError {
-    /// The name is not valid in a SPIFFE URI.
-    #[error("invalid name {0:?}: use only letters, digits, '-', '_' and '.'")]
-    Name(String),
-    /// A certificate or revocation list is malformed, or comes from another CA.
-    #[error("the {0} is not a PEM file that this CA has issued")]
-    Foreign(&'static str),
-    /// rcgen rejected a key, certificate or host name.
-    #[error(transparent)]
-    Unusable(#[from] rcgen::Error),
-}
-
-/// The subject of a certificate.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Owner {
-    /// A member of a cluster.
-    Member {
-        /// The cluster's name.
-        cluster: String,
-        /// The member's id.
-        id: u64,
-        /// The host names and IP addresses that clients connect to.
-        hosts: Vec<String>,
-    },
-    /// A service or person that uses the cluster.
-    Client(String),
-    /// A person who administers the cluster.
-    Operator(String),
-}
-
-impl Owner {
-    /// Returns the SPIFFE URI that identifies this subject.
-    pub fn uri(&self) -> String {
-        let path = match self {
-            Owner::Member { cluster, id, .. } => format!("quorate/{cluster}/member/{id}"),
-            Owner::Client(name) => format!("client/{name}"),
-            Owner::Operator(name) => format!("operator/{name}"),
-        };
-        format!("spiffe://{TRUST_DOMAIN}/{path}")
-    }
-
-    fn common_name(&self) -> String {
-        match self {
-            Owner::Member { id, .. } => format!("member-{id}"),
-            Owner::Client(name) | Owner::Operator(name) => name.clone(),
-        }
-    }
-}
-
-/// A certificate and its private key, as PEM.
-#[derive(Clone)]
-pub struct Pair {
-    /// The public certificate.
-    pub certificate: String,
-    /// The private key.
-    pub key: String,
-}
-
-impl Pair {
-    /// Writes the certificate and the key to new files. The key file is readable only by its owner.
-    ///
-    /// # Errors
-    /// Fails on an I/O error, or if either file already exists.
-    pub fn write(&self, certificate: &Path, key: &Path) -> std::io::Result<()> {
-        create(key, 0o600, &self.key)?;
-        create(certificate, 0o644, &self.certificate)
-    }
-}
-
-impl std::fmt::Debug for Pair {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Pair").field("certificate", &self.certificate).finish_non_exhaustive()
-    }
-}
-
-fn create(path: &Path, mode: u32, contents: &str) -> std::io::Result<()> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
-    let created = std::fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    created
-        .and_then(|mut file| file.write_all(contents.as_bytes()))
-        .map_err(|error| std::io::Error::new(error.kind(), format!("{}: {error}", path.display())))
-}
-
-/// A CA that issues certificates.
-#[derive(Debug)]
-pub struct CertificateAuthority {
-    issuer: Issuer<'static, KeyPair>,
-    /// The CA's own certificate, as PEM.
-    certificate: String,
-}
-
-impl CertificateAuthority {
-    /// Creates a self-signed CA and returns it with its certificate and key.
-    ///
-    /// # Errors
-    /// Fails if the key cannot be generated.
-    pub fn create(name: &str, days: u32) -> Result<(CertificateAuthority, Pair), CaError> {
-        let mut parameters = parameters(name, days);
-        parameters.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        let key = KeyPair::generate()?;
-        let own = Pair { certificate: parameters.self_signed(&key)?.pem(), key: key.serialize_pem() };
-        Ok((
-            CertificateAuthority {
-                issuer: Issuer::new(parameters, key),
-                certificate: own.certificate.clone(),
-            },
-            own,
-        ))
-    }
-
-    /// Loads an existing CA from its certificate and key.
-    ///
-    /// # Errors
-    /// Fails if `own` is not a valid CA certificate and key.
-    pub fn load(own: &Pair) -> Result<CertificateAuthority, CaError> {
-        let issuer = Issuer::from_ca_cert_pem(&own.certificate, KeyPair::from_pem(&own.key)?)?;
-        Ok(CertificateAuthority { issuer, certificate: own.certificate.clone() })
-    }
-
-    /// Issues a certificate for `owner` that is valid for `days` days.
-    ///
-    /// # Errors
-    /// Fails if a name or host is not valid in a certificate.
-    pub fn issue(&self, owner: &Owner, days: u32) -> Result<Pair, CaError> {
-        let uri = owner.uri();
-        let names = uri.trim_start_matches("spiffe://").split('/');
-        for name in names {
-            let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-_.".contains(letter);
-            if name.is_empty() || !name.chars().all(is_plain) {
-                return Err(CaError::Name(name.to_owned()));
-            }
-        }
-        let mut parameters = parameters(&owner.common_name(), days);
-        parameters.use_authority_key_identifier_extension = true;
-        parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-        parameters.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if let Owner::Member { hosts, .. } = owner {
-            parameters.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
-            parameters.subject_alt_names = CertificateParams::new(hosts.clone())?.subject_alt_names;
-        }
-        parameters.subject_alt_names.push(SanType::URI(Ia5String::try_from(uri)?));
-        let key = KeyPair::generate()?;
-        let certificate = parameters.signed_by(&key, &self.issuer)?;
-        Ok(Pair { certificate: certificate.pem(), key: key.serialize_pem() })
-    }
-}
-
-fn parameters(name: &str, days: u32) -> CertificateParams {
-    let mut parameters = CertificateParams::default();
-    parameters.distinguished_name = DistinguishedName::new();
-    parameters.distinguished_name.push(DnType::CommonName, name);
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let epoch = rcgen::date_time_ymd(1970, 1, 1);
-    parameters.not_before = epoch + now.saturating_sub(BACKDATE);
-    parameters.not_after = epoch + now + DAY * days;
-    parameters
-}
+pub use issue::{CaError, CertificateAuthority, Owner, Pair};
+pub use rustls::pki_types::UnixTime;

@@ -14,6 +14,7 @@ mod join;
 mod paths;
 mod resources;
 mod settings;
+mod sources;
 #[cfg(test)]
 mod tests;
 mod tls;

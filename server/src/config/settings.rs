@@ -190,6 +190,14 @@ pub struct Settings {
     #[arg(skip)]
     #[serde(skip)]
     pub zoo_cfg_store_passwords: Option<StorePasswords>,
+    /// The hosts of a zoo.cfg's servers, if they identify members. This is not a configuration key.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub zoo_cfg_hosts: Option<Vec<String>>,
+    /// Whether a zoo.cfg enables TLS on its plaintext port too. This is not a configuration key.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub zoo_cfg_port_unification: Option<bool>,
     /// Address to advertise to other members, if it differs from peer_listen.
     #[arg(long, env = "QUORATE_PEER_ADVERTISE")]
     pub peer_advertise: Option<String>,
@@ -288,7 +296,13 @@ impl Settings {
             std::fs::read(path).map_err(|source| ConfigError::Unreadable { path: path.into(), source })?;
         let malformed = |reason| ConfigError::Malformed { path: path.into(), reason };
         let text = decode(&bytes).map_err(|error| malformed(error.to_string()))?;
-        toml::from_str(&text).map_err(|error| malformed(error.to_string()))
+        toml::from_str(&text).map_err(|error: toml::de::Error| {
+            // The error's own text quotes the whole line, which may hold a secret.
+            let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+            let key = before.rsplit('\n').next().and_then(|line| line.split_once('='));
+            let key = key.map(|(key, _)| format!(", {}", key.trim())).unwrap_or_default();
+            malformed(format!("line {}{key}: {}", before.matches('\n').count() + 1, error.message()))
+        })
     }
 
     /// Merges two sets of settings, taking each value from `base` if it is unset in `self`.
@@ -343,6 +357,8 @@ impl Settings {
             kerberos_remove_realm: self.kerberos_remove_realm.or(base.kerberos_remove_realm),
             tls_store_password_file: self.tls_store_password_file.or(base.tls_store_password_file),
             zoo_cfg_store_passwords: self.zoo_cfg_store_passwords.or(base.zoo_cfg_store_passwords),
+            zoo_cfg_hosts: self.zoo_cfg_hosts.or(base.zoo_cfg_hosts),
+            zoo_cfg_port_unification: self.zoo_cfg_port_unification.or(base.zoo_cfg_port_unification),
             tls_min_version: self.tls_min_version.or(base.tls_min_version),
             tls_cipher_suites: self.tls_cipher_suites.or(base.tls_cipher_suites),
             peer_advertise: self.peer_advertise.or(base.peer_advertise),

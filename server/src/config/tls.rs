@@ -1,10 +1,11 @@
 //! Validates the TLS settings of all ports.
 
+use quorate_core::access::acl::Identity;
 use quorate_transport::security::cipher_suites::CipherSuites;
 use quorate_transport::security::files::TlsFiles;
 use quorate_transport::security::key_store::StorePasswords;
 use quorate_transport::security::member_names::MemberNames;
-use quorate_transport::security::{ClientAuth, TlsMode};
+use quorate_transport::security::{ClientAuth, TlsMode, identity};
 
 use super::error::invalid;
 use super::{ConfigError, Settings};
@@ -24,16 +25,51 @@ pub struct Tls {
     pub http: TlsMode,
     /// The certificate names that identify a peer as a member of this cluster.
     pub member_names: MemberNames,
+    /// Whether this member replaces a standalone ZooKeeper.
+    pub is_standalone: bool,
+    /// Whether `zookeeper_listen` accepts TLS as well as plaintext.
+    pub unifies_zookeeper_port: bool,
+    /// Whether clients must present a certificate.
+    pub client_auth: ClientAuth,
+    /// The enabled cipher suites.
+    pub cipher_suites: CipherSuites,
+    /// Whether SIGHUP reloads the files. It does not in a development cluster, which ends with its terminal.
+    pub reloads_on_hangup: bool,
+}
+
+/// Parses `super_identities`. Errors give an entry's position, because its text may be a credential.
+pub(super) fn super_identities(text: &str) -> Result<Vec<Identity>, ConfigError> {
+    let parse = |text: &str| {
+        let identity = identity::parse(text)?;
+        match identity.scheme.as_str() {
+            "x509" | "spiffe" | "sasl" | "ip" | "world" => Ok(identity),
+            "digest" => Err("a digest cannot be listed here; use super_digest".to_owned()),
+            other => Err(format!(
+                "a {other} cannot be a superuser; grant it the role admin, or list an x509, spiffe, sasl or ip identity"
+            )),
+        }
+    };
+    let entries = split_identities(text).into_iter().filter(|entry| !entry.is_empty()).zip(1..);
+    entries
+        .map(|(entry, number)| {
+            parse(&entry).map_err(|reason| invalid("super_identities", format!("entry {number}: {reason}")))
+        })
+        .collect()
 }
 
 /// Splits a comma-separated list of identities. A comma within a certificate's subject, as in
 /// `x509:CN=ann,O=Acme`, does not end the identity.
-pub(super) fn split_identities(text: &str) -> Vec<String> {
+fn split_identities(text: &str) -> Vec<String> {
     let mut identities: Vec<String> = Vec::new();
     for part in text.split(',') {
         let is_attribute = part.split_once('=').is_some_and(|(name, _)| !name.contains(':'));
         match identities.last_mut() {
-            Some(last) if last.starts_with("x509:") && (is_attribute || last.ends_with('\\')) => {
+            Some(last)
+                if last.starts_with("x509:")
+                    && (is_attribute
+                        || last.ends_with('\\')
+                        || last.matches('"').count() % 2 == 1 && !part.contains(':')) =>
+            {
                 *last += &format!(",{part}")
             }
             _ => identities.push(part.trim().to_owned()),
@@ -46,7 +82,7 @@ impl Settings {
     /// Validates the TLS settings. Certificate files must be set if, and only if, some port uses TLS.
     pub(super) fn tls(&self, cluster_name: &str) -> Result<Tls, ConfigError> {
         let member_names = match &self.tls_peer_names {
-            Some(text) if text == "*" && self.tls_peer_ca.is_some() => MemberNames::any(),
+            Some(text) if text.trim() == "*" && self.tls_peer_ca.is_some() => MemberNames::any(),
             Some(text) => MemberNames::parse(text).map_err(|reason| invalid("tls_peer_names", reason))?,
             None => MemberNames::of_cluster(cluster_name),
         };
@@ -56,7 +92,12 @@ impl Settings {
             accepts_clients: self.grpc_clients.unwrap_or(true),
             members: self.peer_tls.unwrap_or_default(),
             http: self.http_tls.unwrap_or_default(),
-            member_names,
+            member_names: member_names.or_common_names(self.zoo_cfg_hosts.clone().unwrap_or_default()),
+            is_standalone: self.zoo_cfg_hosts.as_ref().is_some_and(|hosts| hosts.len() < 2),
+            unifies_zookeeper_port: self.zoo_cfg_port_unification.unwrap_or(false),
+            client_auth: self.tls_client_auth.unwrap_or_default(),
+            cipher_suites: CipherSuites::default(),
+            reloads_on_hangup: false,
         };
         self.check_dependent_keys(&tls)?;
         let ports = [
@@ -64,6 +105,7 @@ impl Settings {
             ("peer_tls", tls.members != TlsMode::Off),
             ("http_tls", tls.http != TlsMode::Off),
             ("zookeeper_tls_listen", self.zookeeper_tls_listen.is_some()),
+            ("client.portUnification", tls.unifies_zookeeper_port),
         ];
         let tls_port = ports.into_iter().find(|(_, uses_tls)| *uses_tls);
         match (tls_port, &self.tls_certificate, &self.tls_key) {
@@ -77,13 +119,12 @@ impl Settings {
                     link_authorities: self.tls_link_cas.clone(),
                     revocations: self.tls_crl.clone(),
                     store_passwords: self.store_passwords()?,
-                    cipher_suites: CipherSuites::select(
-                        self.tls_min_version.unwrap_or_default(),
-                        self.tls_cipher_suites.as_deref(),
-                    )
-                    .map_err(|reason| invalid("tls_cipher_suites", reason))?,
-                    client_auth: self.tls_client_auth.unwrap_or_default(),
                 });
+                tls.cipher_suites = CipherSuites::select(
+                    self.tls_min_version.unwrap_or_default(),
+                    self.tls_cipher_suites.as_deref(),
+                )
+                .map_err(|reason| invalid("tls_cipher_suites", reason))?;
             }
             (Some((port, _)), ..) => {
                 return Err(invalid(port, "requires tls_certificate and tls_key (PEM files)"));
@@ -107,12 +148,12 @@ impl Settings {
         Ok(tls)
     }
 
-    fn store_passwords(&self) -> Result<StorePasswords, ConfigError> {
+    pub(super) fn store_passwords(&self) -> Result<StorePasswords, ConfigError> {
         let mut passwords = self.zoo_cfg_store_passwords.clone().unwrap_or_default();
         if let Some(path) = &self.tls_store_password_file {
-            let text = std::fs::read_to_string(path)
+            passwords
+                .read_default(path)
                 .map_err(|source| ConfigError::Unreadable { path: path.clone(), source })?;
-            passwords.default = text.lines().next().unwrap_or_default().to_owned();
         }
         Ok(passwords)
     }

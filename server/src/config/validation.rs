@@ -10,7 +10,6 @@ use quorate_consensus::peer_table::AdvertisedAddress;
 use quorate_coordination::auth::{Authenticator, SecretDigest};
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_coordination::limits::Limits;
-use quorate_core::access::roles;
 use quorate_core::id::MemberId;
 use quorate_frontends::hosts::AllowedHosts;
 use quorate_storage::types::MemberAddress;
@@ -20,7 +19,7 @@ use super::addresses::{
     advertised_address, fill_addresses, is_loopback, parse_initial_members, zookeeper_address,
 };
 use super::error::invalid;
-use super::tls::split_identities;
+use super::tls::super_identities;
 use super::{Config, ConfigError, Console, Settings};
 
 impl Settings {
@@ -42,7 +41,7 @@ impl Settings {
         let dns = self.dns()?;
         let consul = self.consul()?;
         let resources = self.resources()?;
-        if self.super_digest.as_deref().is_some_and(|digest| !is_digest(digest)) {
+        if self.super_digest.as_deref().is_some_and(|digest| !is_digest(digest.trim())) {
             return Err(invalid("super_digest", INVALID_DIGEST));
         }
         let tls = self.tls(&cluster_name)?;
@@ -131,10 +130,7 @@ impl Settings {
         if limits.request_bytes > 64 << 20 || limits.znode_bytes > limits.request_bytes {
             return Err(invalid("request_bytes", "must satisfy znode_bytes <= request_bytes <= 64 MiB"));
         }
-        let supers = split_identities(self.super_identities.as_deref().unwrap_or_default());
-        let supers: Result<Vec<_>, _> =
-            supers.iter().filter(|text| !text.is_empty()).map(|text| roles::parse(text)).collect();
-        let supers = supers.map_err(|error| invalid("super_identities", error.detail))?;
+        let supers = super_identities(self.super_identities.as_deref().unwrap_or_default())?;
         let checkpoints = Checkpoints {
             log_bytes: self.checkpoint_log_mb.map_or(Checkpoints::default().log_bytes, |mb| mb << 20),
             interval: self.checkpoint_seconds.map_or(Checkpoints::default().interval, Duration::from_secs),
@@ -178,7 +174,10 @@ impl Settings {
             zookeeper_reconfig: self.zookeeper_reconfig.unwrap_or(false),
             zookeeper,
             limits,
-            authenticator: Authenticator::new(self.super_digest.map(SecretDigest), supers),
+            authenticator: Authenticator::new(
+                self.super_digest.map(|digest| SecretDigest(digest.trim().into())),
+                supers,
+            ),
             admin_access: self.admin_access.unwrap_or_default(),
             denies_by_default: self.default_access == Some(super::DefaultAccess::Deny),
             security_settings,

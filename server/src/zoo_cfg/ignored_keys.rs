@@ -10,7 +10,7 @@ const KNOWN: [(&str, &str); 30] = [
     ("authProvider.", "the schemes digest, ip, x509 and sasl are built in"),
     ("autopurge.", "old logs and checkpoints are deleted automatically"),
     ("client.certReload", "certificates are always reloaded"),
-    ("client.portUnification", "TLS is served only on secureClientPort"),
+    ("client.portUnification", "there is no clientPort"),
     ("cnxTimeout", "members reconnect automatically"),
     ("dataLogDir", "the log is also stored in dataDir, so put dataDir on the faster disk"),
     ("electionAlg", "Raft elects the leader"),

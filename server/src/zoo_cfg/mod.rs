@@ -379,7 +379,10 @@ mod tests {
         let (address, files) = config.zookeeper_tls_listen.zip(config.tls.files).expect("a secure port");
         assert_eq!(address, "[::]:2281");
         assert_eq!((files.certificate, files.key), ("/tls/member.pem".into(), "/tls/member.pem".into()));
-        assert_eq!((files.authorities, files.client_auth), (Some("/tls/ca.pem".into()), ClientAuth::Want));
+        assert_eq!(
+            (files.authorities, config.tls.client_auth),
+            (Some("/tls/ca.pem".into()), ClientAuth::Want)
+        );
         assert!(config.zookeeper_reconfig);
     }
 

@@ -97,7 +97,11 @@ pub(super) struct Context<'a> {
 pub(super) fn convert(file: &mut File, context: &Context<'_>, settings: &mut Settings) -> Result<(), String> {
     reject_unsupported(file, context)?;
     let given = context.given;
-    let has_tls_port = settings.zookeeper_tls_listen.is_some() || given.zookeeper_tls_listen.is_some();
+    let has_plain_port = settings.zookeeper_listen.is_some() || given.zookeeper_listen.is_some();
+    let is_port_unified = has_plain_port && file.flag("client.portUnification")?;
+    settings.zoo_cfg_port_unification = Some(is_port_unified);
+    let has_tls_port =
+        is_port_unified || settings.zookeeper_tls_listen.is_some() || given.zookeeper_tls_listen.is_some();
     let is_tls_only = settings.zookeeper_tls_listen.is_some() && settings.zookeeper_listen.is_none();
     settings.client_tls = is_tls_only.then_some(TlsMode::Required);
     convert_peers(file, context, is_tls_only, settings)?;
@@ -121,7 +125,8 @@ pub(super) fn convert(file: &mut File, context: &Context<'_>, settings: &mut Set
     // ZooKeeper always enables `srvr`, and `isro` with its read-only mode, which a member always has.
     settings.zookeeper_commands =
         file.take("4lw.commands.whitelist").map(|words| format!("{words},srvr,isro"));
-    let is_secured = settings.zookeeper_tls_listen.is_some()
+    let is_secured = is_port_unified
+        || settings.zookeeper_tls_listen.is_some()
         || settings.peer_tls.is_some()
         || settings.zookeeper_required_auth.is_some()
         || settings.zookeeper_jaas_file.is_some()
@@ -200,6 +205,7 @@ fn convert_peers(
             .is_none_or(|value| !value.eq_ignore_ascii_case("false"));
         let cluster = given.cluster_name.as_deref().or(settings.cluster_name.as_deref()).unwrap_or_default();
         let own = format!("spiffe://*/quorate/{cluster}/member/*");
+        settings.zoo_cfg_hosts = given.tls_peer_names.is_none().then(|| context.hosts.clone());
         settings.tls_peer_names =
             Some(match !is_verified && file.keys.contains_key("ssl.quorum.trustStore.location") {
                 true => "*".into(),

@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate_ca::{CertificateAuthority, Owner, Pair};
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
+use quorate_transport::security::TlsMode;
 use quorate_transport::security::acceptor::{Acceptor, Port};
 use quorate_transport::security::certificates::{Certificates, Uses};
 use quorate_transport::security::dialer::Dialer;
@@ -14,7 +15,6 @@ use quorate_transport::security::files::TlsFiles;
 use quorate_transport::security::member_names::MemberNames;
 use quorate_transport::security::metrics::{CertificateMetrics, RejectedConnections};
 use quorate_transport::security::socket::Socket;
-use quorate_transport::security::{ClientAuth, TlsMode};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
@@ -56,10 +56,9 @@ impl Machine {
             key: write("own-key.pem", &own.key),
             authorities: Some(write("ca.pem", &trusted_ca.certificate)),
             peer_authorities: peer_ca.map(|ca| write("peer-ca.pem", &ca.certificate)),
-            client_auth: ClientAuth::Need,
             ..TlsFiles::default()
         };
-        let uses = Uses { clients: true, members: Some(MemberNames::of_cluster("prod")) };
+        let uses = Uses { clients: true, members: Some(MemberNames::of_cluster("prod")), ..Uses::default() };
         let metrics = Metrics::new();
         let certificates =
             Certificates::load(files, uses, CertificateMetrics::new(&metrics), Environment::system())

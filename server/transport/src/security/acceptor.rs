@@ -23,6 +23,7 @@ use super::certificates::Certificates;
 use super::metrics::{RejectedConnections, RejectionReason};
 use super::socket::Socket;
 use super::trust::{Remote, Trust};
+use super::verifier::describe;
 use crate::connection_limit::ConnectionLimit;
 
 /// The timeout for a client's first byte. The client then has the same time to complete its TLS handshake.
@@ -195,7 +196,7 @@ impl Acceptor {
                 return Some(Socket::tls(stream.into(), Some(address), remote, trust));
             }
             Ok(Err((error, mut stream))) => {
-                self.reject(address, RejectionReason::Handshake, &error.to_string());
+                self.reject(address, RejectionReason::Handshake, &describe(&error));
                 // The connection is rejected anyway, so errors do not matter.
                 let _ = stream.shutdown().await;
                 let _ = timeout(LINGER, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;

@@ -2,30 +2,32 @@
 //!
 //! The files are polled, not watched, because Kubernetes replaces a parent symlink, which raises no file
 //! event. New connections use the new certificates, and open connections are verified against the new CAs and
-//! revocation lists. If the new files are invalid, the previous ones stay active.
+//! revocation lists. A removal of trust always takes effect, but a new identity only if it passes the checks
+//! of its peers and clients.
 
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use quorate_core::id::Timestamp;
 use quorate_runtime::environment::Environment;
-use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::UnixTime;
-use rustls::server::NoServerSessionStorage;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, WantsVerifier, WantsVersions};
+use tokio::signal::unix::Signal;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::ClientAuth;
-use super::files::{Contents, Material, TlsError, TlsFiles};
+use super::active_config::{ActiveConfig, build};
+use super::cipher_suites::CipherSuites;
+use super::files::{Contents, TlsError, TlsFiles};
 use super::member_names::MemberNames;
 use super::metrics::CertificateMetrics;
-use super::trust::{Remote, Trust};
-use super::verifier::Verifier;
+use super::own_identity::{OwnIdentity, rejected_by_clients, rejected_by_peers};
+use super::revocation_record::RevocationRecord;
+use super::trust::Trust;
 
+/// Changed CA files are read again after this delay. A file that is overwritten in place is empty for a moment,
+/// which must not count as a removal of trust.
+const SETTLE_DELAY: Duration = Duration::from_millis(200);
 /// How often the files are checked for changes. A revocation takes effect within this time.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(3);
 /// If the wall clock jumps ahead by more than this many milliseconds, the certificates of open connections
@@ -36,13 +38,35 @@ const CLOCK_JUMP_MS: i64 = 2_000;
 /// overdue.
 const EXPIRY_WARNING_SECONDS: i64 = 7 * 24 * 3600;
 
-/// The kinds of connection that use TLS.
-#[derive(Clone, Debug)]
+/// How a member uses its TLS files.
+#[derive(Clone, Debug, Default)]
 pub struct Uses {
     /// Whether gRPC or ZooKeeper clients connect with TLS.
     pub clients: bool,
+    /// Whether clients must present a certificate.
+    pub client_auth: ClientAuth,
+    /// The host that this member advertises to clients.
+    pub client_host: String,
     /// The name patterns of members' certificates, if peers connect with TLS.
     pub members: Option<MemberNames>,
+    /// What follows at startup if peers would reject this member's certificate.
+    pub peer_check: PeerCheck,
+    /// The enabled cipher suites.
+    pub cipher_suites: CipherSuites,
+    /// Where the revocations in force are kept across restarts.
+    pub record: Option<RevocationRecord>,
+}
+
+/// What a member does if it starts with a certificate that its peers would reject.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum PeerCheck {
+    /// Fail, because it could not join. An expired certificate is only reported, since its renewal is reloaded.
+    Fail,
+    /// Report a problem. The member is alone so far, or can fall back to plaintext.
+    #[default]
+    Report,
+    /// Only log a warning. The member replaces a standalone ZooKeeper, whose certificate was not made for peers.
+    Log,
 }
 
 /// A handle to the active TLS configuration. Cheap to clone.
@@ -59,39 +83,22 @@ struct Shared {
     /// Publishes the active CAs and revocation lists. Every connection whose remote end has presented a
     /// certificate subscribes, and verifies that certificate again after a change.
     trust: watch::Sender<Arc<Trust>>,
-    /// The error of the last reload, if it failed.
-    reload_error: Mutex<Option<String>>,
+    /// Held for a whole reload, including its file access.
+    reloads: Mutex<Reloads>,
+    /// The problems that the last reload found.
+    problems: Mutex<Vec<String>>,
     metrics: CertificateMetrics,
     environment: Environment,
 }
 
-/// The TLS configurations built from one version of the files.
+/// What one reload passes on to the next.
 #[derive(Debug)]
-pub struct ActiveConfig {
-    contents: Contents,
+struct Reloads {
     trust_contents: Contents,
-    trust: Arc<Trust>,
-    /// The server configuration for gRPC clients.
-    pub grpc: Arc<ServerConfig>,
-    /// The server configuration for ZooKeeper clients.
-    pub zookeeper: Arc<ServerConfig>,
-    /// The server configuration for metrics and health. It requests no client certificate, because probes and
-    /// scrapers have none.
-    pub http: Arc<ServerConfig>,
-    /// The server configuration for the web console and Consul's API. It requests client certificates,
-    /// because both expose data that is subject to access control.
-    pub console: Arc<ServerConfig>,
-    /// The server and client configurations for peer connections.
-    pub members: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
-    /// This member's certificate chain and key.
-    pub own: Arc<CertifiedKey>,
-    /// The cryptography provider, with the enabled cipher suites.
-    pub provider: Arc<CryptoProvider>,
-    /// When this member's certificate expires, in seconds since the Unix epoch.
-    pub ends: i64,
-    /// The earliest upcoming expiry of any CA certificate, in seconds since the Unix epoch. If all CA
-    /// certificates have expired, this is the most recent expiry.
-    ca_expiry: Option<i64>,
+    /// Whether peers have ever had reason to accept this member. Until then, a renewal cannot make that worse.
+    was_member: bool,
+    /// Whether the active revocations are in the [`RevocationRecord`].
+    is_recorded: bool,
 }
 
 impl Certificates {
@@ -105,24 +112,35 @@ impl Certificates {
         metrics: CertificateMetrics,
         environment: Environment,
     ) -> Result<Certificates, TlsError> {
-        let active = build(&files, &uses, files.read()?, files.read_trust()?, environment.wall_clock())?;
-        metrics.set_expiry(active.ends, active.ca_expiry);
-        if uses.clients && uses.members.is_some() && files.peer_authorities.is_none() {
-            tracing::warn!(
-                "every CA in tls_client_ca can also issue member certificates, because tls_peer_ca is not \
-                 set; set tls_peer_ca to a CA that signs only member certificates"
-            );
+        let (now, trust_contents) = (unix_time(&environment), files.read_trust());
+        let identity = OwnIdentity::parse(&files, files.read())?;
+        let recorded = uses.record.as_ref().map(RevocationRecord::read).transpose()?.unwrap_or_default();
+        let trust = Trust::remembering(recorded).updated(&files, &trust_contents);
+        trust.errors.first().cloned().map_or(Ok(()), Err)?;
+        let active = build(&uses, identity, Arc::new(trust), now)?;
+        let as_peer = active.identity.check_as_peer(&uses, &active.trust, now);
+        match (&as_peer, uses.peer_check) {
+            (Err(rejection), PeerCheck::Fail) if !rejection.is_about_time() => {
+                return Err(rejected_by_peers(&files, rejection));
+            }
+            (Err(rejection), PeerCheck::Log) => tracing::warn!("{}", rejected_by_peers(&files, rejection)),
+            _ => {}
         }
+        let was_member = as_peer.is_ok() || uses.peer_check == PeerCheck::Fail;
         let shared = Shared {
             files,
             uses,
             trust: watch::Sender::new(active.trust.clone()),
             active: RwLock::new(Arc::new(active)),
-            reload_error: Mutex::default(),
+            reloads: Mutex::new(Reloads { trust_contents, was_member, is_recorded: false }),
+            problems: Mutex::default(),
             metrics,
             environment,
         };
-        Ok(Certificates { shared: Arc::new(shared) })
+        let certificates = Certificates { shared: Arc::new(shared) };
+        certificates.announce();
+        certificates.report(Vec::new(), now);
+        Ok(certificates)
     }
 
     /// Returns the active configuration, for new connections.
@@ -138,10 +156,10 @@ impl Certificates {
         (self.active(), trust)
     }
 
-    /// Returns the problems that need an operator's attention: a failed reload, or a certificate at or near
-    /// expiry.
+    /// Returns the problems that need an operator's attention: files that are rejected or incomplete, and a
+    /// certificate that is unusable or near its expiry.
     pub fn problems(&self) -> Vec<String> {
-        let reload_error = self.shared.reload_error.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let found = self.shared.problems.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let (active, now) = (self.active(), self.shared.environment.wall_clock().0 / 1000);
         let ends = [("its certificate", Some(active.ends)), ("a CA certificate", active.ca_expiry)];
         let end = ends.into_iter().filter_map(|(certificate, end)| match end? - now {
@@ -151,198 +169,147 @@ impl Certificates {
             }
             _ => None,
         });
-        let reload_error = reload_error
-            .map(|reload_error| format!("{reload_error}; the previous certificate remains in use"));
-        let overdue = active.trust.revocations.next_update.filter(|due| *due < now);
-        let overdue = overdue.map(|_| "a revocation list in tls_crl is overdue for an update".to_owned());
-        reload_error.into_iter().chain(end).chain(overdue).collect()
+        found.into_iter().chain(end).collect()
     }
 
-    /// Reloads the files periodically until shutdown.
-    pub async fn run_renewal(self) {
+    /// Reloads the files periodically, and at each of the `hangups`, until shutdown.
+    pub async fn run_renewal(self, mut hangups: Option<Signal>) {
         let started = Instant::now();
         let clock_offset = || self.shared.environment.wall_clock().0 - started.elapsed().as_millis() as i64;
         let mut offset = clock_offset();
         loop {
-            sleep(RELOAD_INTERVAL).await;
+            tokio::select! {
+                () = sleep(RELOAD_INTERVAL) => {}
+                Some(()) = async { hangups.as_mut()?.recv().await } => tracing::info!("received SIGHUP: reloading the TLS files"),
+            }
             let previous = std::mem::replace(&mut offset, clock_offset());
             self.shared.trust.send_if_modified(|_| offset - previous > CLOCK_JUMP_MS);
             let reloading = self.clone();
             // Use a blocking thread, so that a hung file system does not stall the member.
             let Ok(reloaded) = spawn_blocking(move || reloading.reload()).await else { return };
             self.shared.metrics.reload_failed.set(reloaded.is_err().into());
-            let reload_error = reloaded.err().map(|error| error.to_string());
-            let mut known = self.shared.reload_error.lock().unwrap_or_else(PoisonError::into_inner);
-            if let Some(reload_error) = reload_error.as_ref().filter(|_| reload_error != *known) {
-                tracing::error!("{reload_error}; the previous certificate remains in use");
-            }
-            *known = reload_error;
         }
     }
 
-    /// Reloads the files and activates their contents if they have changed.
+    /// Reloads the files, activates what has changed, and updates [`Certificates::problems`]. Blocks.
     ///
     /// # Errors
-    /// The files are unreadable or invalid. If the error concerns only this member's own certificate, new CAs
-    /// and revocation lists still take effect.
+    /// The first file that is rejected in whole or in part. The others still take effect.
     pub fn reload(&self) -> Result<(), TlsError> {
-        let (active, trust_contents) = (self.active(), self.shared.files.read_trust()?);
-        let (contents, outcome) = match self.read_own(&active) {
-            Ok(contents) => (contents, Ok(())),
-            Err(error) => (active.contents.clone(), Err(error)),
-        };
-        let has_trust_changed = trust_contents != active.trust_contents;
-        if contents == active.contents && !has_trust_changed {
-            return outcome;
+        let Shared { files, uses, .. } = &*self.shared;
+        let mut reloads = self.shared.reloads.lock().unwrap_or_else(PoisonError::into_inner);
+        let active = self.active();
+        let mut trust = active.trust.clone();
+        if files.read_trust() != reloads.trust_contents {
+            std::thread::sleep(SETTLE_DELAY);
+            (reloads.trust_contents, reloads.is_recorded) = (files.read_trust(), false);
+            trust = Arc::new(trust.updated(files, &reloads.trust_contents));
         }
-        let now = self.shared.environment.wall_clock();
-        let next = Arc::new(build(&self.shared.files, &self.shared.uses, contents, trust_contents, now)?);
-        self.shared.metrics.set_expiry(next.ends, next.ca_expiry);
-        tracing::info!(ends = next.ends, "reloaded the TLS certificate, key and CAs");
-        *self.shared.active.write().unwrap_or_else(PoisonError::into_inner) = next.clone();
-        if has_trust_changed {
-            self.shared.trust.send_replace(next.trust.clone());
+        let (now, has_trust_changed) =
+            (unix_time(&self.shared.environment), !Arc::ptr_eq(&trust, &active.trust));
+        let (renewed, rejected) =
+            match self.renewed_identity(&active.identity, &trust, reloads.was_member, now) {
+                Ok(renewed) => (renewed, None),
+                Err(error) => (None, Some(error)),
+            };
+        if renewed.is_some() || has_trust_changed {
+            let next = build(uses, renewed.unwrap_or_else(|| active.identity.clone()), trust.clone(), now)?;
+            tracing::info!(ends = next.ends, "reloaded the TLS certificate, key and CAs");
+            *self.shared.active.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+            if has_trust_changed {
+                self.shared.trust.send_replace(trust.clone());
+            }
+            self.announce();
         }
-        outcome
-    }
-
-    /// Reads this member's own certificates and keys, and checks that they can replace the active ones.
-    fn read_own(&self, active: &ActiveConfig) -> Result<Contents, TlsError> {
-        let (files, now) = (&self.shared.files, self.shared.environment.wall_clock());
-        let contents = files.read()?;
-        if contents != active.contents {
-            for files in [files, &files.for_peers()] {
-                let next = files.parse(&contents, &active.provider)?;
-                // Do not replace a valid certificate with one that has expired or is not valid yet. The next
-                // reload checks the new certificate again.
-                if files.check_time(&files.parse(&active.contents, &active.provider)?.names, now).is_ok() {
-                    files.check_time(&next.names, now)?;
-                }
+        let mut problems: Vec<_> = rejected
+            .iter()
+            .map(|error| format!("{error}; the previous certificate remains in use"))
+            .collect();
+        if let Some(record) = uses.record.as_ref().filter(|_| !reloads.is_recorded) {
+            match record.write(&trust.revocations) {
+                Ok(is_written) => reloads.is_recorded = is_written,
+                Err(error) => problems.push(error.to_string()),
             }
         }
-        Ok(contents)
+        reloads.was_member |= self.report(problems, now);
+        rejected.or_else(|| trust.errors.iter().chain(&trust.problems).next().cloned()).map_or(Ok(()), Err)
+    }
+
+    /// Returns the identity in the files, if it differs from `active`. A rejected one is checked again at each
+    /// reload, because it may only lack its key, its CA or its start time.
+    fn renewed_identity(
+        &self,
+        active: &OwnIdentity,
+        trust: &Trust,
+        was_member: bool,
+        now: UnixTime,
+    ) -> Result<Option<OwnIdentity>, TlsError> {
+        let Shared { files, uses, .. } = &*self.shared;
+        let contents = files.read();
+        if contents == active.contents {
+            return Ok(None);
+        }
+        let next = OwnIdentity::parse(files, contents)?;
+        let as_peer = next.for_peers.leaf().check_time(now).and_then(|()| match was_member {
+            true => next.check_as_peer(uses, trust, now),
+            false => Ok(()),
+        });
+        if uses.members.is_some() {
+            as_peer.map_err(|rejection| rejected_by_peers(files, &rejection))?;
+        }
+        if next.for_clients.chain != active.for_clients.chain {
+            next.check_succeeds(active, uses, trust, now)
+                .map_err(|rejection| rejected_by_clients(files, &rejection))?;
+        }
+        Ok(Some(next))
+    }
+
+    /// Publishes the metrics and warnings of a configuration that has just become active.
+    fn announce(&self) {
+        let (Shared { files, uses, metrics, .. }, active) = (&*self.shared, self.active());
+        metrics.set_expiry(active.ends, active.ca_expiry);
+        for warning in active.identity.warnings.iter().chain(&active.trust.warnings) {
+            tracing::warn!("{warning}");
+        }
+        let is_shared = files.peer_authorities.is_none() || active.trust.shares_member_ca();
+        let Some(names) = uses.members.as_ref().filter(|_| is_shared) else { return };
+        const REMEDY: &str = "set tls_peer_ca to a CA that signs only member certificates";
+        if let Some(wildcard) = names.wildcard() {
+            tracing::warn!(
+                "any wildcard certificate for {wildcard} from a CA in tls_client_ca counts as a member's; {REMEDY}"
+            );
+        } else if uses.clients {
+            tracing::warn!("a CA in tls_client_ca can also issue member certificates; {REMEDY}");
+        }
+    }
+
+    /// Publishes `problems` together with those of the active configuration, and logs the new ones. Returns
+    /// whether peers accept the active identity.
+    fn report(&self, mut problems: Vec<String>, now: UnixTime) -> bool {
+        let (Shared { files, uses, .. }, active) = (&*self.shared, self.active());
+        let ActiveConfig { identity, trust, .. } = &*active;
+        problems.extend(trust.errors.iter().chain(&trust.problems).map(ToString::to_string));
+        let as_peer = identity.check_as_peer(uses, trust, now);
+        let unusable = match &as_peer {
+            Err(rejection) if uses.peer_check != PeerCheck::Log => Some(rejected_by_peers(files, rejection)),
+            _ => identity
+                .check_as_client(trust, now)
+                .err()
+                .map(|rejection| rejected_by_clients(files, &rejection)),
+        };
+        problems.extend(unusable.map(|error| format!("the certificate in use, from {error}")));
+        if trust.has_overdue_list(now) {
+            problems.push("a revocation list in tls_crl is overdue for an update".into());
+        }
+        let mut known = self.shared.problems.lock().unwrap_or_else(PoisonError::into_inner);
+        for problem in problems.iter().filter(|problem| !known.contains(problem)) {
+            tracing::error!("{problem}");
+        }
+        *known = problems;
+        as_peer.is_ok()
     }
 }
 
-fn build(
-    files: &TlsFiles,
-    uses: &Uses,
-    contents: Contents,
-    trust_contents: Contents,
-    now: Timestamp,
-) -> Result<ActiveConfig, TlsError> {
-    let provider = Arc::new(files.cipher_suites.provider());
-    let peer_files = files.for_peers();
-    let (material, of_peers) = (files.parse(&contents, &provider)?, peer_files.parse(&contents, &provider)?);
-    let trust = Arc::new(Trust::parse(files, &trust_contents)?);
-    let mut warnings = files.warnings(&material.names, now);
-    if files.peer_identity.is_some() {
-        warnings.extend(peer_files.warnings(&of_peers.names, now));
-    }
-    for warning in warnings {
-        tracing::warn!("{warning}");
-    }
-    let client_cas = trust.client_ca_names().filter(|_| files.client_auth != ClientAuth::None);
-    if uses.clients && files.client_auth != ClientAuth::None && client_cas.is_none() {
-        return Err(TlsError::NoAuthority(
-            "tls_client_ca: missing, but required to verify client certificates; set it to a CA certificate \
-             file, or set tls_client_auth = \"none\"",
-        ));
-    }
-    let of_clients = |accepts_links| {
-        let mut verifier = Verifier::new(&trust, Remote::Client);
-        verifier.ca_names = client_cas.clone()?;
-        verifier.ca_names.extend(trust.link_ca_names().into_iter().filter(|_| accepts_links));
-        verifier.accepts_links = accepts_links;
-        verifier.is_optional = files.client_auth == ClientAuth::Want;
-        Some(verifier)
-    };
-    let members =
-        uses.members.as_ref().map(|names| for_peers(&peer_files, &of_peers, names, &trust, &provider, now));
-    // Find the next CA expiry. Skip expired certificates, because CA bundles often contain some that expired
-    // long ago.
-    let ends = || trust.ca_expiries.iter().chain(&material.ca_expiries).chain(&of_peers.ca_expiries).copied();
-    let ca_expiry = ends().filter(|end| *end >= now.0 / 1000).min().or(ends().max());
-    Ok(ActiveConfig {
-        grpc: server(&material, &provider, of_clients(true), &[b"h2"])?,
-        zookeeper: server(&material, &provider, of_clients(false), &[])?,
-        console: server(&material, &provider, of_clients(false), &[b"http/1.1"])?,
-        http: server(&material, &provider, None, &[b"http/1.1"])?,
-        members: members.transpose()?,
-        own: material.own.clone(),
-        provider,
-        ends: material.names.valid.1.min(of_peers.names.valid.1),
-        ca_expiry,
-        contents,
-        trust_contents,
-        trust,
-    })
-}
-
-/// Builds the server and client configurations for connections between members.
-fn for_peers(
-    files: &TlsFiles,
-    material: &Material,
-    names: &MemberNames,
-    trust: &Arc<Trust>,
-    provider: &Arc<CryptoProvider>,
-    now: Timestamp,
-) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), TlsError> {
-    let (mut accepting, mut dialing) =
-        (Verifier::new(trust, Remote::DialingPeer), Verifier::new(trust, Remote::DialedPeer));
-    (accepting.member_names, dialing.member_names) = (Some(names.clone()), Some(names.clone()));
-    accepting.ca_names = trust.peer_ca_names().ok_or(TlsError::NoAuthority(
-        "tls_client_ca: missing, but peer TLS needs a CA to verify the other members; set tls_client_ca or \
-         tls_peer_ca to a CA certificate file",
-    ))?;
-    // Verify this member's own certificate in the way that a peer with the same settings would.
-    let unix_time = UnixTime::since_unix_epoch(Duration::from_millis(now.0.unsigned_abs()));
-    if files.check_time(&material.names, now).is_ok()
-        && let Err(error) = accepting.verify(&material.own.cert, unix_time)
-    {
-        let key = if files.peer_authorities.is_some() { "tls_peer_ca" } else { "tls_client_ca" };
-        tracing::warn!(
-            "{}: other members will reject this certificate ({error}): use a member certificate signed by a CA in {key}",
-            files.certificate.display()
-        );
-    }
-    let mut client = versions(ClientConfig::builder_with_provider(provider.clone()))?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(dialing))
-        .with_client_cert_resolver(Arc::new(own(material)));
-    client.alpn_protocols = vec![b"h2".to_vec()];
-    client.resumption = Resumption::disabled();
-    Ok((server(material, provider, Some(accepting), &[b"h2"])?, Arc::new(client)))
-}
-
-fn server(
-    material: &Material,
-    provider: &Arc<CryptoProvider>,
-    verifier: Option<Verifier>,
-    protocols: &[&[u8]],
-) -> Result<Arc<ServerConfig>, TlsError> {
-    let builder = versions(ServerConfig::builder_with_provider(provider.clone()))?;
-    let verifies_clients = verifier.is_some();
-    let builder = match verifier {
-        Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
-        None => builder.with_no_client_auth(),
-    };
-    let mut config = builder.with_cert_resolver(Arc::new(own(material)));
-    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
-    if verifies_clients {
-        // A resumed session would keep the certificate of its first handshake without verifying it again.
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-    }
-    Ok(Arc::new(config))
-}
-
-fn own(material: &Material) -> SingleCertAndKey {
-    SingleCertAndKey::from((*material.own).clone())
-}
-
-fn versions<Side: ConfigSide>(
-    builder: ConfigBuilder<Side, WantsVersions>,
-) -> Result<ConfigBuilder<Side, WantsVerifier>, TlsError> {
-    builder.with_safe_default_protocol_versions().map_err(|error| TlsError::Rustls(error.to_string()))
+fn unix_time(environment: &Environment) -> UnixTime {
+    UnixTime::since_unix_epoch(Duration::from_millis(environment.wall_clock().0.unsigned_abs()))
 }

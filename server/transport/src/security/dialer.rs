@@ -19,6 +19,7 @@ use super::TlsMode;
 use super::certificates::Certificates;
 use super::socket::Socket;
 use super::trust::Remote;
+use super::verifier::describe;
 
 /// Connects to members. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -48,7 +49,10 @@ impl Dialer {
                     tracing::debug!(%address, %error, "TLS handshake failed; falling back to plaintext")
                 }
                 (Err(error), _) => {
-                    return Err(io::Error::new(error.kind(), format!("TLS with {address} failed: {error}")));
+                    return Err(io::Error::new(
+                        error.kind(),
+                        format!("TLS with {address} failed: {}", describe(&error)),
+                    ));
                 }
                 (socket, _) => return socket,
             }

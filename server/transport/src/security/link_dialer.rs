@@ -57,7 +57,7 @@ impl LinkDialer {
         let (active, trust) = self.certificates.as_ref().map(Certificates::for_connection).unzip();
         let trust = trust.unwrap_or_else(|| watch::channel(Arc::default()).1);
         let current = trust.borrow().clone();
-        if trusted.is_none() && current.exporter_authorities(link).is_none() {
+        if trusted.is_none() && !current.has_exporter_authorities(link) {
             return Err(
                 "no CA is configured to verify the linked cluster; run: quorate link create … --tls-ca FILE --replace".into(),
             );

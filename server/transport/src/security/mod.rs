@@ -1,12 +1,10 @@
 //! TLS and certificate-based authentication.
 //!
-//! - [`files`]: reads the PEM files of the certificate, the key and the CAs; [`key_store`]: Java's formats;
-//! - [`trust`]: the CAs of clients, members and linked clusters (other clusters that exchange data with this
-//!   one); [`revocation`]: revoked certificates;
-//! - [`certificates`]: holds and reloads the TLS configuration; [`cipher_suites`]: the enabled suites;
+//! [`quorate_ca`] reads the files and verifies certificates. This module applies its verdicts to connections:
+//!
+//! - [`certificates`]: holds and reloads the [`active_config`]; [`cipher_suites`]: the enabled suites;
 //! - `verifier`: checks certificates during handshakes; `validity`: checks them while a connection is open;
-//! - [`names`]: extracts the subject and alternative names of a certificate;
-//! - [`member_names`]: verifies that a certificate belongs to a member of this cluster;
+//! - `own_identity`: checks this member's new certificates; [`revocation_record`]: stores the revocations;
 //! - [`acceptor`]: accepts connections with or without TLS; [`socket`]: an established connection;
 //! - [`dialer`]: dials other members; [`link_dialer`]: dials linked clusters;
 //! - [`development`]: certificates of `quorated dev --tls`.
@@ -15,21 +13,20 @@
 //! certificate files. Authorization is in `quorate_core`.
 
 pub mod acceptor;
+pub mod active_config;
 pub mod certificates;
 pub mod cipher_suites;
 pub mod development;
 pub mod dialer;
-pub mod files;
-pub mod key_store;
 pub mod link_dialer;
-pub mod member_names;
 pub mod metrics;
-pub mod names;
-pub mod revocation;
+mod own_identity;
+pub mod revocation_record;
 pub mod socket;
-pub mod trust;
 mod validity;
 mod verifier;
+
+pub use quorate_ca::{files, identity, key_pair, key_store, member_names, names, trust};
 
 /// Whether a port accepts TLS connections, plaintext connections, or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]

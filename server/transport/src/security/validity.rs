@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::Context;
 use std::time::Duration;
 
+use quorate_ca::rejection::Rejection;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -30,7 +31,7 @@ pub(super) struct Validity {
     /// after `INTERVAL_MAX` if that is sooner.
     due: Instant,
     /// Why the chain is no longer trusted. Once set, it stays set.
-    failure: Option<rustls::Error>,
+    failure: Option<Rejection>,
     /// Completes when the next verification is due, to wake the connection's reader.
     alarm: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
@@ -45,7 +46,7 @@ impl Validity {
         trust: watch::Receiver<Arc<Trust>>,
     ) -> Validity {
         // Look one second back, so that a certificate that has expired since the handshake is due at once.
-        let due = next_expiry(chain, UnixTime::now().as_secs().saturating_sub(1));
+        let due = next_expiry(chain, &trust.borrow(), UnixTime::now().as_secs().saturating_sub(1));
         Validity { remote, chain: chain.to_vec(), trust, due, failure: None, alarm: None }
     }
 
@@ -58,7 +59,7 @@ impl Validity {
         {
             let (trust, now) = (self.trust.borrow_and_update().clone(), UnixTime::now());
             self.failure = trust.verify(&self.remote, &self.chain, now).err();
-            self.due = next_expiry(&self.chain, now.as_secs());
+            self.due = next_expiry(&self.chain, &trust, now.as_secs());
             if let Some(error) = &self.failure {
                 let subject = self.chain.first().and_then(|own| Names::of(own)?.subject).unwrap_or_default();
                 tracing::info!(?subject, %error, "closing a connection whose certificate is no longer trusted");
@@ -96,11 +97,12 @@ async fn until_due(mut trust: watch::Receiver<Arc<Trust>>, due: Instant) {
     }
 }
 
-/// Returns the earliest expiry among the certificates in `chain`, at most `INTERVAL_MAX` from now. Ignores
+/// Returns the earliest expiry in `chain` or of a trusted CA, at most `INTERVAL_MAX` from now. Ignores
 /// certificates that expired before `since` (Unix seconds), because a valid chain may include extra
 /// certificates that have long expired.
-fn next_expiry(chain: &[CertificateDer<'_>], since: u64) -> Instant {
-    let ends = chain.iter().filter_map(|certificate| u64::try_from(Names::of(certificate)?.valid.1).ok());
+fn next_expiry(chain: &[CertificateDer<'_>], trust: &Trust, since: u64) -> Instant {
+    let ends = chain.iter().filter_map(|certificate| Some(Names::of(certificate)?.valid.1));
+    let ends = ends.chain(trust.ca_expiries()).filter_map(|end| u64::try_from(end).ok());
     // A certificate is valid through the whole second of its expiry.
     let first = ends.filter(|end| *end >= since).min().map_or(u64::MAX, |end| end + 1);
     Instant::now() + Duration::from_secs(first.saturating_sub(UnixTime::now().as_secs())).min(INTERVAL_MAX)

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use quorate_ca::version_1::Upgraded;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::verify_server_name;
 use rustls::crypto::{WebPkiSupportedAlgorithms, ring, verify_tls12_signature, verify_tls13_signature};
@@ -12,6 +13,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
 use super::member_names::MemberNames;
+use super::names::Names;
 use super::trust::{Remote, Trust};
 
 /// Verifies the certificate of a connection's remote end.
@@ -50,13 +52,34 @@ impl Verifier {
     pub fn verify(&self, chain: &[CertificateDer<'_>], now: UnixTime) -> Result<(), Error> {
         let remote = if self.accepts_links { self.trust.classify(chain, now) } else { self.remote.clone() };
         self.trust.verify(&remote, chain, now)?;
-        self.member_names.as_ref().zip(chain.first()).map_or(Ok(()), |(names, own)| names.check(own))
+        if let Some((names, own)) = self.member_names.as_ref().zip(chain.first()) {
+            names.check(&Names::of(own).unwrap_or_default())?;
+        }
+        Ok(())
     }
 }
 
 fn chain<'a>(own: &'a CertificateDer<'_>, others: &'a [CertificateDer<'_>]) -> Vec<CertificateDer<'a>> {
     let others = others.iter().map(AsRef::as_ref);
     std::iter::once(own.as_ref()).chain(others).map(CertificateDer::from).collect()
+}
+
+/// Returns a client's certificate in a form from which rustls can take the public key.
+fn as_version_3<'a>(certificate: &'a CertificateDer<'_>) -> CertificateDer<'a> {
+    Upgraded::of(certificate).map_or_else(|| certificate.as_ref().into(), |upgraded| upgraded.der)
+}
+
+/// Describes a failed handshake. rustls shows a verifier's own reason only in its debug form.
+pub(super) fn describe(error: &std::io::Error) -> String {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(Error::InvalidCertificate(rustls::CertificateError::Other(reason))) => reason.to_string(),
+        Some(Error::NoCertificatesPresented) => {
+            format!(
+                "{error}; if it has one, `quorate tls check` shows whether its key and issuer are accepted"
+            )
+        }
+        _ => error.to_string(),
+    }
 }
 
 impl ClientCertVerifier for Verifier {
@@ -83,7 +106,7 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, certificate, signed, &self.algorithms)
+        verify_tls12_signature(message, &as_version_3(certificate), signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -92,7 +115,7 @@ impl ClientCertVerifier for Verifier {
         certificate: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, certificate, signed, &self.algorithms)
+        verify_tls13_signature(message, &as_version_3(certificate), signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,6 +1,6 @@
 //! Extracts a certificate's subject, formatted as Java does, and its subject alternative names.
 //!
-//! This module verifies nothing. rustls validates the certificate chain first.
+//! This module verifies nothing.
 
 use std::net::IpAddr;
 
@@ -10,6 +10,19 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::{AttributeTypeAndValue, X509Name};
+
+/// The OIDs of the attributes for which RFC 2253 defines a short name.
+pub(crate) const SHORT_NAMES: [(&str, &str); 9] = [
+    ("2.5.4.3", "CN"),
+    ("2.5.4.6", "C"),
+    ("2.5.4.7", "L"),
+    ("2.5.4.8", "ST"),
+    ("2.5.4.9", "STREET"),
+    ("2.5.4.10", "O"),
+    ("2.5.4.11", "OU"),
+    ("0.9.2342.19200300.100.1.25", "DC"),
+    ("0.9.2342.19200300.100.1.1", "UID"),
+];
 
 /// The names and validity period of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +36,8 @@ pub struct Names {
     pub hosts: Vec<String>,
     /// The IP address subject alternative names.
     pub addresses: Vec<IpAddr>,
+    /// The most specific common name, if the certificate has no subject alternative names at all.
+    pub sole_common_name: Option<String>,
     /// The `notBefore` and `notAfter` times, in seconds since the Unix epoch.
     pub valid: (i64, i64),
 }
@@ -30,7 +45,10 @@ pub struct Names {
 impl Names {
     /// Parses a DER certificate. Returns `None` if it is malformed.
     pub fn of(certificate: &[u8]) -> Option<Names> {
-        let (_, certificate) = X509Certificate::from_der(certificate).ok()?;
+        Some(Names::of_parsed(&X509Certificate::from_der(certificate).ok()?.1))
+    }
+
+    pub(crate) fn of_parsed(certificate: &X509Certificate<'_>) -> Names {
         let (mut uris, mut hosts, mut addresses) = (Vec::new(), Vec::new(), Vec::new());
         if let Ok(Some(names)) = certificate.subject_alternative_name() {
             for name in &names.value.general_names {
@@ -46,13 +64,21 @@ impl Names {
             }
         }
         let validity = certificate.validity();
-        Some(Names {
+        let has_no_alternatives = matches!(certificate.subject_alternative_name(), Ok(None));
+        let common_name = certificate.subject().iter_common_name().last().filter(|_| has_no_alternatives);
+        Names {
+            sole_common_name: common_name.and_then(|name| text(name.attr_value())),
             subject: subject(certificate.subject()),
             uris,
             hosts,
             addresses,
             valid: (validity.not_before.timestamp(), validity.not_after.timestamp()),
-        })
+        }
+    }
+
+    /// Returns the host names and IP addresses for which the certificate is valid.
+    pub fn endpoints(&self) -> Vec<String> {
+        self.hosts.iter().cloned().chain(self.addresses.iter().map(ToString::to_string)).collect()
     }
 
     /// Returns the identities that the certificate authenticates: an `x509` identity for its subject, and a
@@ -98,7 +124,7 @@ fn wrapped(contents: usize) -> usize {
 /// no short name.
 fn part(pair: &AttributeTypeAndValue<'_>) -> Option<String> {
     let (kind, value) = (pair.attr_type().to_id_string(), pair.attr_value());
-    match (short_name(&kind), is_text(value)) {
+    match (SHORT_NAMES.iter().find(|(oid, _)| *oid == kind).map(|(_, name)| *name), is_text(value)) {
         (Some(name), true) => Some(format!("{name}={}", escaped(&text(value)?))),
         (name, _) => {
             let bytes = value.to_der_vec().ok()?;
@@ -106,22 +132,6 @@ fn part(pair: &AttributeTypeAndValue<'_>) -> Option<String> {
             Some(format!("{}=#{bytes}", name.unwrap_or(&kind)))
         }
     }
-}
-
-/// Returns the short name that RFC 2253 defines for an attribute's OID, such as `CN` or `UID`.
-fn short_name(identifier: &str) -> Option<&'static str> {
-    Some(match identifier {
-        "2.5.4.3" => "CN",
-        "2.5.4.6" => "C",
-        "2.5.4.7" => "L",
-        "2.5.4.8" => "ST",
-        "2.5.4.9" => "STREET",
-        "2.5.4.10" => "O",
-        "2.5.4.11" => "OU",
-        "0.9.2342.19200300.100.1.25" => "DC",
-        "0.9.2342.19200300.100.1.1" => "UID",
-        _ => return None,
-    })
 }
 
 /// Returns whether Java formats a value of this ASN.1 type as text. Java does not treat UniversalString as
@@ -155,7 +165,7 @@ fn text(value: &Any<'_>) -> Option<String> {
 
 /// Escapes a value as Java does: the special characters of RFC 2253, `=`, every `#`, NUL, and leading or
 /// trailing white space.
-fn escaped(value: &str) -> String {
+pub(crate) fn escaped(value: &str) -> String {
     let is_white = |letter: char| letter == ' ' || letter == '\r';
     let begin = value.len() - value.trim_start_matches(is_white).len();
     let end = value.trim_end_matches(is_white).len();

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
+use rustls::pki_types::PrivateKeyDer;
 use sha1::{Digest, Sha1};
 use x509_parser::asn1_rs::{Any, FromDer};
 
@@ -27,7 +27,17 @@ pub struct StorePasswords {
 }
 
 impl StorePasswords {
-    pub(super) fn of(&self, path: &Path) -> &str {
+    /// Reads the password of all other files from the first line of a file.
+    ///
+    /// # Errors
+    /// The file is unreadable, or is not text.
+    pub fn read_default(&mut self, path: &Path) -> std::io::Result<()> {
+        let text = quorate_core::text::decode(&std::fs::read(path)?).map_err(std::io::Error::other)?;
+        self.default = text.lines().next().unwrap_or_default().to_owned();
+        Ok(())
+    }
+
+    pub(crate) fn of(&self, path: &Path) -> &str {
         self.by_path.get(path).unwrap_or(&self.default)
     }
 }
@@ -39,12 +49,12 @@ impl fmt::Debug for StorePasswords {
 }
 
 /// The contents of a key store.
-#[derive(Debug, Default)]
-pub(super) struct KeyStore {
-    /// The first private key, with its certificate chain.
-    pub identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
+#[derive(Default)]
+pub(crate) struct KeyStore {
+    /// Each certificate chain, with its private key in PKCS#8 format.
+    pub identities: Vec<(Vec<Vec<u8>>, Vec<u8>)>,
     /// The certificates that are marked as trusted.
-    pub trusted: Vec<CertificateDer<'static>>,
+    pub trusted: Vec<Vec<u8>>,
 }
 
 impl KeyStore {
@@ -61,12 +71,6 @@ impl KeyStore {
             _ => Ok(None),
         }
     }
-
-    fn add_key(&mut self, chain: Vec<CertificateDer<'static>>, pkcs8: Vec<u8>) {
-        if self.identity.is_none() && !chain.is_empty() {
-            self.identity = Some((chain, PrivatePkcs8KeyDer::from(pkcs8).into()));
-        }
-    }
 }
 
 #[cfg(feature = "pkcs12")]
@@ -75,23 +79,61 @@ fn pkcs12(contents: &[u8], password: &str) -> Result<KeyStore, String> {
 
     let parsed = p12_keystore::KeyStore::from_pkcs12(contents, password, Pkcs12ImportPolicy::Strict);
     let parsed = parsed.map_err(|error| format!("{WRONG_PASSWORD} ({error})"))?;
-    let der = |certificate: &p12_keystore::Certificate| CertificateDer::from(certificate.as_der().to_vec());
+    let der = |certificate: &p12_keystore::Certificate| certificate.as_der().to_vec();
     let mut store = KeyStore::default();
     for (_, entry) in parsed.entries() {
         match entry {
             KeyStoreEntry::PrivateKeyChain(chain) => {
-                store.add_key(chain.certs().iter().map(der).collect(), chain.key().as_der().to_vec());
+                store
+                    .identities
+                    .push((chain.certs().iter().map(der).collect(), chain.key().as_der().to_vec()));
             }
             KeyStoreEntry::Certificate(certificate) => store.trusted.push(der(certificate)),
             KeyStoreEntry::Secret(_) => {}
         }
     }
+    let has_certificates = || {
+        p12_keystore::Pkcs12Archive::from_pkcs12(contents, password).is_ok_and(|all| !all.certs.is_empty())
+    };
+    if store.identities.is_empty() && store.trusted.is_empty() && has_certificates() {
+        return Err(
+            "the key store has no private key and no trusted certificate: add a CA with keytool -importcert"
+                .into(),
+        );
+    }
     Ok(store)
+}
+
+/// Decrypts a PKCS#8 EncryptedPrivateKeyInfo. That is also how PKCS12 stores a key, so this wraps it in a store
+/// (RFC 7292, section 4), whose library knows the ciphers of both OpenSSL and Java.
+#[cfg(feature = "pkcs12")]
+pub(crate) fn decrypt_pkcs8(encrypted: &[u8], password: &str) -> Result<PrivateKeyDer<'static>, String> {
+    use crate::der::{octets, sequence, tagged};
+
+    const DATA: &[u64] = &[1, 2, 840, 113549, 1, 7, 1];
+    const SHROUDED_KEY_BAG: &[u64] = &[1, 2, 840, 113549, 1, 12, 10, 1, 2];
+    const VERSION_3: &[u8] = &[2, 1, 3];
+    let typed = |oid: &[u64], value: &[u8]| {
+        sequence(&[&yasna::construct_der(|out| out.write_oid(&oid.to_vec().into())), &tagged(0, value)])
+    };
+    let data = |element: &[u8]| typed(DATA, &octets(&sequence(&[element])));
+    let store = sequence(&[VERSION_3, &data(&data(&typed(SHROUDED_KEY_BAG, encrypted)))]);
+    let bag = p12_keystore::Pkcs12Archive::from_pkcs12(&store, password)
+        .ok()
+        .and_then(|mut store| store.keys.pop());
+    bag.map(|bag| PrivateKeyDer::Pkcs8(bag.key.as_der().to_vec().into())).ok_or_else(|| {
+        format!("the key is encrypted, and {WRONG_PASSWORD}; for a cipher other than AES, convert it with openssl pkcs8 -topk8")
+    })
+}
+
+#[cfg(not(feature = "pkcs12"))]
+pub(crate) fn decrypt_pkcs8(_encrypted: &[u8], _password: &str) -> Result<PrivateKeyDer<'static>, String> {
+    Err("the key is encrypted, but this program was built without the pkcs12 feature; decrypt it with openssl pkey".into())
 }
 
 #[cfg(not(feature = "pkcs12"))]
 fn pkcs12(_contents: &[u8], _password: &str) -> Result<KeyStore, String> {
-    Err("the file is PKCS12, but quorated was built without the pkcs12 feature; convert the file with \
+    Err("the file is PKCS12, but this program was built without the pkcs12 feature; convert the file with \
          openssl pkcs12 -nodes"
         .into())
 }
@@ -130,21 +172,17 @@ fn jks_entries(body: &[u8], password: &[u8]) -> Result<KeyStore, String> {
                 let (encrypted, length) = reader.field(4).zip(reader.number(4)).ok_or(DAMAGED)?;
                 let chain =
                     (0..length).map(|_| reader.certificate()).collect::<Option<_>>().ok_or(DAMAGED)?;
-                if store.identity.is_none() && !password.is_empty() {
-                    store.add_key(
-                        chain,
-                        decrypt_key(encrypted, password).ok_or(
-                            "cannot decrypt the private key: its password must be the same as the key \
-                             store's password",
-                        )?,
-                    );
+                match decrypt_key(encrypted, password) {
+                    Some(key) => store.identities.push((chain, key)),
+                    None if password.is_empty() || !store.identities.is_empty() => {}
+                    None => return Err("cannot decrypt the private key: its password must be the same as the key store's password".into()),
                 }
             }
             Some(2) => store.trusted.push(reader.certificate().ok_or(DAMAGED)?),
             _ => return Err(DAMAGED.into()),
         }
     }
-    Ok(store)
+    if reader.0.is_empty() { Ok(store) } else { Err(DAMAGED.into()) }
 }
 
 /// Decrypts a JKS key. The ciphertext is a salt, the key XORed with a chain of hashes, and a checksum.
@@ -181,8 +219,8 @@ impl<'a> Reader<'a> {
         self.take(length)
     }
 
-    fn certificate(&mut self) -> Option<CertificateDer<'static>> {
+    fn certificate(&mut self) -> Option<Vec<u8>> {
         let _kind = self.field(2)?;
-        Some(self.field(4)?.to_vec().into())
+        Some(self.field(4)?.to_vec())
     }
 }

@@ -1,4 +1,7 @@
-//! `quorate tls`: creates a CA, and issues and revokes certificates, for teams that have no CA of their own.
+//! `quorate tls`: a CA for teams that have none, and an offline check of any TLS files.
+
+mod check;
+mod renew;
 
 use std::path::{Path, PathBuf};
 
@@ -10,9 +13,9 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::home::expand_home;
 use crate::output::table::{Cell, Table};
-use crate::values::read_text;
+use crate::values::{parse_member_id, read_text};
 
-/// Create a CA, and create and revoke TLS certificates.
+/// Create a CA, and create, renew, revoke and check TLS certificates.
 #[derive(Args, Debug)]
 pub struct TlsCommandArguments {
     #[command(subcommand)]
@@ -23,7 +26,9 @@ pub struct TlsCommandArguments {
 enum TlsCommand {
     CreateCa(CreateCaArguments),
     CreateCert(CreateCertArguments),
+    Renew(renew::RenewArguments),
     Revoke(RevokeArguments),
+    Check(check::CheckArguments),
 }
 
 /// Create a CA: the certificate ca.pem, for all members and clients, and the signing key ca-key.pem.
@@ -76,6 +81,7 @@ enum OwnerArguments {
     /// Create a member certificate, which authenticates the member to its peers.
     Member {
         /// Id of the member (member_id).
+        #[arg(value_parser = parse_member_id)]
         id: u64,
         /// Host names and IP addresses at which clients reach the member, comma-separated.
         #[arg(long, value_delimiter = ',', required = true, value_name = "HOST,…")]
@@ -115,6 +121,8 @@ struct RevokedJson {
 pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
     let (created, pair) = match arguments.command {
         TlsCommand::Revoke(arguments) => return revoke(arguments, context),
+        TlsCommand::Renew(arguments) => return renew::run(arguments, context),
+        TlsCommand::Check(arguments) => return check::run(arguments, context),
         TlsCommand::CreateCa(arguments) => {
             let (_, own) = CertificateAuthority::create(&arguments.name, arguments.days).map_err(failure)?;
             (CreatedJson { identity: None, ..files(&arguments.dir, "ca") }, own)
@@ -134,6 +142,10 @@ pub fn run(arguments: TlsCommandArguments, context: &Context) -> Outcome {
             )
         }
     };
+    if created.identity.is_some() && created.certificate.exists() {
+        return Err(Failure::other(format!("{}: the file exists", created.certificate.display()))
+            .with_hint("to replace a certificate and keep its names, use `quorate tls renew`"));
+    }
     if let Some(directory) = created.key.parent() {
         std::fs::create_dir_all(directory)?;
     }
@@ -208,7 +220,7 @@ fn failure(error: CaError) -> Failure {
 mod tests {
     use clap::Parser;
 
-    use crate::command_line::Arguments;
+    use crate::arguments::Arguments;
 
     #[test]
     fn an_unexpanded_home_never_becomes_a_directory() {

@@ -1,0 +1,129 @@
+//! `quorate tls renew`: replaces certificates with new ones that have the same names.
+
+use std::fs::{self, OpenOptions};
+use std::io::{self, Write};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, fchown};
+use std::path::{Path, PathBuf};
+
+use clap::Args;
+use quorate_ca::Pair;
+use serde::Serialize;
+
+use super::{directory, load_ca};
+use crate::context::Context;
+use crate::failure::{Failure, Outcome};
+use crate::output::table::{Cell, Table};
+use crate::values::read_text;
+
+/// Replace certificates and their keys, keeping their subject, names and usages.
+///
+/// The CA in --dir signs the new certificates. To rotate a CA, give the new CA's directory. The previous
+/// certificate stays valid until it expires, and is kept as FILE.previous for `quorate tls revoke`.
+#[derive(Args, Debug)]
+pub struct RenewArguments {
+    /// Certificates to renew (PEM files).
+    #[arg(required = true)]
+    certificates: Vec<PathBuf>,
+    /// File for the new key of a single certificate. Default: the certificate's file if that contains a key, and
+    /// otherwise NAME-key.pem for NAME.pem.
+    #[arg(long, value_name = "FILE")]
+    key: Option<PathBuf>,
+    /// Validity period in days.
+    #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
+    days: u32,
+    /// Directory that contains ca.pem and ca-key.pem.
+    #[arg(long, default_value = ".", value_parser = directory)]
+    dir: PathBuf,
+}
+
+#[derive(Debug, Serialize)]
+struct RenewedJson {
+    renewed: Vec<FilesJson>,
+}
+
+#[derive(Debug, Serialize)]
+struct FilesJson {
+    certificate: PathBuf,
+    key: PathBuf,
+}
+
+pub fn run(arguments: RenewArguments, context: &Context) -> Outcome {
+    if arguments.key.is_some() && arguments.certificates.len() > 1 {
+        return Err(Failure::usage("--key applies to a single certificate"));
+    }
+    let ca = load_ca(&arguments.dir)?;
+    // Issue all certificates first, so that a wrong argument changes no file.
+    let mut issued = Vec::new();
+    for certificate in &arguments.certificates {
+        let about = |problem: String| Failure::usage(format!("{}: {problem}", certificate.display()));
+        // In a CA rotation, the list that may revoke the certificate lies beside it.
+        let lists = [arguments.dir.join("crl.pem"), certificate.with_file_name("crl.pem")];
+        let lists = lists
+            .iter()
+            .filter(|list| list.exists())
+            .map(|list| read_text(list))
+            .collect::<Outcome<String>>()?;
+        let old = read_text(certificate)?;
+        let pair = ca.renew(&old, &lists, arguments.days).map_err(|error| about(error.to_string()))?;
+        let key = arguments.key.clone().or_else(|| default_key(certificate, &old));
+        let key = key.ok_or_else(|| about("give the file for the new key with --key".into()))?;
+        issued.push((FilesJson { certificate: certificate.clone(), key }, old, pair));
+    }
+    for (files, old, pair) in &issued {
+        install(files, old, pair)?;
+    }
+    let document = RenewedJson { renewed: issued.into_iter().map(|(files, ..)| files).collect() };
+    context.output.show(&document, |style| {
+        let mut table = Table::new(&["RENEWED", "KEY"]);
+        for FilesJson { certificate, key } in &document.renewed {
+            table.row(vec![Cell::text(certificate.to_string_lossy()), Cell::text(key.to_string_lossy())]);
+        }
+        table.render(style)
+    })
+}
+
+fn default_key(certificate: &Path, contents: &str) -> Option<PathBuf> {
+    if contents.contains("PRIVATE KEY-----") {
+        return Some(certificate.into());
+    }
+    let name = certificate.file_name()?.to_str()?.strip_suffix(".pem")?;
+    let key = certificate.with_file_name(format!("{name}-key.pem"));
+    // Do not guess if the key follows openssl's usual naming instead.
+    (key.exists() || !certificate.with_extension("key").exists()).then_some(key)
+}
+
+/// Writes all new files before it renames any, so that readers see a mismatched pair only for an instant.
+fn install(FilesJson { certificate, key }: &FilesJson, old: &str, pair: &Pair) -> io::Result<()> {
+    let mut files = vec![(certificate.with_added_extension("previous"), old.to_owned())];
+    if key == certificate {
+        files.push((key.clone(), format!("{}{}", pair.certificate, pair.key)));
+    } else {
+        // Keep the old key too, in case --key names the wrong file.
+        files.extend(fs::read_to_string(key).ok().map(|old| (key.with_added_extension("previous"), old)));
+        files.extend([(key.clone(), pair.key.clone()), (certificate.clone(), pair.certificate.clone())]);
+    }
+    let staged = files.iter().map(|(path, contents)| {
+        stage(path, contents)
+            .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))
+    });
+    staged
+        .collect::<io::Result<Vec<_>>>()?
+        .into_iter()
+        .try_for_each(|(partial, path)| fs::rename(partial, path))
+}
+
+/// Writes the replacement of a file beside it, with the same owner and mode. Returns both paths.
+fn stage(path: &Path, contents: &str) -> io::Result<(PathBuf, PathBuf)> {
+    let path = path.canonicalize().unwrap_or_else(|_| path.into());
+    let partial = path.with_added_extension("partial");
+    // An interrupted run may have left the file. If it cannot be removed, creating it fails.
+    let _ = fs::remove_file(&partial);
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&partial)?;
+    if let Ok(old) = fs::metadata(&path) {
+        fchown(&file, Some(old.uid()), Some(old.gid()))?;
+        file.set_permissions(old.permissions())?;
+    }
+    file.write_all(contents.as_bytes())?;
+    file.sync_all()?;
+    Ok((partial, path))
+}

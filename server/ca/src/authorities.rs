@@ -1,0 +1,152 @@
+//! Verifies a certificate chain against the certificates of one CA file.
+//!
+//! - A listed CA whose issuer is listed too is an intermediate, so the whole chain above it is validated.
+//! - Any other listed CA is a trust anchor. webpki takes anchors on faith, so this module checks them.
+//! - Every listed certificate is also pinned: a remote end may present exactly these bytes as its own.
+
+use std::cell::RefCell;
+use std::collections::BTreeSet;
+
+use rustls::DistinguishedName;
+use rustls::crypto::ring;
+use rustls::pki_types::{CertificateDer, SignatureVerificationAlgorithm, TrustAnchor, UnixTime};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath, anchor_from_trusted_cert};
+use x509_parser::oid_registry::OID_PKCS1_SHA1WITHRSA;
+
+use crate::certificate::{Certificate, Usage};
+use crate::rejection::Rejection;
+use crate::revocation::Revocations;
+use crate::version_1::{OverOriginal, Upgraded};
+
+/// The trusted certificates for one kind of remote end. It may be empty.
+#[derive(Debug, Default)]
+pub(crate) struct Authorities {
+    pub listed: Vec<Certificate>,
+    anchors: Vec<TrustAnchor<'static>>,
+    /// The certificate of each anchor. Empty if only the anchors are known.
+    roots: Vec<Certificate>,
+    intermediates: Vec<CertificateDer<'static>>,
+}
+
+impl Authorities {
+    pub fn new(listed: Vec<Certificate>) -> Authorities {
+        let mut own = Authorities::default();
+        for ca in listed.iter().filter(|certificate| certificate.is_ca) {
+            // A CA that webpki cannot validate is still trusted, because the operator has listed it.
+            let is_intermediate = listed.iter().any(|issuer| ca.is_signed_by(issuer) == Some(true))
+                && EndEntityCert::try_from(&ca.der).is_ok()
+                && ca.parsed().signature_algorithm.algorithm != OID_PKCS1_SHA1WITHRSA;
+            if is_intermediate {
+                own.intermediates.push(ca.der.clone());
+            } else if let Ok(anchor) = anchor_from_trusted_cert(&ca.der) {
+                own.anchors.push(anchor.to_owned());
+                own.roots.push(ca.clone());
+            }
+        }
+        Authorities { listed, ..own }
+    }
+
+    pub fn of_anchors(anchors: Vec<TrustAnchor<'static>>) -> Authorities {
+        Authorities { anchors, ..Authorities::default() }
+    }
+
+    /// Returns the issuers to advertise in a handshake. Java sends only a certificate from one of them.
+    pub fn names(&self) -> Vec<DistinguishedName> {
+        let name = |listed: &Certificate| match listed.is_ca {
+            true => listed.parsed().subject().as_raw().to_vec(),
+            false => listed.parsed().issuer().as_raw().to_vec(),
+        };
+        self.listed.iter().map(name).collect::<BTreeSet<_>>().into_iter().map(Into::into).collect()
+    }
+
+    /// Verifies `leaf`, which the remote end has presented together with `others`.
+    pub fn verify(
+        &self,
+        leaf: &Certificate,
+        others: &[CertificateDer<'_>],
+        usage: Usage,
+        revocations: &Revocations,
+        now: UnixTime,
+    ) -> Result<(), Rejection> {
+        leaf.check_leaf(usage)?;
+        leaf.check_time(now)?;
+        let upgraded = Upgraded::of(&leaf.der);
+        let end = EndEntityCert::try_from(upgraded.as_ref().map_or(&leaf.der, |upgraded| &upgraded.der))?;
+        if !self.listed.iter().any(|listed| listed.der == leaf.der) {
+            let supported = ring::default_provider().signature_verification_algorithms.all;
+            let algorithms: Vec<_> =
+                supported.iter().map(|inner| OverOriginal(*inner, upgraded.as_ref())).collect();
+            let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+                algorithms.iter().map(|one| one as _).collect();
+            let candidates: Vec<_> = others
+                .iter()
+                .chain(&self.intermediates)
+                .map(|der| CertificateDer::from(der.as_ref()))
+                .collect();
+            // webpki tries the next path after an error, but cannot carry our reason.
+            let rejected = RefCell::new(None);
+            let check = |path: &VerifiedPath<'_>| {
+                self.check_path(path, usage, revocations, now).map_err(|rejection| {
+                    rejected.replace(Some(rejection));
+                    webpki::Error::UnknownIssuer
+                })
+            };
+            let purpose = match usage {
+                Usage::Client => KeyUsage::client_auth(),
+                Usage::Server => KeyUsage::server_auth(),
+            };
+            end.verify_for_usage(&algorithms, &self.anchors, &candidates, now, purpose, None, Some(&check))
+                .map_err(|error| rejected.take().unwrap_or_else(|| self.explain(leaf, error)))?;
+        }
+        revocations.check(leaf)?;
+        // A presented certificate may lie above the anchor, and so outside the path.
+        others
+            .iter()
+            .filter_map(|der| Certificate::parse(der))
+            .try_for_each(|other| revocations.check(&other))
+    }
+
+    /// Checks what webpki does not: revocation, the CAs' key usage, and the anchor's own certificate.
+    fn check_path(
+        &self,
+        path: &VerifiedPath<'_>,
+        usage: Usage,
+        revocations: &Revocations,
+        now: UnixTime,
+    ) -> Result<(), Rejection> {
+        for intermediate in path.intermediate_certificates() {
+            let ca = Certificate::parse(&intermediate.der()).ok_or(webpki::Error::BadDer)?;
+            if !ca.is_ca {
+                return Err(not_a_ca(&ca));
+            }
+            revocations.check(&ca)?;
+            revocations.verify_lists_of(&ca)?;
+        }
+        // Compare addresses, because a renewed CA certificate gives an anchor equal to the expired one's.
+        let root =
+            self.anchors.iter().zip(&self.roots).find(|(anchor, _)| std::ptr::eq(*anchor, path.anchor()));
+        let Some((_, root)) = root else { return Ok(()) };
+        let below = path.intermediate_certificates().filter(|ca| ca.subject() != ca.issuer()).count();
+        if root.path_length_max.is_some_and(|max| below > max as usize) {
+            return Err(webpki::Error::PathLenConstraintViolated.into());
+        }
+        root.check_time(now)?;
+        root.check_extended_usage(usage)?;
+        revocations.check(root)
+    }
+
+    /// Says why a listed issuer does not count, where webpki would only report an unknown one.
+    fn explain(&self, leaf: &Certificate, error: webpki::Error) -> Rejection {
+        match self.listed.iter().find(|listed| leaf.issuer.matches(&listed.subject)) {
+            Some(issuer) if !issuer.is_ca && !leaf.issuer.matches(&leaf.subject) => not_a_ca(issuer),
+            Some(issuer) => issuer.check_key().err().unwrap_or_else(|| error.into()),
+            None => error.into(),
+        }
+    }
+}
+
+fn not_a_ca(issuer: &Certificate) -> Rejection {
+    Rejection::Invalid(format!(
+        "{issuer} cannot issue others: a CA needs X.509 version 3, basicConstraints=CA:TRUE and the key usage keyCertSign"
+    ))
+}

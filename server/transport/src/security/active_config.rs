@@ -1,0 +1,146 @@
+//! Builds rustls's configuration for each port from this member's identity and what it trusts.
+
+use std::sync::Arc;
+
+use rustls::client::Resumption;
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::UnixTime;
+use rustls::server::NoServerSessionStorage;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ConfigBuilder, ConfigSide, ServerConfig, WantsVerifier, WantsVersions};
+
+use super::ClientAuth;
+use super::certificates::Uses;
+use super::files::TlsError;
+use super::key_pair::KeyPair;
+use super::member_names::MemberNames;
+use super::own_identity::OwnIdentity;
+use super::trust::{Remote, Trust};
+use super::verifier::Verifier;
+
+/// The TLS configurations built from one version of the files.
+#[derive(Debug)]
+pub struct ActiveConfig {
+    pub(super) identity: OwnIdentity,
+    pub(super) trust: Arc<Trust>,
+    /// The server configuration for gRPC clients.
+    pub grpc: Arc<ServerConfig>,
+    /// The server configuration for ZooKeeper clients.
+    pub zookeeper: Arc<ServerConfig>,
+    /// The server configuration for metrics and health. It requests no client certificate, because probes and
+    /// scrapers have none.
+    pub http: Arc<ServerConfig>,
+    /// The server configuration for the web console and Consul's API. It requests client certificates,
+    /// because both expose data that is subject to access control.
+    pub console: Arc<ServerConfig>,
+    /// The server and client configurations for peer connections.
+    pub members: Option<(Arc<ServerConfig>, Arc<ClientConfig>)>,
+    /// This member's certificate chain and key.
+    pub own: Arc<CertifiedKey>,
+    /// The cryptography provider, with the enabled cipher suites.
+    pub provider: Arc<CryptoProvider>,
+    /// When this member's certificate expires, in seconds since the Unix epoch.
+    pub ends: i64,
+    /// The earliest upcoming expiry of any CA certificate, in seconds since the Unix epoch. If all CA
+    /// certificates have expired, this is the most recent expiry.
+    pub(super) ca_expiry: Option<i64>,
+}
+
+pub(super) fn build(
+    uses: &Uses,
+    identity: OwnIdentity,
+    trust: Arc<Trust>,
+    now: UnixTime,
+) -> Result<ActiveConfig, TlsError> {
+    let provider = Arc::new(uses.cipher_suites.provider());
+    let (pair, peer_pair) = (&identity.for_clients, &identity.for_peers);
+    let client_cas = trust.client_ca_names().filter(|_| uses.client_auth != ClientAuth::None);
+    if uses.clients && uses.client_auth != ClientAuth::None && client_cas.is_none() {
+        return Err(TlsError::NoAuthority(
+            "tls_client_ca: missing, but required to verify client certificates; set it to a CA certificate \
+             file, or set tls_client_auth = \"none\"",
+        ));
+    }
+    let of_clients = |accepts_links| {
+        let mut verifier = Verifier::new(&trust, Remote::Client);
+        verifier.ca_names = client_cas.clone()?;
+        verifier.ca_names.extend(trust.link_ca_names().into_iter().filter(|_| accepts_links));
+        verifier.accepts_links = accepts_links;
+        verifier.is_optional = uses.client_auth == ClientAuth::Want;
+        Some(verifier)
+    };
+    let members = uses.members.as_ref().map(|names| for_peers(peer_pair, names, &trust, &provider));
+    // Skip expired certificates, because CA bundles often contain some that expired long ago.
+    let intermediates = pair.chain[1..].iter().chain(&peer_pair.chain[1..]);
+    let ends: Vec<i64> = trust.ca_expiries().chain(intermediates.map(|ca| ca.names.valid.1)).collect();
+    let ca_expiry =
+        ends.iter().filter(|end| **end >= now.as_secs() as i64).min().or(ends.iter().max()).copied();
+    Ok(ActiveConfig {
+        grpc: server(pair, &provider, of_clients(true), &[b"h2"])?,
+        zookeeper: server(pair, &provider, of_clients(false), &[])?,
+        console: server(pair, &provider, of_clients(false), &[b"http/1.1"])?,
+        http: server(pair, &provider, None, &[b"http/1.1"])?,
+        members: members.transpose()?,
+        own: pair.certified.clone(),
+        provider,
+        ends: pair.leaf().names.valid.1.min(peer_pair.leaf().names.valid.1),
+        ca_expiry,
+        identity,
+        trust,
+    })
+}
+
+/// Builds the server and client configurations for connections between members.
+fn for_peers(
+    pair: &KeyPair,
+    names: &MemberNames,
+    trust: &Arc<Trust>,
+    provider: &Arc<CryptoProvider>,
+) -> Result<(Arc<ServerConfig>, Arc<ClientConfig>), TlsError> {
+    let (mut accepting, mut dialing) =
+        (Verifier::new(trust, Remote::DialingPeer), Verifier::new(trust, Remote::DialedPeer));
+    (accepting.member_names, dialing.member_names) = (Some(names.clone()), Some(names.clone()));
+    accepting.ca_names = trust.peer_ca_names().ok_or(TlsError::NoAuthority(
+        "tls_client_ca: missing, but peer TLS needs a CA to verify the other members; set tls_client_ca or \
+         tls_peer_ca to a CA certificate file",
+    ))?;
+    let mut client = versions(ClientConfig::builder_with_provider(provider.clone()))?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(dialing))
+        .with_client_cert_resolver(Arc::new(own(pair)));
+    client.alpn_protocols = vec![b"h2".to_vec()];
+    client.resumption = Resumption::disabled();
+    Ok((server(pair, provider, Some(accepting), &[b"h2"])?, Arc::new(client)))
+}
+
+fn server(
+    pair: &KeyPair,
+    provider: &Arc<CryptoProvider>,
+    verifier: Option<Verifier>,
+    protocols: &[&[u8]],
+) -> Result<Arc<ServerConfig>, TlsError> {
+    let builder = versions(ServerConfig::builder_with_provider(provider.clone()))?;
+    let verifies_clients = verifier.is_some();
+    let builder = match verifier {
+        Some(verifier) => builder.with_client_cert_verifier(Arc::new(verifier)),
+        None => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(Arc::new(own(pair)));
+    config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
+    if verifies_clients {
+        // A resumed session would keep the certificate of its first handshake without verifying it again.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+    }
+    Ok(Arc::new(config))
+}
+
+fn own(pair: &KeyPair) -> SingleCertAndKey {
+    SingleCertAndKey::from((*pair.certified).clone())
+}
+
+fn versions<Side: ConfigSide>(
+    builder: ConfigBuilder<Side, WantsVersions>,
+) -> Result<ConfigBuilder<Side, WantsVerifier>, TlsError> {
+    builder.with_safe_default_protocol_versions().map_err(|error| TlsError::Rustls(error.to_string()))
+}
