@@ -109,6 +109,7 @@ impl WireOptions {
 
 impl Api {
     pub fn new(global: &GlobalArguments) -> Outcome<Api> {
+        global.auth.iter().try_for_each(AuthArgument::check)?;
         let names: Vec<&str> =
             global.endpoints.iter().map(|name| name.trim()).filter(|name| !name.is_empty()).collect();
         if names.is_empty() {
@@ -418,7 +419,11 @@ impl Api {
 
     fn unreachable(&self, error: Unreachable) -> Failure {
         match error.tls {
-            Some(reason) => self.unreachable_failure().with_hint(reason),
+            Some(reason) if quorate::tls::is_rejection(&reason) => Failure::from_cluster(
+                &quorate_core::error::Error::new(quorate::ErrorKind::AuthFailed, reason),
+                "",
+            ),
+            Some(reason) => Failure::unavailable(format!("{}: {reason}", self.unreachable_failure())),
             None => self.unreachable_failure(),
         }
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::process::{Child, Command};
 
 use crate::arguments::Format;
-use crate::failure::{Failure, Outcome, UNAVAILABLE};
+use crate::failure::{Failure, Outcome};
 use crate::fence::{Fence, GRACE};
 use crate::job::{Job, Signals};
 use crate::output::Output;
@@ -24,17 +24,17 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs `command` with the extra variables in `environment` and waits for it to exit. Terminates the command
-/// early if `lost` resolves to a message saying why the lock was lost, or if `fence` signals that the session
+/// early if `lost` resolves to an error saying why the lock was lost, or if `fence` signals that the session
 /// is about to expire.
 ///
 /// # Errors
 /// The error carries the exit code for this process. That is the command's own code if the command fails, 5
-/// if it was terminated early, and 126 or 127 (as in shells) if it cannot be started.
+/// or 6 if it was terminated early, and 126 or 127 (as in shells) if it cannot be started.
 pub async fn run(
     output: &Output,
     command: &[String],
     environment: &[(&str, String)],
-    lost: impl Future<Output = String>,
+    lost: impl Future<Output = Failure>,
     mut fence: Option<Fence>,
 ) -> Outcome {
     const UNCONFIRMED: &str =
@@ -58,7 +58,7 @@ pub async fn run(
             // Losing the lock takes priority over all other events.
             biased;
             stop_reason = &mut lost => break stop_reason,
-            () = due(&mut fence) => break UNCONFIRMED.into(),
+            () = due(&mut fence) => break Failure::unavailable(UNCONFIRMED),
             status = child.wait() => {
                 let status = status?;
                 job.ended(status);
@@ -87,9 +87,14 @@ pub async fn run(
     if let Some(fence) = fence {
         fence.release();
     }
-    match output.format {
-        Format::Table => Err(Failure::Silent(UNAVAILABLE)),
-        Format::Json => Err(Failure::unavailable(format!("{stop_reason}; {program} was terminated"))),
+    match (output.format, stop_reason) {
+        (Format::Json, Failure::Message { kind, code, message, hint }) => Err(Failure::Message {
+            kind,
+            code,
+            message: format!("{message}; {program} was terminated"),
+            hint,
+        }),
+        (_, reason) => Err(Failure::Silent(reason.exit_code())),
     }
 }
 
@@ -219,7 +224,7 @@ mod tests {
         let script = format!("trap 'touch {}; exit 0' TERM; sleep 600 & wait", mark.display());
         let lost = async {
             tokio::time::sleep(Duration::from_millis(300)).await;
-            "the lock is lost".to_string()
+            Failure::unavailable("the lock is lost")
         };
         let failure =
             run(&Output::new(Format::Table), &shell(&script), &[], lost, None).await.expect_err("lost");
@@ -238,11 +243,11 @@ mod tests {
 
     /// Simulates losing the lock as soon as `file` is non-empty.
     #[cfg(target_os = "linux")]
-    async fn lost_after(file: &Path) -> String {
+    async fn lost_after(file: &Path) -> Failure {
         while std::fs::read(file).unwrap_or_default().is_empty() {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
-        "the lock is lost".to_string()
+        Failure::unavailable("the lock is lost")
     }
 
     #[cfg(target_os = "linux")]

@@ -161,6 +161,7 @@ impl Failure {
                     quorate_core::text::escape_json(json!({ "error": error }).to_string())
                 }
             };
+            let text = crate::values::without_tokens(&text);
             // Ignore a failed write: if standard error is closed, the error cannot be reported anywhere else.
             let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{text}\n"));
         }

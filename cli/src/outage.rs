@@ -11,14 +11,17 @@ use crate::output::Output;
 #[derive(Debug, Default)]
 pub struct Outage {
     is_disconnected: bool,
+    has_named_certificate: bool,
     failures: u32,
 }
 
 impl Outage {
     /// Records that a stream or connection attempt has failed. Prints a warning with `reason` only for the
-    /// first failure of an outage.
+    /// first failure of an outage, and for the first about a certificate, which waiting will not repair.
     pub fn begin(&mut self, output: &Output, reason: &dyn Display) {
-        if !std::mem::replace(&mut self.is_disconnected, true) {
+        let is_news = reason.to_string().contains("certificate")
+            && !std::mem::replace(&mut self.has_named_certificate, true);
+        if !std::mem::replace(&mut self.is_disconnected, true) || is_news {
             output.warn(&format!("disconnected: {reason}; reconnecting"));
         }
     }

@@ -1,12 +1,15 @@
 //! Parses values on the command line: durations, data, credentials, ACL entries, session ids, addresses. The
 //! cluster checks paths and limits.
 
+use std::ffi::OsStr;
 use std::io::Read;
 use std::path::Path;
 use std::str::FromStr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use clap::builder::{TypedValueParser, ValueParserFactory};
+use quorate_core::access::accounts::{TOKEN, TOKEN_PREFIX};
 use quorate_core::access::acl::AclEntry;
 use quorate_core::id::SessionId;
 use quorate_core::text::decode;
@@ -102,12 +105,91 @@ impl FromStr for AuthArgument {
     type Err = String;
 
     fn from_str(text: &str) -> Result<AuthArgument, String> {
-        match text.split_once(':') {
-            Some((scheme, credential)) if !scheme.is_empty() && !credential.is_empty() => {
-                Ok(AuthArgument { scheme: scheme.into(), credential: credential.into() })
-            }
-            _ => Err("expected SCHEME:CREDENTIAL, such as digest:alice:secret".into()),
+        // Files and variables add these. A password may end with a space, but not with a line break.
+        let text = text.trim_start_matches('\u{feff}').trim_start().trim_end_matches(['\r', '\n']);
+        let (scheme, credential) = if text.starts_with(TOKEN_PREFIX) {
+            (TOKEN, text)
+        } else {
+            text.split_once(':').unwrap_or_default()
+        };
+        let scheme = scheme.to_ascii_lowercase();
+        let credential =
+            if scheme == TOKEN { credential.trim_start_matches('\u{feff}').trim() } else { credential };
+        if scheme.is_empty() || credential.is_empty() {
+            return Err("expected SCHEME:CREDENTIAL, such as token:TOKEN or user:NAME:PASSWORD".into());
         }
+        Ok(AuthArgument { scheme, credential: credential.into() })
+    }
+}
+
+impl AuthArgument {
+    /// Rejects a credential that no member accepts. In a header, it could be taken for another kind, or ignored.
+    pub fn check(&self) -> Result<(), Failure> {
+        let is_token = self.credential.starts_with(TOKEN_PREFIX)
+            && self.credential.bytes().all(|byte| byte.is_ascii_graphic());
+        let detail = match self.scheme.as_str() {
+            TOKEN if !is_token => "a token is one word that starts with qt_",
+            TOKEN | "user" | "digest" | "basic" => return Ok(()),
+            _ => "unsupported scheme: use token:TOKEN, user:NAME:PASSWORD or digest:NAME:PASSWORD",
+        };
+        Err(Failure::from_cluster(
+            &quorate_core::error::Error::new(quorate::ErrorKind::AuthFailed, detail),
+            "",
+        ))
+    }
+}
+
+impl ValueParserFactory for AuthArgument {
+    type Parser = Secret<AuthArgument>;
+
+    fn value_parser() -> Secret<AuthArgument> {
+        Secret(str::parse)
+    }
+}
+
+/// Parses an argument that may contain a secret. clap's own errors would quote it.
+#[derive(Clone, Debug)]
+pub struct Secret<T>(pub fn(&str) -> Result<T, String>);
+
+impl<T: Clone + Send + Sync + 'static> TypedValueParser for Secret<T> {
+    type Value = T;
+
+    fn parse_ref(
+        &self,
+        command: &clap::Command,
+        argument: Option<&clap::Arg>,
+        value: &OsStr,
+    ) -> Result<T, clap::Error> {
+        value.to_str().ok_or_else(|| "expected UTF-8".to_owned()).and_then(self.0).map_err(|reason| {
+            let name = argument.map(ToString::to_string).unwrap_or_default();
+            let message = format!("invalid value for '{name}': {reason}\n");
+            clap::Error::raw(clap::error::ErrorKind::ValueValidation, message).with_cmd(command)
+        })
+    }
+}
+
+/// Replaces each token in a message, wherever on the command line it was put by mistake.
+pub fn without_tokens(message: &str) -> String {
+    /// Fewer hexadecimal digits than a token's id has are more likely a name.
+    const DIGITS_MIN: usize = 16;
+    let hide = |rest: &str| {
+        let after = rest.trim_start_matches(|letter: char| letter.is_ascii_alphanumeric() || letter == '_');
+        let digits = rest[..rest.len() - after.len()].bytes().filter(u8::is_ascii_hexdigit).count();
+        if digits < DIGITS_MIN {
+            format!("{TOKEN_PREFIX}{rest}")
+        } else {
+            format!("{TOKEN_PREFIX}…{after}")
+        }
+    };
+    let mut parts = message.split(TOKEN_PREFIX);
+    parts.next().map(str::to_owned).into_iter().chain(parts.map(hide)).collect()
+}
+
+impl ValueParserFactory for AclArgument {
+    type Parser = Secret<AclArgument>;
+
+    fn value_parser() -> Secret<AclArgument> {
+        Secret(str::parse)
     }
 }
 
@@ -162,7 +244,11 @@ pub fn parse_acl_entry(text: &str) -> Result<AclEntry, String> {
         return Err("expected SCHEME:ID:PERMISSIONS, such as world:anyone:r or auth::cdrwa".into());
     };
     let permissions = letters.parse()?;
-    Ok(AclEntry { permissions, scheme: scheme.into(), id: id.into() })
+    let id = match scheme {
+        "x509" | "spiffe" | "user" | "token" => quorate_ca::identity::parse(&format!("{scheme}:{id}"))?.id,
+        _ => id.into(),
+    };
+    Ok(AclEntry { permissions, scheme: scheme.into(), id })
 }
 
 /// Parses a session's id as `session list` shows it (0x…), or in decimal.

@@ -141,7 +141,7 @@ impl Client {
     /// Watches a node until the returned stream is dropped. The watch survives reconnects.
     ///
     /// # Errors
-    /// Fails with `BadArguments` if the path is invalid. Fails with `WatchGap` if the watch is set to start
+    /// `BadArguments`; `NoAuth` if the client may not read the node; `WatchGap` if the watch is set to start
     /// in the past (`WatchCall::since`) and the member no longer has all events since then.
     pub fn watch(&self, path: &str) -> WatchCall<'_> {
         WatchCall::new(self, path, WatchKind::Persistent)

@@ -8,6 +8,20 @@ use crate::error::{Error, Result};
 #[cfg(feature = "tls")]
 pub use files::TlsFiles;
 
+const UNTRUSTED: &str =
+    "the member rejected the client certificate: check that it is signed by the CA in tls_client_ca";
+/// The TLS alerts with which a member rejects a client's certificate (RFC 8446, section 6.2), and their meaning.
+const REJECTIONS: [(&str, &str); 8] = [
+    ("CertificateRequired", "the member requires a client certificate, but none was provided"),
+    ("CertificateExpired", "the client certificate has expired: renew it"),
+    ("CertificateRevoked", "the client certificate has been revoked: request a new one"),
+    ("CertificateUnknown", "the member rejected the client certificate: `quorate tls check` explains why"),
+    ("UnsupportedCertificate", "the member rejected the client certificate: it lacks the usage clientAuth"),
+    ("UnknownCA", UNTRUSTED),
+    ("BadCertificate", UNTRUSTED),
+    ("DecryptError", UNTRUSTED),
+];
+
 /// A client's TLS configuration, if it has one.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tls {
@@ -88,6 +102,12 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
         let _ = error;
         None
     }
+}
+
+/// Returns whether `explanation`, a result of [`explain`], says that a member has rejected the client's
+/// certificate. That is a denial. Any other TLS failure is an outage, which an operator may repair on the member.
+pub fn is_rejection(explanation: &str) -> bool {
+    REJECTIONS.iter().any(|(_, meaning)| *meaning == explanation)
 }
 
 /// Formats an error as its TLS explanation if it has one, otherwise as its chain of sources.
@@ -216,6 +236,9 @@ mod files {
             TlsError::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             ) => format!("{error}; set the TLS server name if it differs from the address"),
+            TlsError::InvalidCertificate(CertificateError::Other(reason)) if reason.to_string().contains("UnsupportedCertVersion") => {
+                "a certificate has X.509 version 1, which this client does not support: replace it with `quorate tls renew`".into()
+            }
             TlsError::InconsistentKeys(_) => {
                 "the client's private key does not match its certificate: use a matching pair of files".into()
             }
@@ -226,15 +249,10 @@ mod files {
 
     /// Explains why a member aborted the handshake, given the name of its TLS alert (RFC 8446, section 6.2).
     fn explain_alert(alert: &str) -> Option<String> {
-        Some(match alert {
-            "CertificateRequired" => "the member requires a client certificate, but none was provided".into(),
-            "UnknownCA" | "BadCertificate" | "CertificateUnknown" | "DecryptError" => {
-                "the member rejected the client certificate: check that it is signed by the CA in tls_client_ca"
-                    .into()
-            }
-            "CertificateExpired" => "the client certificate has expired: renew it".into(),
-            "CertificateRevoked" => "the client certificate has been revoked: request a new one".into(),
-            other => format!("the member rejected the TLS handshake: {other}"),
-        })
+        let known = super::REJECTIONS.iter().find(|(name, _)| *name == alert);
+        Some(known.map_or_else(
+            || format!("the member rejected the TLS handshake: {alert}"),
+            |(_, meaning)| (*meaning).into(),
+        ))
     }
 }

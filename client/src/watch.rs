@@ -158,7 +158,7 @@ impl Watch {
     /// Waits for the next event. After an error, the stream has ended and later calls return `None`.
     ///
     /// # Errors
-    /// Fails if the session has ended, or if the watch could not be re-registered after a reconnect.
+    /// Fails if the session has ended, or with `NoAuth` if the client may no longer read the node.
     ///
     /// # Cancel safety
     /// This method is cancel safe: no event is lost.

@@ -3,7 +3,7 @@
 use clap::Args;
 use quorate::recipes::Election;
 
-use super::lock::{RunArguments, close, contend};
+use super::lock::{RunArguments, close, contend, loss};
 use crate::child;
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
@@ -41,7 +41,7 @@ pub async fn run(arguments: ElectArguments, context: &mut Context) -> Outcome {
         ("QUORATE_FENCING_TOKEN", leadership.token().to_string()),
         ("QUORATE_ELECTION_PATH", path.clone()),
     ]);
-    let lost = async { format!("the leadership of {path} is lost: {}", leadership.lost().await) };
+    let lost = async { loss(&format!("the leadership of {path}"), &leadership.lost().await) };
     let fence = Fence::new(&client, &context.output);
     let outcome = child::run(&context.output, &run.command, &environment, lost, Some(fence)).await;
     drop(leadership);

@@ -8,7 +8,7 @@ use quorate::{Client, ErrorKind};
 
 use crate::child;
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{DENIED, Failure, Outcome};
 use crate::fence::{self, Fence};
 use crate::outage::Outage;
 use crate::values::parse_duration;
@@ -20,7 +20,8 @@ use crate::values::parse_duration;
 ///
 /// If the cluster is unreachable, the command's process group is terminated before another client can acquire
 /// the lock (SIGTERM after 60% of the session timeout, then SIGKILL) and the exit code is 5. The same happens
-/// if the lock is lost or quorate is killed. Otherwise quorate returns the command's exit code.
+/// if the lock is lost or quorate is killed, and with exit code 6 if access is revoked. Otherwise quorate
+/// returns the command's exit code.
 #[derive(Args, Debug)]
 pub struct LockArguments {
     /// Path of the lock node. Created if it does not exist.
@@ -90,12 +91,22 @@ pub async fn run(arguments: LockArguments, context: &mut Context) -> Outcome {
         ("QUORATE_FENCING_TOKEN", guard.token().to_string()),
         ("QUORATE_LOCK_PATH", path.clone()),
     ]);
-    let lost = async { format!("the lock {path} is lost: {}", guard.lost().await) };
+    let lost = async { loss(&format!("the lock {path}"), &guard.lost().await) };
     let fence = Fence::new(&client, &context.output);
     let outcome = child::run(&context.output, &run.command, &environment, lost, Some(fence)).await;
     drop(guard);
     close(context, client).await;
     outcome
+}
+
+/// Returns the failure of a command that has lost `what` it held: a denial, or else an outage.
+pub fn loss(what: &str, error: &quorate::Error) -> Failure {
+    match Failure::from_client(error, "") {
+        Failure::Message { kind, code: DENIED, message, hint } => {
+            Failure::Message { kind, code: DENIED, message: format!("{what} is lost: {message}"), hint }
+        }
+        _ => Failure::unavailable(format!("{what} is lost: {error}")),
+    }
 }
 
 /// Runs `acquire` until it completes. If the session expires while waiting, replaces `client` with a new
@@ -116,7 +127,7 @@ pub async fn contend<T>(
         *client = loop {
             outage.pause().await;
             match client.ensure_session().await {
-                Err(error) if error.is_retryable() => {}
+                Err(error) if error.is_retryable() => outage.begin(&context.output, &error),
                 successor => break successor?,
             }
         };

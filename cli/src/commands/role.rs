@@ -2,10 +2,9 @@
 
 use bytes::Bytes;
 use clap::{Args, Subcommand};
-use quorate_core::access::accounts;
 use quorate_core::access::acl::{self, AclEntry, Identity, Permissions};
 use quorate_core::access::roles::{self, Line, Role};
-use quorate_core::access::validation::{check_holder, check_rule_path};
+use quorate_core::access::validation::check_rule_path;
 use quorate_core::registry::layout;
 use quorate_core::tree::path;
 use quorate_core::tree::znode::CreateMode;
@@ -21,6 +20,7 @@ use crate::context::Context;
 use crate::failure::{CONFLICT, Failure, NOT_FOUND, Outcome};
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
+use crate::values::Secret;
 
 const PERMISSION_HINT: &str = "listing roles requires the operator role, and changing roles requires the \
                                admin role; without them, use the admin socket on a member's host: \
@@ -64,7 +64,7 @@ enum RoleCommand {
     /// Show which permissions an identity has on a path, and why each is allowed or denied.
     Check {
         /// Identity in ACL syntax, as for `role grant`.
-        #[arg(value_name = "IDENTITY", value_parser = identity)]
+        #[arg(value_name = "IDENTITY", value_parser = Secret(identity))]
         identity: Identity,
         #[command(flatten)]
         scope: Scope,
@@ -111,28 +111,19 @@ impl Holder {
 
 /// Parses an identity that a client can authenticate as.
 pub(super) fn identity(text: &str) -> Result<Identity, String> {
-    let identity = parse_identity(text, false)?;
-    check_holder(&identity).map_err(|error| error.detail)?;
-    Ok(identity)
+    parse_identity(text, false)
 }
 
-/// Parses an identity. Also accepts a bare SPIFFE id, and hashes a digest's password so that it is never stored.
+/// Parses and normalizes an identity, and hashes a digest's password so that it is never stored.
 /// Unless `is_password` is set, a secret that is a valid hash is taken as one.
 fn parse_identity(text: &str, is_password: bool) -> Result<Identity, String> {
     let needs_hash = |(_, secret): (&str, &str)| is_password || !acl::is_digest_hash(secret);
-    let text = match text.split_once(':') {
-        // Report an invalid name without repeating it, because it may be a secret.
-        Some((accounts::USER | accounts::TOKEN, name)) => {
-            accounts::check_name(name).map_err(|error| error.detail)?;
-            text.into()
-        }
-        Some(("spiffe", id)) if id.starts_with("//") => format!("spiffe:{text}"),
-        Some(("digest", id)) if id.split_once(':').is_some_and(needs_hash) => {
-            format!("digest:{}", acl::digest_id(id.as_bytes()).unwrap_or_default())
-        }
-        _ => text.into(),
-    };
-    roles::parse(&text).map_err(|error| error.detail)
+    match text.trim_start().trim_end_matches(['\r', '\n']).split_once(':') {
+        Some(("digest", id)) if id.split_once(':').is_some_and(needs_hash) => quorate_ca::identity::parse(
+            &format!("digest:{}", acl::digest_id(id.as_bytes()).unwrap_or_default()),
+        ),
+        _ => quorate_ca::identity::parse(text),
+    }
 }
 
 fn role_name(text: &str) -> Result<String, String> {
@@ -182,7 +173,6 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
         RoleCommand::Check { identity, scope } => return check(context, identity, &scope.path).await,
         RoleCommand::Grant(holder) => {
             let identity = holder.identity()?;
-            check_holder(&identity).map_err(|error| Failure::usage(error.detail))?;
             let is_verbatim = identity.scheme == "digest" && holder.identity.ends_with(&identity.id);
             add_lines(context, &holder.role, &[Line::Holder(identity)]).await?;
             if is_verbatim {
@@ -193,9 +183,13 @@ pub async fn run(arguments: RoleArguments, context: &mut Context) -> Outcome {
             }
         }
         RoleCommand::Revoke(holder) => {
-            let (role, line) = (&holder.role, Line::Holder(holder.identity()?));
-            let missing = format!("{line} does not have the role {role}");
-            remove(context, role, missing, |known| *known == line).await?;
+            // A stored grant may have a spelling that is now normalized or rejected.
+            let verbatim = roles::parse(&holder.identity).ok();
+            let normal = holder.identity().or_else(|failure| verbatim.clone().ok_or(failure))?;
+            let missing =
+                format!("{}:{} does not have the role {}", normal.scheme, normal.user(), holder.role);
+            let is_meant = |line: &Line| matches!(line, Line::Holder(known) if *known == normal || Some(known) == verbatim.as_ref());
+            remove(context, &holder.role, missing, is_meant).await?;
         }
         RoleCommand::Allow { role, permissions, scope } => {
             check_rule_path(&scope.path).map_err(|error| Failure::usage(error.detail))?;

@@ -15,6 +15,7 @@ use super::role::{add_lines, identity};
 use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::table::{Cell, Table};
+use crate::values::Secret;
 
 /// The parent znode of the reports that `quorate service demand` writes, with one child per service
 /// namespace. Each report says how many requests are waiting for a service.
@@ -44,7 +45,7 @@ struct CreateArguments {
     #[arg(value_parser = team_name)]
     name: String,
     /// Identities of the team's members, as for `role grant`.
-    #[arg(value_name = "SCHEME:ID", value_parser = identity)]
+    #[arg(value_name = "SCHEME:ID", value_parser = Secret(identity))]
     members: Vec<Identity>,
     /// Root of the team's subtree. Default: /apps/NAME.
     #[arg(long, value_parser = subtree)]

@@ -15,7 +15,7 @@ use crate::failure::{Failure, Outcome};
 use crate::output::human::instant;
 use crate::output::style::Style;
 use crate::output::table::{Cell, Table};
-use crate::values::parse_duration;
+use crate::values::{Secret, parse_duration};
 
 /// Manage bearer tokens, for clients without certificates.
 ///
@@ -34,7 +34,7 @@ enum TokenCommand {
     /// Create a token and print it. It cannot be shown again.
     Create {
         /// Name of the token. To rotate a token, create another one with the same name.
-        #[arg(value_parser = account_name)]
+        #[arg(value_parser = Secret(account_name))]
         name: String,
         /// How long the token is valid.
         #[arg(long, value_name = "DURATION", default_value = "30d", value_parser = parse_duration)]
@@ -91,11 +91,12 @@ pub async fn run(arguments: TokenArguments, context: &mut Context) -> Outcome {
             context.output.show(&document, |_| token)
         }
         TokenCommand::Revoke { token } => {
-            let wanted = Token::id_in(token.as_bytes()).unwrap_or(&token);
+            let token = token.trim().trim_start_matches("token:");
+            let wanted = Token::id_in(token.as_bytes()).unwrap_or(token);
             let mut tokens = list(context).await?;
             tokens.retain(|known| known.id == wanted || known.name == wanted);
             if tokens.is_empty() {
-                return Err(Failure::not_found(format!("no token has the id or name {wanted}")));
+                return Err(Failure::not_found("no token has this id or name; see `quorate token list`"));
             }
             for known in &tokens {
                 let request = v1::RevokeTokenRequest { id: known.id.clone() };

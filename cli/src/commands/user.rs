@@ -15,6 +15,7 @@ use crate::context::Context;
 use crate::failure::{Failure, Outcome};
 use crate::output::human::{now_ms, time};
 use crate::output::table::{Cell, Table};
+use crate::values::Secret;
 
 /// Manage user accounts.
 ///
@@ -41,7 +42,7 @@ enum UserCommand {
 #[derive(Args, Debug)]
 struct Name {
     /// Name of the user.
-    #[arg(value_parser = account_name)]
+    #[arg(value_parser = Secret(account_name))]
     name: String,
 }
 

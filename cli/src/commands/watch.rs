@@ -82,7 +82,7 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
     // cannot miss a change.
     let mut missed: Option<Option<Position>> = None;
     let mut outage = Outage::default();
-    // A watch on an unreadable node is allowed and stays silent, so check separately whether access was lost.
+    // Members up to release 0.3.0 accept a watch on an unreadable node, so check separately for a denial.
     let mut was_readable = false;
     loop {
         let request = v1::WatchRequest {
@@ -107,7 +107,9 @@ pub async fn run(arguments: WatchArguments, context: &mut Context) -> Outcome {
         };
         match read_stat(context, &path).await {
             Ok(_) => was_readable = true,
-            Err(failure) if was_readable && failure.is(ErrorKind::NoAuth) => return Err(failure),
+            Err(failure) if was_readable && !recursive && failure.is(ErrorKind::NoAuth) => {
+                return Err(failure);
+            }
             Err(_) => {}
         }
         let failure = loop {

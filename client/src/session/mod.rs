@@ -43,6 +43,9 @@ pub enum SessionState {
     /// The session has expired: either the cluster ended it, or its deadline passed without a heartbeat
     /// response. In the second case the cluster may keep the session a little longer. Until then its
     /// ephemeral nodes remain, and its writes in flight may still be applied.
+    ///
+    /// A session also ends in this state if its credentials are rejected, or if a recipe may no longer delete
+    /// its own node. [`crate::Client::ended`] returns the reason.
     Expired,
     /// The client was closed.
     Closed,
@@ -82,6 +85,8 @@ pub(crate) struct Job {
 #[derive(Debug)]
 pub(crate) enum JobKind {
     Write(Operation),
+    /// A write that deletes one of the session's ephemeral nodes. If it is denied, the session is closed.
+    Cleanup(Operation),
     /// A read, with the sending end of the watch that it registers, if any.
     Read(ReadRequest, Consistency, ReadOrder, Option<WatchSender>),
     Auth(String, Bytes),
@@ -203,7 +208,7 @@ impl Handle {
     pub(crate) fn submit_cleanup(&self, operation: Operation) {
         let (respond, _) = oneshot::channel();
         if let Err(mpsc::error::TrySendError::Full(job)) =
-            self.jobs.try_send(Job { kind: JobKind::Write(operation), respond })
+            self.jobs.try_send(Job { kind: JobKind::Cleanup(operation), respond })
         {
             let jobs = self.jobs.clone();
             // The spawned task waits at most until the session ends. The cluster then deletes the ephemeral

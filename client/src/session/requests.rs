@@ -41,6 +41,8 @@ pub(crate) enum Purpose {
     Watch(u64),
     /// The response confirms this credential, which is then sent on every later connection.
     Auth(v1::Credential),
+    /// The response says whether the ephemeral node of a dropped recipe is gone.
+    Cleanup,
     /// The response confirms that the session is closed.
     Close,
 }

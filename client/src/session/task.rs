@@ -48,6 +48,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long to try to close the session after the last handle is dropped. After that the session is left to
 /// expire.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a session retries after members have rejected its certificate, in case a renewal is in progress.
+const RENEWAL_GRACE: Duration = Duration::from_secs(2);
 
 /// A heartbeat that was sent and not yet acknowledged.
 #[derive(Clone, Copy, Debug)]
@@ -179,9 +181,8 @@ impl Task {
                 ConnectionEnd::Lost(reason) => reason,
             };
             tracing::info!(session = %self.session, %reason, "lost the connection to the member");
-            if self.is_abandoned() {
-                // All handles were dropped, so do not reconnect just to close the session. The cluster will
-                // expire it.
+            if self.is_abandoned() || self.shared.ended.get().is_some() {
+                // Do not reconnect just to close the session. The cluster will expire it.
                 break Error::Closed;
             }
             // Close the old stream before opening a new one.
@@ -283,6 +284,7 @@ impl Task {
 
     /// Tries members until one resumes the session or the session's deadline passes.
     async fn reconnect(&mut self) -> Result<Connection> {
+        let mut first_rejected = None;
         loop {
             let left = self.deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
@@ -303,6 +305,10 @@ impl Task {
                     self.is_expiry_confirmed = true;
                     return Err(Error::SessionExpired);
                 }
+                Ok(Err(error))
+                    if crate::tls::is_rejection(&error.detail)
+                        && first_rejected.get_or_insert_with(Instant::now).elapsed()
+                            < RENEWAL_GRACE.min(self.timeout / 5) => {}
                 Ok(Err(error)) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
                 Ok(Err(error)) => {
                     tracing::debug!(session = %self.session, %error, "failed to resume the session")
@@ -364,15 +370,23 @@ impl Task {
     /// Converts a job into a wire request and queues it.
     fn accept(&mut self, job: Job) {
         let Job { kind, respond } = job;
+        if let Some(error) = self.shared.ended.get().filter(|_| !matches!(kind, JobKind::Close)) {
+            return drop(respond.send(Err(error.clone())));
+        }
         let order = match &kind {
             JobKind::Read(_, _, order, _) => *order,
             // These requests need no protection from being overtaken. Writes are ordered by their write
             // numbers, and an auth request gives the same result whenever it is retried.
-            JobKind::Write(_) | JobKind::Close | JobKind::Auth(..) => ReadOrder::Relaxed,
+            JobKind::Write(_) | JobKind::Cleanup(_) | JobKind::Close | JobKind::Auth(..) => {
+                ReadOrder::Relaxed
+            }
         };
         let (request, purpose) = match kind {
             JobKind::Write(operation) => {
                 (write_request(self.requests.next_write_number(), operation), Purpose::Call)
+            }
+            JobKind::Cleanup(operation) => {
+                (write_request(self.requests.next_write_number(), operation), Purpose::Cleanup)
             }
             JobKind::Close => (self.close_request(), Purpose::Close),
             JobKind::Read(request, consistency, _, None) => {
@@ -426,6 +440,22 @@ impl Task {
         let request = self.close_request().expect("a session may close itself");
         let (respond, _) = tokio::sync::oneshot::channel();
         self.requests.push(request, respond, Purpose::Close, ReadOrder::Relaxed);
+    }
+
+    /// Closes the session because it may not delete one of its ephemeral nodes, which would otherwise block a
+    /// lock for all clients. The session's other users see an expiry before their nodes are deleted.
+    fn withdraw(&mut self) {
+        if self.closing
+            || self.requests.is_close_awaited()
+            || self.shared.ended.set(Error::SessionExpired).is_err()
+        {
+            return;
+        }
+        tracing::warn!(session = %self.session, "closing the session, because it may not delete its own ephemeral node");
+        self.deadlines.send_replace(Instant::now().into_std());
+        self.watches.fail(&Error::SessionExpired);
+        self.state.send_replace(SessionState::Expired);
+        self.queue_close();
     }
 
     fn control(&mut self, control: Control) {
@@ -523,6 +553,11 @@ impl Task {
         let closed = matches!(entry.purpose, Purpose::Close) && outcome.is_ok();
         match entry.purpose {
             Purpose::Call | Purpose::Close => {}
+            Purpose::Cleanup => {
+                if outcome.as_ref().is_err_and(|error| error.kind == ErrorKind::NoAuth) {
+                    self.withdraw();
+                }
+            }
             Purpose::Auth(credential) => {
                 if outcome.is_ok() && !self.credentials.contains(&credential) {
                     self.shared.add_credential(credential.scheme.clone(), credential.credential.clone());
@@ -565,7 +600,9 @@ impl Task {
 
     fn set_deadline(&mut self, deadline: Instant) {
         self.deadline = deadline;
-        self.deadlines.send_replace(deadline.into_std());
+        if self.shared.ended.get().is_none() {
+            self.deadlines.send_replace(deadline.into_std());
+        }
     }
 
     fn observe_zxid(&mut self, zxid: Zxid) {
@@ -578,12 +615,13 @@ impl Task {
     /// Ends the session: fails all outstanding requests and watches, and rejects new requests.
     fn end(mut self, error: Error) {
         tracing::info!(session = %self.session, %error, "session ended");
-        let _ = self.shared.ended.set(error.clone());
+        let is_confirmed = self.is_expiry_confirmed || error == Error::Closed;
+        let error = self.shared.ended.get_or_init(|| error).clone();
         self.jobs.close();
         for entry in self.requests.drain() {
             let error = match (&entry.purpose, entry.sent && entry.request.write_number != 0) {
                 // The session is known to have ended, so report the pending close request as successful.
-                (Purpose::Close, true) if self.is_expiry_confirmed || error == Error::Closed => Error::Closed,
+                (Purpose::Close, true) if is_confirmed => Error::Closed,
                 (_, true) => Error::OutcomeUnknown,
                 (_, false) => error.clone(),
             };

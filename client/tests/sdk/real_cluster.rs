@@ -257,3 +257,33 @@ async fn the_services_without_a_session_are_reachable_through_a_channel() {
         .into_inner();
     assert_eq!(status.members.len(), members().len());
 }
+
+#[tokio::test]
+#[ignore = "needs a running cluster in QUORATE_ENDPOINTS"]
+async fn a_contender_that_loses_access_leaves_the_queue() {
+    let connect = || Client::builder().endpoints(members()).session_timeout(Duration::from_secs(40));
+    let holder = connect().auth("digest", "holder:secret").connect().await.expect("connect should succeed");
+    let standby = connect().connect().await.expect("connect should succeed");
+    let path = fresh_path(&holder, "denied").await;
+    let _held = Lock::new(&holder, &path).acquire().await.expect("the lock is free");
+    let queue_of = async |length| loop {
+        let (queue, changed) = holder.list(&path).and_watch().await.expect("list should succeed");
+        if queue.children.len() == length {
+            break queue.children;
+        }
+        changed.await.expect("the queue should change");
+    };
+    let revoke = async {
+        let own = quorate::AclEntry { permissions: quorate::Permissions::ALL, scheme: "auth".into(), id: String::new() };
+        for node in [path.clone(), format!("{path}/{}", queue_of(2).await[0].name)] {
+            holder.set_acl(&node, vec![own.clone()]).await.expect("set_acl should succeed");
+        }
+        queue_of(1).await;
+    };
+    let lock = Lock::new(&standby, &path);
+    let both = tokio::time::timeout(Duration::from_secs(90), async { tokio::join!(lock.acquire(), revoke) });
+    let (acquired, ()) = both.await.expect("the standby should leave the queue");
+    assert_eq!(acquired.expect_err("access is denied").kind(), quorate::ErrorKind::NoAuth);
+    assert_eq!(standby.ended().await, Error::SessionExpired);
+    standby.ensure_session().await.expect("the application can continue in a new session");
+}

@@ -117,9 +117,7 @@ type CookieResponse = (StatusCode, [(HeaderName, String); 1]);
 /// Logs in with the credential in the request body, and sets the login cookie. The credential is a token or
 /// `name:password`.
 ///
-/// A `name:password` that matches no account is treated as a ZooKeeper `digest` credential, which is never
-/// verified. So a login with a wrong password succeeds, but yields an identity to which no ACL or role
-/// refers.
+/// A `name:password` whose name is not a user's is a ZooKeeper `digest` credential, which is never verified.
 pub async fn log_in(
     principal: Principal,
     frontend: ConsoleFrontend,

@@ -231,9 +231,16 @@ impl Principal {
         let mut identities =
             authenticate(&components.authenticator, coordinator, &caller, &head.headers).await?;
         let login = frontend.logins.of(&head.headers);
-        // A revoked login counts as logged out, so that the user can log in again.
-        if coordinator.check_credentials(&login).is_ok() {
-            merge_identities(&mut identities, &login)?;
+        match coordinator.check_credentials(&login) {
+            Ok(()) => merge_identities(&mut identities, &login)?,
+            // The Account page must still work, so that the user can log in again.
+            Err(_) if matches!(head.uri.path(), crate::logins::ROUTE | "/api/me") => {}
+            Err(error) => {
+                return Err(Error::new(
+                    error.kind,
+                    format!("{}; log in again or log out on the Account page", error.detail),
+                ));
+            }
         }
         Ok(Principal { components, identities, is_secure })
     }

@@ -4,6 +4,7 @@ use axum::Json;
 use axum::body::Bytes;
 use axum::http::{HeaderName, header};
 use quorate_core::access::roles::Role;
+use quorate_core::error::ErrorKind;
 use quorate_core::id::SessionId;
 use quorate_core::operations::reply::ReadResult;
 use quorate_core::operations::request::ReadRequest;
@@ -45,6 +46,9 @@ pub struct NodeJson {
     /// Whether the data is non-null. ZooKeeper distinguishes null data from empty data.
     has_value: bool,
     acl: Vec<AclJson>,
+    /// Whether the value and the ACL are withheld, because the node only leads to the caller's subtree.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    denied: bool,
 }
 
 #[derive(Debug, Serialize)]
@@ -103,7 +107,20 @@ pub async fn children(principal: Principal, query: NodeQuery) -> JsonResult<Chil
 
 /// Returns a node's metadata and ACL.
 pub async fn node(principal: Principal, query: NodeQuery) -> JsonResult<NodeJson> {
-    let (data, stat) = principal.get(&query.path).await?;
+    let (data, stat) = match principal.get(&query.path).await {
+        Err(error)
+            if error.kind == ErrorKind::NoAuth
+                && principal.coordinator().access().is_traversable(&query.path, &principal.identities) =>
+        {
+            return match principal.read(&ReadRequest::Exists { path: query.path, watch: None }).await? {
+                ReadResult::Exists(stat) => {
+                    Ok(Json(NodeJson { stat: stat.into(), has_value: false, acl: Vec::new(), denied: true }))
+                }
+                other => Err(unexpected(&other).into()),
+            };
+        }
+        read => read?,
+    };
     let acl = match principal.read(&ReadRequest::GetAcl { path: query.path }).await? {
         ReadResult::Acl { acl, .. } => acl.into_iter().map(|entry| AclJson {
             who: format!("{}:{}", entry.scheme, entry.id),
@@ -111,7 +128,7 @@ pub async fn node(principal: Principal, query: NodeQuery) -> JsonResult<NodeJson
         }),
         other => return Err(unexpected(&other).into()),
     };
-    Ok(Json(NodeJson { stat: stat.into(), has_value: data.is_some(), acl: acl.collect() }))
+    Ok(Json(NodeJson { stat: stat.into(), has_value: data.is_some(), acl: acl.collect(), denied: false }))
 }
 
 /// Returns a node's raw data. It is always served as `text/plain`, so that a browser never renders it as

@@ -5,7 +5,7 @@
 //! | `digest` | `name:password` | its SHA-1 digest, unverified as in ZooKeeper; the super digest is the superuser |
 //! | `user` | `name:password` | `user:NAME`, if the account has that password |
 //! | `token` | a bearer token | `token:NAME`, if the token is valid |
-//! | [`BASIC`] | `name:password` | as for `user` if that succeeds, and otherwise as for `digest` |
+//! | [`BASIC`] | `name:password` | as for `user` if the name is a user's, and otherwise as for `digest` |
 //!
 //! The `ip` scheme takes no credential: each frontend supplies its client's address.
 
@@ -41,8 +41,6 @@ pub const BASIC: &str = "basic";
 const IDENTITIES_MAX: usize = 64;
 /// Maximum size of a credential, in bytes.
 const CREDENTIAL_BYTES_MAX: usize = 64 << 10;
-/// Errors truncate the name of an unknown scheme to this many characters.
-const SCHEME_CHARS_SHOWN: usize = 32;
 
 /// Turns credentials into identities.
 #[derive(Clone, Debug, Default)]
@@ -102,7 +100,7 @@ impl Authenticator {
             _ => self.verify_now(coordinator, scheme, credential),
         };
         let mut result = attempt().await;
-        if matches!(scheme, USER | TOKEN)
+        if matches!(scheme, USER | TOKEN | BASIC)
             && result.as_ref().is_err_and(|error| error.kind == ErrorKind::AuthFailed)
         {
             // The credential may just have been created through another member.
@@ -140,7 +138,7 @@ impl Authenticator {
         }
         coordinator.note_revocable_caller();
         let now = coordinator.cluster_time();
-        coordinator.with_state(|state| Token::authenticate(state, credential, now))
+        coordinator.with_state(|state| Token::authenticate(state, credential.trim_ascii(), now))
     }
 
     /// Authenticates an HTTP Basic credential as a user account, or else as a ZooKeeper `digest` credential.
@@ -157,16 +155,19 @@ impl Authenticator {
         let access = coordinator.access();
         let has_rights =
             |own: &Identity| own.scheme == Identity::SUPER || access.verify_digest(&own.id) == Some(true);
-        if digest.iter().any(has_rights) || find_user(coordinator, credential).is_none() {
+        // Roles that name a user outlive the account, so a removed user does not become a digest either.
+        let has_roles = |(name, _): (&str, &[u8])| {
+            let user = [Identity { scheme: USER.into(), id: name.into() }];
+            access.built_in_role(&user) != access.built_in_role(&[])
+                || access.rules_of(&user) != access.rules_of(&[])
+        };
+        let is_user = || {
+            find_user(coordinator, credential).is_some() || split_password(credential).is_some_and(has_roles)
+        };
+        if digest.iter().any(has_rights) || !is_user() {
             return Ok(digest);
         }
-        match verify_password(coordinator, known, credential).await {
-            Err(error) if error.kind == ErrorKind::AuthFailed => {
-                audit_failure(coordinator, known, BASIC, credential, &error);
-                Ok(digest)
-            }
-            verified => verified,
-        }
+        verify_password(coordinator, known, credential).await
     }
 
     /// Authenticates a `digest` credential and returns the resulting identities.
@@ -176,8 +177,8 @@ impl Authenticator {
     pub fn authenticate(&self, scheme: &str, credential: &[u8]) -> Result<Vec<Identity>, Error> {
         let failed = |detail: String| Err(Error::new(ErrorKind::AuthFailed, detail));
         if scheme != "digest" {
-            let scheme: String = scheme.chars().take(SCHEME_CHARS_SHOWN).collect();
-            return failed(format!("unsupported scheme {scheme:?}: use \"digest\", \"user\" or \"token\""));
+            // A credential that lacks its scheme begins with a secret.
+            return failed("unsupported scheme: use \"digest\", \"user\" or \"token\"".into());
         }
         if credential.len() > CREDENTIAL_BYTES_MAX {
             return failed(format!(
@@ -316,7 +317,7 @@ mod tests {
             assert_eq!(error.kind, ErrorKind::AuthFailed);
             assert!(error.detail.contains("at most"), "{error}");
         }
-        assert!(auth_error(&user(1 << 20), "u:p").detail.len() < 100, "the error must truncate the scheme");
+        assert!(auth_error(&user(1 << 20), "u:p").detail.len() < 100, "the error must omit the scheme");
         assert!(auth_error("digest", "ann\nworld:anyone").detail.contains("control character"));
     }
 

@@ -18,12 +18,13 @@ pub struct Watcher {
 }
 
 impl Watcher {
-    /// Creates a watcher that receives only the events that `identities` may read.
+    /// Creates a watcher for `identities`. It fails with `NoAuth` if they may not read a watched node.
     pub fn new(coordinator: &Coordinator, identities: Vec<Identity>) -> Watcher {
         let overflows = &coordinator.metrics().slow_clients_disconnected;
         let backlog = coordinator.backlog().for_client(client_of(&identities));
         let (sender, reader) = client_outbox(Some(overflows), backlog);
         let id = coordinator.local().add_watcher(sender, identities);
+        coordinator.local().report_denials(id);
         Watcher { coordinator: coordinator.clone(), id, reader }
     }
 

@@ -6,8 +6,9 @@
 //! | `authorization: Password BASE64` | an account's `name:password` |
 //! | `authorization: Basic BASE64` | an account's `name:password`, or else a `digest` credential |
 //!
-//! Other schemes, and tokens without Quorate's prefix, are ignored, because they may be meant for a proxy. A
-//! request that stays open must also await [`Coordinator::until_revoked`].
+//! Other schemes, and tokens without Quorate's prefix, are ignored, because they may be meant for a proxy.
+//! They fail if the policy denies by default and the caller has no other credential. A request that stays open
+//! must also await [`Coordinator::until_revoked`].
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use http::HeaderMap;
@@ -42,6 +43,17 @@ pub async fn authenticate(
     }
     coordinator.check_connection(caller)?;
     let credentials = credentials_in(headers)?;
+    let is_anonymous = credentials.is_empty() && caller.authenticated.is_empty();
+    let has_foreign = || {
+        [AUTHORIZATION.as_str(), CONSUL_TOKEN]
+            .iter()
+            .any(|name| headers.get(*name).is_some_and(|value| !value.is_empty()))
+    };
+    if is_anonymous && has_foreign() && coordinator.access().policy().denies_by_default {
+        let detail =
+            format!("the credential is neither a password nor a token, which starts with {TOKEN_PREFIX}");
+        return Err(Error::new(ErrorKind::AuthFailed, detail));
+    }
     check_count("credentials", credentials.len())?;
     for (scheme, credential) in credentials {
         let added = Box::pin(authenticator.log_in(coordinator, &identities, scheme, &credential)).await?;
@@ -76,22 +88,26 @@ pub fn has_credentials(headers: &HeaderMap) -> bool {
 
 /// Returns the scheme and the content of each credential in `headers`.
 fn credentials_in(headers: &HeaderMap) -> Result<Vec<(&'static str, Vec<u8>)>, Error> {
-    let token = |text: &[u8]| text.starts_with(TOKEN_PREFIX.as_bytes()).then(|| (TOKEN, text.to_vec()));
+    // A token in quotes, or with the CLI's `token:` before it, is a wrong credential and not a foreign one.
+    let token = |text: &[u8]| {
+        let mut words = text.split(|byte| b"\"': ".contains(byte));
+        words.any(|word| word.starts_with(TOKEN_PREFIX.as_bytes())).then(|| (TOKEN, text.to_vec()))
+    };
     let mut credentials: Vec<_> =
         headers.get_all(CONSUL_TOKEN).iter().filter_map(|value| token(value.as_bytes())).collect();
     for value in headers.get_all(AUTHORIZATION) {
         let mut words = value.as_bytes().splitn(2, |byte| *byte == b' ');
         let (Some(kind), Some(content)) = (words.next(), words.next().map(<[u8]>::trim_ascii)) else {
+            credentials.extend(token(value.as_bytes()));
             continue;
         };
         let (scheme, kind) = match &kind.to_ascii_lowercase()[..] {
             b"basic" => (BASIC, "Basic"),
             b"password" => (USER, "Password"),
-            b"bearer" => {
+            _ => {
                 credentials.extend(token(content));
                 continue;
             }
-            _ => continue,
         };
         let decoded = BASE64_STANDARD.decode(content).map_err(|_| {
             let detail =

@@ -8,6 +8,7 @@ use std::task::{Context, Poll};
 
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Either};
+use http::header::AUTHORIZATION;
 use http::{Request, Response};
 use quorate_coordination::Coordinator;
 use quorate_coordination::access::revocation::{Dependency, Grant};
@@ -26,6 +27,10 @@ use super::stale_streams::end_when;
 /// Unary methods that can block indefinitely. Like streams, these calls are ended if the caller's access is
 /// revoked.
 const BLOCKING: [&str; 2] = ["/quorate.v1.Locks/Acquire", "/quorate.v1.Elections/Campaign"];
+
+/// The method that needs no identity. The CLI calls it before each write and sends its `digest` credentials as
+/// `Basic`, where they would fail as the password of a user with the same name.
+const TIME: &str = "/quorate.v1.Cluster/Time";
 
 /// A request extension that holds the caller's identities, so that the authorization layer can end the call
 /// when their access is revoked. The layer sets the identities from the connection and the headers. The
@@ -111,6 +116,15 @@ where
         let (mut inner, shared) = (std::mem::replace(&mut self.inner, clone), self.shared.clone());
         Either::Right(Box::pin(async move {
             let (mut head, body) = request.into_parts();
+            if head.uri.path() == TIME
+                && head
+                    .headers
+                    .get_all(AUTHORIZATION)
+                    .iter()
+                    .any(|value| value.as_bytes().starts_with(b"Basic "))
+            {
+                head.headers.remove(AUTHORIZATION);
+            }
             let authenticated =
                 authenticate(&shared.authenticator, &shared.coordinator, &caller, &head.headers).await;
             let (sender, mut identities) = match authenticated {

@@ -74,6 +74,7 @@ pub async fn acquire(coordinator: &Coordinator, params: AcquireParams) -> Result
         identities: params.identities,
     };
     let connection = coordinator.connect(connect).await?;
+    coordinator.report_denied_watches(&connection.attachment);
     let mut abandon = SessionGuard::new(coordinator, &connection, params.request.as_ref());
     let mut queue = Contender::new(coordinator, connection);
     let granted = queue.enqueue_and_wait(&params.path, params.data, deadline).await;

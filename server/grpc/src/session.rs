@@ -104,6 +104,7 @@ impl v1::session_server::Session for SessionService {
                 return Ok(Response::new(Box::pin(futures_util::stream::once(async move { Ok(frame) }))));
             }
         };
+        self.context.coordinator.report_denied_watches(&connection.attachment);
         let accepted = connected(connection.attachment, self.context.coordinator.member(), connection.zxid);
         let reader = Reader {
             context: self.context.clone(),

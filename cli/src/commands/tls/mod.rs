@@ -220,7 +220,7 @@ fn failure(error: CaError) -> Failure {
 mod tests {
     use clap::Parser;
 
-    use crate::arguments::Arguments;
+    use crate::command_line::Arguments;
 
     #[test]
     fn an_unexpanded_home_never_becomes_a_directory() {

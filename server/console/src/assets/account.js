@@ -36,6 +36,5 @@ function form() {
     reload(() => change("POST", "login", {}, `${name.value}:${password.value}`));
   });
   const leave = button("Log out", () => reload(() => change("DELETE", "login")));
-  const isIn = me.names.some((name) => name.startsWith("digest:") || name.startsWith("super:"));
-  return make("div", null, made, errorText, isIn && leave, make("p", { class: "dim" }, "Permissions are granted to a name and password together. A wrong password logs you in as a different identity that has no permissions."));
+  return make("div", null, made, errorText, leave, make("p", { class: "dim" }, "Enter a user's name and password, or a token as the password. Any other name logs you in with a ZooKeeper digest, whose password cannot be verified."));
 }

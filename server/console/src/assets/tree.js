@@ -11,6 +11,11 @@ export async function tree({ part, title, segments, signal, reload }) {
   part.replaceChildren(make("div", null, title(path === "/" ? "Tree" : path), breadcrumbs(path), goTo(path)));
   const node = await get("node", { path }, signal);
   const children = node.stat.children > 0 && (await list(path, node.stat.children, signal));
+  if (node.denied) {
+    const note = make("p", { class: "dim" }, "You may not read this node. Only the children that lead to your own nodes are listed.");
+    part.append(...[note, children && search(path, signal), children].filter(Boolean));
+    return;
+  }
   const url = address("value", { path });
   const held = node.stat.bytes > 0 ? await read(url, signal) : { bytes: new Uint8Array(), text: "" };
   const about = [history(path, node, held.text, reload, signal), section("Metadata", metadata(node), await watchers(path, signal)), section("ACL", aclTable(node.acl))];

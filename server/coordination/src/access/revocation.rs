@@ -11,6 +11,7 @@ use quorate_core::access::acl::Identity;
 use quorate_core::access::roles::Role;
 use quorate_core::access::{Access, accounts};
 use quorate_core::error::{Error, ErrorKind};
+use quorate_core::operations::reply::Attachment;
 use quorate_transport::security::socket::Caller;
 use tokio::time::sleep;
 
@@ -64,6 +65,11 @@ impl Coordinator {
         }
         let now = self.cluster_time();
         self.with_state(|state| accounts::check_current(state, identities, now))
+    }
+
+    /// Makes a session's connection report watches that lack access, which ZooKeeper's protocol cannot.
+    pub fn report_denied_watches(&self, attachment: &Attachment) {
+        self.shared.local.report_session_denials(attachment.session, attachment.epoch);
     }
 
     /// Waits until the stream that `grant` describes must end, and returns the error to send to its client.
@@ -120,7 +126,7 @@ impl Coordinator {
     }
 
     /// Wakes [`Coordinator::until_revoked`] when roles change, and disconnects the sessions and watchers whose
-    /// credentials are no longer valid. Runs until the member stops.
+    /// credentials or watches are no longer valid. Runs until the member stops.
     pub async fn run_revocation(self) {
         let notify = async {
             let (mut applied, mut known) = (self.shared.local.progress(), Arc::<Access>::default());
@@ -129,6 +135,9 @@ impl Coordinator {
                 if !Arc::ptr_eq(&known, &now) {
                     known = now;
                     self.shared.access.changed.send_replace(());
+                    for () in self.shared.local.recheck_watches() {
+                        tokio::task::yield_now().await;
+                    }
                 }
                 if applied.changed().await.is_err() {
                     return;

@@ -15,6 +15,7 @@ use quorate_core::watches::{MatchedWatch, WatcherId, events_by_watcher};
 use rustc_hash::FxHashMap;
 
 use super::Inner;
+use super::revocation::Withheld;
 use super::wakes::{WAKE_BATCH, Wake};
 use super::watches::Watcher;
 use crate::sessions::outbox::{Outbox, Outgoing, Pushed};
@@ -46,6 +47,7 @@ impl Inner {
                 pending_wakes.push_back(outbox.clone());
             }
         };
+        let mut withheld = Withheld::default();
         let mut current: Option<Batch<'_>> = None;
         for change in changes {
             watches.match_change(change, &mut |body, matched, acl| {
@@ -57,13 +59,14 @@ impl Inner {
                 }
                 let next = Batch { change, matched: matched.to_vec(), acl: acl.clone(), bodies: vec![body] };
                 if let Some(complete) = current.replace(next) {
-                    complete.deliver(state, watchers, &mut wake);
+                    complete.deliver(state, watchers, &mut withheld, &mut wake);
                 }
             });
         }
         if let Some(last) = current {
-            last.deliver(state, watchers, &mut wake);
+            last.deliver(state, watchers, &mut withheld, &mut wake);
         }
+        self.report_withheld(state, withheld);
     }
 }
 
@@ -88,11 +91,24 @@ impl Batch<'_> {
     }
 
     /// Queues the events for the connections that may read them, and calls `wake` for those that were idle.
-    fn deliver(self, state: &State, watchers: &FxHashMap<WatcherId, Watcher>, wake: &mut dyn FnMut(&Outbox)) {
+    fn deliver(
+        self,
+        state: &State,
+        watchers: &FxHashMap<WatcherId, Watcher>,
+        withheld: &mut Withheld,
+        wake: &mut dyn FnMut(&Outbox),
+    ) {
         let permitted = |(watcher, first): (WatcherId, WatchEvent)| {
-            let Watcher { outbox, identities } = watchers.get(&watcher)?;
-            let first = filter_by_roles(state, self.change, first, identities)?;
-            acl::permits(&self.acl, Permissions::READ, identities).then_some((outbox, first))
+            let Watcher { outbox, identities, denial } = watchers.get(&watcher)?;
+            if acl::permits(&self.acl, Permissions::READ, identities)
+                && state.roles_permit_read(&first.body.path, identities)
+            {
+                return Some((outbox, hide_child(state, self.change, first, identities)));
+            }
+            for id in first.watches.iter().filter(|_| denial.is_some()) {
+                withheld.entry((watcher, *id)).or_insert_with(|| first.body.path.clone());
+            }
+            None
         };
         let recipients: Vec<(&Outbox, WatchEvent)> =
             events_by_watcher(&self.bodies[0], &self.matched).filter_map(permitted).collect();
@@ -131,14 +147,16 @@ pub(super) fn filter_by_roles(
     event: WatchEvent,
     identities: &[Identity],
 ) -> Option<WatchEvent> {
-    let may_read = |path: &str| state.roles_permit_read(path, identities);
-    if !may_read(&event.body.path) {
-        return None;
+    state
+        .roles_permit_read(&event.body.path, identities)
+        .then(|| hide_child(state, change, event, identities))
+}
+
+fn hide_child(state: &State, change: &Change, event: WatchEvent, identities: &[Identity]) -> WatchEvent {
+    if event.body.path == change.path || state.roles_permit_read(&change.path, identities) {
+        return event;
     }
-    if event.body.path == change.path || may_read(&change.path) {
-        return Some(event);
-    }
-    Some(WatchEvent { body: without_child(&event.body), ..event })
+    WatchEvent { body: without_child(&event.body), ..event }
 }
 
 fn without_child(body: &EventBody) -> Arc<EventBody> {

@@ -427,6 +427,11 @@ impl Inner {
         if is_injected(InjectedBug::WatchesAfterReplies) {
             self.fire(state, &changes);
         }
+        if let Operation::SetAcl { path, .. } = &command.operation
+            && quorate_core::tree::path::validate(path).is_ok()
+        {
+            self.recheck_watches_on(state, path);
+        }
         reader
     }
 }

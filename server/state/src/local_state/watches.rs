@@ -32,6 +32,8 @@ const NO_TRANSACTION: Zxid = Zxid(u64::MAX);
 pub(super) struct Watcher {
     pub(super) outbox: Outbox,
     pub(super) identities: Arc<[Identity]>,
+    /// The error that ends the connection when one of its watches loses access. With `None`, the watch stays.
+    pub(super) denial: Option<ErrorKind>,
 }
 
 /// The connection for which a read is served.
@@ -40,6 +42,7 @@ struct Reader {
     session: Option<SessionId>,
     outbox: Outbox,
     identities: Arc<[Identity]>,
+    reports_denials: bool,
 }
 
 impl Reader {
@@ -312,13 +315,19 @@ impl Inner {
         if let Some(client) = crate::client_memory::client_of(&identities) {
             self.watches.set_client(watcher, client);
         }
-        self.watchers.insert(watcher, Watcher { outbox, identities: identities.into() });
+        self.watchers.insert(watcher, Watcher { outbox, identities: identities.into(), denial: None });
         watcher
     }
 
     fn reader(&self, watcher: WatcherId, session: Option<SessionId>) -> Option<Reader> {
-        let Watcher { outbox, identities } = self.watchers.get(&watcher)?;
-        Some(Reader { watcher, session, outbox: outbox.clone(), identities: identities.clone() })
+        let Watcher { outbox, identities, denial } = self.watchers.get(&watcher)?;
+        Some(Reader {
+            watcher,
+            session,
+            outbox: outbox.clone(),
+            identities: identities.clone(),
+            reports_denials: denial.is_some(),
+        })
     }
 
     /// Performs the part of `request` that concerns watches: adds or removes a watch of the connection, or
@@ -343,7 +352,7 @@ impl Inner {
             ReadRequest::AddWatch { id, path, kind, since, with_value } => {
                 quorate_core::tree::path::validate(path)?;
                 state.authorize_watch(path, &reader.identities)?;
-                self.check_new_watch(watcher, *id, path, *kind)?;
+                self.check_new_watch(state, watcher, *id, path, *kind)?;
                 if let Some(since) = since
                     && Inner::replay(state, reader, *id, path, *kind, *since, *with_value)?
                 {
@@ -360,7 +369,7 @@ impl Inner {
             _ => {
                 if let Some((id, path, kind)) = watch_to_register(request, result) {
                     state.authorize_watch(path, &reader.identities)?;
-                    self.check_new_watch(watcher, id, path, kind)?;
+                    self.check_new_watch(state, watcher, id, path, kind)?;
                     self.watches.add(watcher, id, path, kind, false);
                 }
             }
@@ -368,15 +377,19 @@ impl Inner {
         Ok(())
     }
 
-    /// Rejects a watch that would exceed a limit or quota. A watch that is already registered is not counted
-    /// again.
+    /// Rejects a watch that lacks access, or would exceed a limit or quota. A watch that is already registered
+    /// is not counted again.
     fn check_new_watch(
         &self,
+        state: &State,
         watcher: WatcherId,
         id: WatchId,
         path: &str,
         kind: WatchKind,
     ) -> Result<(), Error> {
+        if self.watchers.get(&watcher).is_some_and(|watcher| !watcher.may_watch(state, path, kind)) {
+            return Err(Error::new(ErrorKind::NoAuth, path));
+        }
         if self.watches.is_registered(watcher, id, path, kind) {
             return Ok(());
         }
@@ -412,6 +425,8 @@ impl Inner {
                         ));
                     }
                     outbox.push(Outgoing::Event(event));
+                } else if once && reader.reports_denials {
+                    return Err(Error::new(ErrorKind::NoAuth, path));
                 }
                 if once {
                     return Ok(true);
