@@ -1,0 +1,173 @@
+"""Compares Quorate's verdicts on the files of corpus.sh with `openssl verify`, and tries them on a member."""
+
+import os
+import shutil
+import ssl
+import subprocess
+import tempfile
+from pathlib import Path
+
+from fixture import CLIENT, HTTP, PEER, ZOOKEEPER, Fixture
+
+HERE = Path(__file__).parent
+CHAIN = "root regional issuing"
+# A client's chain, the trusted certificates, the lists, and the reason for a rejection. The last column is the
+# row of docs/tls.md that explains why openssl disagrees.
+CHAINS = [
+    *((name, "root", "", None, None) for name in ("web", "p384", "rsa", "ed25519", "v1")),
+    ("by-issuing issuing regional", "root", "", None, None),
+    ("by-issuing regional issuing old-root", "root", "", None, None),
+    ("by-issuing", CHAIN, "root regional issuing", None, None),
+    ("v1-by-issuing issuing regional", "root", "", None, None),
+    ("by-twin", "root twin", "", None, None),
+    ("twin", "twin", "", None, None),
+    ("v1-root", "v1-root", "", None, None),
+    ("by-issuing", "root", "", "not signed by a trusted CA", None),
+    ("by-twin", "root", "", "not signed by a trusted CA", None),
+    ("v1-by-twin", "root", "", "not signed by a trusted CA", None),
+    ("web-again", "web", "", "not signed by a trusted CA", None),
+    ("expired", "root", "", "has expired", None),
+    ("expired", "expired", "", "has expired", None),
+    ("v1-expired", "root", "", "has expired", None),
+    ("early", "root", "", "not valid yet", None),
+    ("by-old-root", "old-root", "", "has expired", None),
+    ("by-old-ca old-ca", "root", "", "has expired", None),
+    ("by-old-ca", "root old-ca", "", "has expired", None),
+    ("by-too-deep too-deep", "short", "", "pathlen", None),
+    ("by-too-deep", "short too-deep", "", "pathlen", None),
+    ("by-no-signing no-signing", "root", "", "cannot issue", None),
+    ("by-constrained", "root constrained", "", "name constraints", None),
+    ("by-web", "root web", "", "cannot issue", None),
+    ("by-web web", "root", "", "not a CA", None),
+    ("v1-by-web web", "root", "", "not a CA", None),
+    ("by-v1 v1", "root", "", "not a CA", None),
+    ("server-only", "root", "", "clientAuth", None),
+    ("critical", "root", "", "critical extension", None),
+    ("rsa", "root", "revoking", None, None),
+    ("web", "root", "revoking", "is revoked", None),
+    ("web", "web", "revoking", "is revoked", None),
+    ("v1", "root", "revoking", "is revoked", None),
+    ("web", "root twin", "twin revoking", "is revoked", None),
+    ("by-issuing", CHAIN, "revoking regional issuing", "is revoked", None),
+    ("by-issuing", f"{CHAIN} by-issuing", "revoking regional issuing", "is revoked", None),
+    ("by-issuing issuing regional", "root", "root regional issuing", None, None),
+    ("by-issuing issuing regional", "root", "root regional damaged-issuing", "not signed by that CA", None),
+    ("web", "root", "damaged-root", "not signed by that CA", None),
+    ("web", "root truncated", "", "damaged PEM", "partly damaged file"),
+    ("web", "root headless", "", "damaged PEM", "partly damaged file"),
+    ("p521", "root", "", "generate an ECDSA P-256", "P-521 key"),
+    ("rsa1024", "root", "", "generate an ECDSA P-256", "RSA below 2048 bits"),
+    ("sha1", "root", "", "sign it with SHA-256", "SHA-1 certificate"),
+    ("sha512", "root", "", "sign it with SHA-256", "ECDSA with SHA-512"),
+    ("web", "root", "sha512", "sign it with SHA-256", "ECDSA with SHA-512"),
+    ("by-v1-root", "v1-root", "", "cannot issue", "version 1 CA"),
+    ("regional", "root", "", "CA:FALSE", "unlisted leaf"),
+    ("web", "web", "", None, "listed certificate without its root"),
+    ("by-issuing", "issuing", "", None, "listed certificate without its root"),
+    ("by-issuing", CHAIN, "root", None, "CA without a list"),
+    ("web", "root", "overdue", None, "overdue list"),
+]
+# The arguments of `quorate tls check --certificate`, and the reason for a rejection.
+FILES = [
+    ("web.der --key der.key", None),
+    ("web.pem --key bare.key", None),
+    ("v1.pem --key v1.key", None),
+    ("ec.jks --ca ec.jks", None),
+    ("web.pem --key other-bare.key", "is not the private key"),
+    ("v1.pem --key web.key", "is not the private key"),
+    ("web.pem --key legacy.key", "openssl pkcs8"),
+    ("longer.jks", "damaged"),
+    ("web.pem --crl lists.der", "is revoked"),
+    ("web.pem --ca root-list.pem", "tls_crl"),
+    ("wildcard.pem --ca root.pem --peer-names '*.quorate.svc'", None),
+    ("wildcard.pem --ca root.pem --peer-names 'a.quorate.svc,*.*.svc'", "identical text"),
+    ("cn.pem --ca root.pem --peer-names localhost", "no subject alternative name"),
+    ("v1.pem --ca v1.pem --peer-names '*'", "only clients"),
+    ("server-only.pem --ca root.pem --peer-names localhost", "clientAuth"),
+]
+PKCS12_FILES = [
+    ("ec.pkcs12 --ca ec.pkcs12", None),
+    ("web.p12 --ca root.pem", None),
+    ("web.pem --key aes.key", None),
+    ("web.pem --key 3des.key", None),
+    ("web.pem --key other-password.key", "password is wrong"),
+]
+
+
+class Corpus(Fixture):
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.corpus = cls.enterClassContext(tempfile.TemporaryDirectory())
+        made = subprocess.run([HERE / "corpus.sh"], cwd=cls.corpus, capture_output=True, text=True, check=False)
+        assert made.returncode == 0, made.stderr[-2000:]
+
+    def setUp(self) -> None:
+        super().setUp()
+        shutil.copytree(self.corpus, self.directory, dirs_exist_ok=True)
+
+    def join(self, target: str, names: str, ending: str = ".pem") -> None:
+        (self.directory / target).write_text("".join((self.directory / f"{n}{ending}").read_text() for n in names.split()))
+
+    def check(self, arguments: str, reason: str | None) -> None:
+        code, output = self.attempt(f"quorate tls check --password-file password --certificate {arguments}")
+        self.assertEqual(code, 1 if reason else 0, output)
+        self.assertRegex(output, f"problem: .*{reason}" if reason else "no problems")
+
+    def serve(self, identity: str, *lines: str) -> subprocess.Popen:
+        self.sh(f"cat {identity}.key {identity}.pem >store.pem; mkdir -p data; echo 1 >data/myid")
+        own = [f"dataDir={self.directory}/data", f"clientPort={self.ports[ZOOKEEPER]}", "clientPortAddress=127.0.0.1",
+               "ssl.keyStore.location=store.pem", "ssl.trustStore.location=trusted"]
+        (self.directory / "zoo.cfg").write_text("\n".join([*own, *lines]))
+        return self.spawn("member", f"quorated serve --zoo-cfg zoo.cfg --client-listen {self.address(CLIENT)} "
+                                    f"--peer-listen {self.address(PEER)} --http-listen {self.address(HTTP)}")
+
+    def test_verdicts_differ_from_openssl_only_as_documented(self) -> None:
+        differences = (HERE / "../../docs/tls.md").read_text().split("### Differences from OpenSSL")[1]
+        for chain, trusted, lists, reason, difference in CHAINS:
+            with self.subTest(chain=chain, trusted=trusted, lists=lists):
+                self.join("chain", chain)
+                self.join("trusted", trusted)
+                self.join("lists", lists, "-list.pem")
+                code, output = self.attempt("openssl verify -purpose sslclient -trusted trusted -untrusted chain "
+                                            f"{lists and '-crl_check_all -CRLfile lists'} chain")
+                self.assertEqual((code == 0) == (reason is None), difference is None, output)
+                self.assertIn(difference or "", differences)
+                self.check(f"chain --ca trusted {lists and '--crl lists'}", reason)
+
+    def test_keys_stores_and_member_names(self) -> None:
+        for arguments, reason in FILES + ([] if "pkcs12" in os.environ.get("SKIP", "") else PKCS12_FILES):
+            with self.subTest(arguments):
+                self.check(arguments, reason)
+
+    def test_a_unified_port_serves_plaintext_and_old_client_certificates(self) -> None:
+        self.join("trusted", "root by-twin v1-root web")
+        self.serve("server-only", "client.portUnification=true")
+        self.until("plaintext", lambda: self.is_served(None))
+        for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
+            served = []
+            for name in ("v1", "by-twin", "v1-root", "by-v1-root", "by-web", "v1-by-twin", "v1-expired"):
+                context = self.context(f"{name}.pem", f"{name}.key")
+                context.maximum_version = version
+                served += [name] * self.is_served(context)
+            self.assertEqual(served, ["v1", "by-twin", "v1-root"], version)
+
+    def test_a_common_name_counts_only_without_alternatives_and_for_a_listed_host(self) -> None:
+        self.join("trusted", "root")
+        lines = ["sslQuorum=true", *(f"server.{n + 1}=localhost:{self.ports[6 * n + 1]}:{self.ports[6 * n]}" for n in range(3))]
+        for name, reason in [("cn-and-san", "does not belong"), ("web", "does not belong"), ("cn-v1", "version 1")]:
+            self.assertEqual(self.serve(name, *lines).wait(60), 1)
+            self.assertRegex(self.log("member"), f"store.pem: .*{reason}")
+        self.serve("cn", *lines)
+        self.until("the member to wait for its peers", lambda: self.is_served(None))
+
+    def test_a_wildcard_warns_unless_members_have_their_own_ca(self) -> None:
+        for client_ca, warns in [("root", True), ("twin", False)]:
+            member = self.spawn("member", f"quorated serve --member-id 1 --data-dir data-1 --peer-tls required "
+                                f"--client-listen {self.address(CLIENT)} --peer-listen {self.address(PEER)} "
+                                f"--http-listen {self.address(HTTP)} --tls-certificate wildcard.pem --tls-key wildcard.key "
+                                f"--tls-peer-ca root.pem --tls-client-ca {client_ca}.pem --tls-peer-names '*.quorate.svc'")
+            self.until("the start", lambda: "member started" in self.log("member"))
+            self.assertEqual("any wildcard certificate" in self.log("member"), warns)
+            self.assertNotIn("reject", self.log("member"))
+            member.kill()
+            member.wait()

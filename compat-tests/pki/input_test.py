@@ -1,0 +1,48 @@
+"""Gives commands and settings input that can never work."""
+
+from fixture import Fixture
+
+SECRET = "0123456789abcdef" * 2
+TOKEN = f"qt_{SECRET[:16]}_{SECRET}"
+
+
+class Input(Fixture):
+    def test_a_host_is_usable_or_rejected(self) -> None:
+        self.sh("""quorate tls create-ca; quorate tls create-cert member 1 --host 'a, b.example.org.,[::1]'
+            openssl verify -CAfile ca.pem -verify_hostname b.example.org -verify_ip ::1 member-1.pem""")
+        for host in ("a:7400", "https://a", "10.0.0.1:7400", "10.0.0.256", "a b", "*", "a,"):
+            self.assertEqual(self.attempt(f"quorate tls create-cert member 2 --host '{host}'")[0], 2, host)
+
+    def test_renewal_keeps_names_and_respects_revocation(self) -> None:
+        self.sh("""quorate tls create-ca
+            openssl req -x509 -newkey ed25519 -nodes -keyout a-key.pem -out a.pem -subj /OU=x/OU=y/CN=a \
+                -addext basicConstraints=CA:FALSE -addext subjectAltName=DNS:a,email:a@example.org""")
+        names = "openssl x509 -in a.pem -noout -subject -ext subjectAltName"
+        before = self.sh(names)
+        self.sh("quorate tls renew a.pem; openssl verify -x509_strict -CAfile ca.pem a.pem")
+        self.assertEqual(self.sh(names), before)
+        self.sh("quorate tls check --certificate a.pem --key a-key.pem --ca ca.pem; quorate tls revoke a.pem")
+        self.assertIn("is revoked", self.attempt("quorate tls renew a.pem")[1])
+
+    def test_errors_do_not_quote_secrets(self) -> None:
+        self.environment |= {"QUORATE_ENDPOINTS": self.address(), "QUORATE_TIMEOUT": "1s"}
+        serve = "quorated serve --member-id 1 --data-dir data"
+        for command, text in [
+            (f"QUORATE_AUTH={SECRET} quorate sync", "SCHEME:CREDENTIAL"),
+            (f"quorate --auth {SECRET}:x sync", "unsupported scheme"),
+            (f"quorate --auth token:{SECRET} cluster status", "qt_"),
+            (f"quorate sync / {TOKEN}", "unexpected argument"),
+            (f"quorate role grant shop ann:{SECRET}", "SCHEME:ID"),
+            (f"quorate role check user:ann:{SECRET} /", "name"),
+            (f"quorate team create shop token:{TOKEN}", "name"),
+            (f"quorate user add ann:{SECRET}", "name"),
+            (f"quorate acl set / digest:ann:{SECRET}", "permission"),
+            (f"{serve} --super-identities token:{TOKEN}", "super_identities"),
+            (f"{serve} --super-identities user:{SECRET}", "cannot be a superuser"),
+            (f"echo 'super_digest = super:{SECRET}' >bad.toml; {serve} --config bad.toml", "line 1, super_digest"),
+        ]:
+            with self.subTest(command):
+                code, output = self.attempt(command)
+                self.assertNotEqual(code, 0)
+                self.assertIn(text, output)
+                self.assertNotIn(SECRET, output)
