@@ -14,7 +14,7 @@ use quorate_frontends::Backend;
 use quorate_runtime::environment::Environment;
 use quorate_runtime::metrics::Metrics;
 use quorate_runtime::tasks::TaskGuard;
-use quorate_runtime::threads::Threads;
+use quorate_runtime::threads::{Threads, blocking_io};
 use quorate_state::local_state::{ApplyObserver, LocalState};
 use quorate_storage::boot_counter_file::BootCounterFile;
 use quorate_transport::peer::{PeerSwitch, PeerTransport};
@@ -80,7 +80,13 @@ impl Member {
             address: config.announced.clone(),
             initial_members: config.initial_members.clone(),
         }));
-        let opened = startup::open(config, disk, bootstrapped.is_new, &metrics, environment.random_u64())?;
+        let open = {
+            let (config, disk, metrics) = (config.clone(), disk.clone(), metrics.clone());
+            let (is_new, seed) = (bootstrapped.is_new, environment.random_u64());
+            move || startup::open(&config, &disk, is_new, &metrics, seed)
+        };
+        // Creating the files takes many syncs, while the other initial members still need responses.
+        let opened = if bootstrapped.is_new { blocking_io(open).await } else { open() }?;
         let local = LocalState::new(config.member, opened.state, opened.applied_index);
         let local = local.written_by(threads.state.clone()).with_client_memory(resources.client_memory_bytes);
         let local = Arc::new(local.observed_by(observer.clone()));

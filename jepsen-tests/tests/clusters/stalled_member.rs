@@ -39,10 +39,10 @@ struct Cluster {
 
 impl Cluster {
     async fn start() -> Cluster {
-        Cluster::with(3, SteadyDelays::default()).await
+        Cluster::with(|_| {}).await
     }
 
-    async fn with(members: u64, delays: SteadyDelays) -> Cluster {
+    async fn with(change: impl FnOnce(&mut Setup)) -> Cluster {
         let mut random = fastrand::Rng::with_seed(1);
         let trace = Trace::begin(None);
         let violations = Violations::new(trace.clone());
@@ -52,14 +52,15 @@ impl Cluster {
             inspector: Inspector::new(violations.clone(), trace),
             violations,
         };
-        let setup = Setup {
-            members,
-            delays,
+        let mut setup = Setup {
+            members: 3,
+            delays: SteadyDelays::default(),
             checkpoint_bytes: 1 << 12,
             checkpoint_interval: Duration::from_secs(60),
             segments: SegmentSizes { segment_bytes: 1 << 16, growth_bytes: 1 << 14 },
             disk_slowest: Duration::from_millis(1),
         };
+        change(&mut setup);
         let clock = Clock::new(Instant::now(), random.fork());
         let hosts = (1..=setup.members).map(|node| {
             let (shared, tripped) = (shared.clone(), Arc::new(Notify::new()));
@@ -74,6 +75,12 @@ impl Cluster {
         };
         timeout(PROGRESS_TIMEOUT, elected).await.expect("a leader is elected");
         Cluster { hosts, network, clock }
+    }
+
+    fn set_round_trip(&self, round_trip: Duration) {
+        for from in &self.hosts {
+            self.hosts.iter().for_each(|to| self.network.add_delay(from.node, to.node, round_trip / 2));
+        }
     }
 
     fn leader(&self) -> &Host {
@@ -103,7 +110,11 @@ impl Cluster {
     }
 
     fn follower(&self) -> (Coordinator, Replica) {
-        let follower = self.hosts.iter().find(|host| !host.leads()).expect("the cluster has a follower");
+        let follower = self
+            .hosts
+            .iter()
+            .find(|host| host.is_open() && !host.leads())
+            .expect("the cluster has a follower");
         let components = follower.with_components(|components| {
             (components.backend.coordinator.clone(), components.replica.clone())
         });
@@ -227,7 +238,8 @@ async fn a_permanently_lagging_follower_does_not_block_log_purging() {
 async fn a_cluster_bootstraps_and_fails_over_with_delays_of_seconds() {
     for (round_trip, sync) in [(1_500, 0), (0, 4_000), (1_000, 2_000)] {
         let [round_trip, sync] = [round_trip, sync].map(Duration::from_millis);
-        let cluster = Cluster::with(3, SteadyDelays { round_trip, sync, seed: None }).await;
+        let cluster =
+            Cluster::with(|setup| setup.delays = SteadyDelays { round_trip, sync, seed: None }).await;
         write_through(&cluster.hosts[0]).await;
         let MemberId(frozen) = cluster.freeze_leader();
         write_through(&cluster.hosts[frozen as usize % 3]).await;
@@ -238,9 +250,7 @@ async fn a_cluster_bootstraps_and_fails_over_with_delays_of_seconds() {
 async fn a_sudden_long_round_trip_is_measured() {
     let cluster = Cluster::start().await;
     write_through(cluster.leader()).await;
-    for (from, to) in [(1, 2), (2, 1), (1, 3), (3, 1), (2, 3), (3, 2)] {
-        cluster.network.add_delay(from, to, Duration::from_millis(1_200));
-    }
+    cluster.set_round_trip(Duration::from_millis(2_400));
     sleep(Duration::from_secs(90)).await;
     let assert_undisturbed = cluster.settle().await;
     sleep(Duration::from_secs(30)).await;
@@ -265,7 +275,7 @@ async fn stalled_disks_cause_no_election_and_no_stale_member() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_reaches_only_one_follower_is_replaced() {
-    let cluster = Cluster::with(5, SteadyDelays::default()).await;
+    let cluster = Cluster::with(|setup| setup.members = 5).await;
     write_through(cluster.leader()).await;
     let MemberId(leader) = cluster.freeze_leader();
     let (bridge, lost) = (leader % 5 + 1, (leader + 1) % 5 + 1);
@@ -286,4 +296,20 @@ async fn no_clock_is_blamed_while_too_few_are_known() {
     cluster.hosts[0].start();
     sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.hosts[0].with_components(|member| member.replica.clocks_ahead()), Some([].into()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_leader_bisects_a_long_log_with_one_round_trip_per_step() {
+    let mut cluster = Cluster::with(|setup| setup.checkpoint_bytes = 1 << 30).await;
+    for _ in 0..2_000 {
+        write_through(cluster.leader()).await;
+    }
+    let round_trip = Duration::from_millis(300);
+    cluster.set_round_trip(round_trip);
+    sleep(Duration::from_secs(10)).await;
+    let leader = cluster.leader().node as usize;
+    cluster.hosts[leader - 1].crash();
+    let (_, replica) = cluster.follower();
+// Fourteen round trips for the election, the new connections and the read, and eight for the bisection.
+    timeout(22 * round_trip, replica.read_barrier()).await.expect("the new leader commits").expect("a read");
 }

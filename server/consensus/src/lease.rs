@@ -58,7 +58,8 @@ impl Lease {
             (None, Some(until)) => until,
             (None, None) => {
                 let heard_at = if holder.heartbeats > 0 { now } else { holder.heard_at };
-                let lease = self.timing.of_peer(holder.vote.leader_id().node_id).lease();
+                let lease =
+                    self.timing.of_peer(holder.vote.leader_id().node_id).lease(holder.is_disconnected);
                 (heard_at + lease).min(holder.confirmed_at + quorum.stall().max(election))
             }
         };

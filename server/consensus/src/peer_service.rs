@@ -204,7 +204,7 @@ impl PeerService {
         let reader = async move {
             let mut end = StreamEnd { inner: service.inner.clone(), vote: None };
             let feed = async {
-                while let Some(Ok(bytes)) = input.next().await {
+                while let Some(bytes) = input.next().await.transpose()? {
                     let (envelope, request) = decode::<AppendEntriesRequest<TypeConfig>>(&bytes)?;
                     service.check(&envelope)?;
                     if end.vote.is_none() {
@@ -217,6 +217,8 @@ impl PeerService {
                         break;
                     }
                 }
+                // A leader that ends its stream in order has not crashed.
+                end.vote = None;
                 drop(requests);
                 Ok::<(), PeerError>(())
             };
