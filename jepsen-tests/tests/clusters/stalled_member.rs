@@ -310,6 +310,6 @@ async fn a_new_leader_bisects_a_long_log_with_one_round_trip_per_step() {
     let leader = cluster.leader().node as usize;
     cluster.hosts[leader - 1].crash();
     let (_, replica) = cluster.follower();
-// Fourteen round trips for the election, the new connections and the read, and eight for the bisection.
+    // Fourteen round trips for the election, the new connections and the read, and eight for the bisection.
     timeout(22 * round_trip, replica.read_barrier()).await.expect("the new leader commits").expect("a read");
 }

@@ -7,8 +7,8 @@
 //! connected but has stopped reading. Every failure is reported to openraft as `Unreachable`, because
 //! openraft then backs off instead of retrying at once.
 
-use std::pin::Pin;
 use std::future::Future;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -19,8 +19,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential, v2::RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
+    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::{AnyError, OptionalSend};
 use quorate_storage::types::{MemberAddress, TypeConfig, Vote};
@@ -99,26 +99,38 @@ impl PeerNetwork {
         Ok(self.shared.peer_table.address_of(self.envelope.to, &self.stored_address))
     }
 
-/// Settles one of the probes with which a new leader bisects the log, by empty appends on a pooled connection.
-/// A stream for each would take four round trips instead of one. Returns `None` if the peer needs the entries.
-async fn probe(&self, probe: &AppendEntriesRequest<TypeConfig>) -> Result<Option<StreamAppendResult<TypeConfig>>, RPCError<TypeConfig>> {
-let Some(last) = probe.entries.last() else { return Ok(None) };
-let matches = |log_id| async move {
-let empty = AppendEntriesRequest { prev_log_id: log_id, entries: Vec::new(), ..*probe };
-self.append(empty).await.map(|response| response.into_stream_result(log_id, log_id))
-};
-match matches(Some(last.log_id)).await? {
-Err(StreamAppendError::Conflict(_)) => Ok(Some(matches(probe.prev_log_id).await?).filter(Result::is_err)),
-result => Ok(Some(result)),
-}
-}
+    /// Settles one of the probes with which a new leader bisects the log, by empty appends on a pooled connection.
+    /// A stream for each would take four round trips instead of one. Returns `None` if the peer needs the entries.
+    async fn probe(
+        &self,
+        probe: &AppendEntriesRequest<TypeConfig>,
+    ) -> Result<Option<StreamAppendResult<TypeConfig>>, RPCError<TypeConfig>> {
+        let Some(last) = probe.entries.last() else { return Ok(None) };
+        let matches = |log_id| async move {
+            let empty = AppendEntriesRequest { prev_log_id: log_id, entries: Vec::new(), ..*probe };
+            self.append(empty).await.map(|response| response.into_stream_result(log_id, log_id))
+        };
+        match matches(Some(last.log_id)).await? {
+            Err(StreamAppendError::Conflict(_)) => {
+                Ok(Some(matches(probe.prev_log_id).await?).filter(Result::is_err))
+            }
+            result => Ok(Some(result)),
+        }
+    }
 
-async fn append(&self, request: AppendEntriesRequest<TypeConfig>) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-match self.send_request(&PeerRequest::Append(request), self.timeouts().stall()).await.map_err(unreachable)? {
-PeerResponse::Append(response) => Ok(response),
-other => Err(unexpected(&other)),
-}
-}
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+    ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
+        match self
+            .send_request(&PeerRequest::Append(request), self.timeouts().stall())
+            .await
+            .map_err(unreachable)?
+        {
+            PeerResponse::Append(response) => Ok(response),
+            other => Err(unexpected(&other)),
+        }
+    }
 
     async fn send_request(
         &self,
@@ -170,10 +182,10 @@ impl RaftNetworkV2<TypeConfig> for PeerNetwork {
                 let nothing: BoxStream<'s, _> = Box::pin(futures_util::stream::empty());
                 return Ok(nothing);
             };
-let is_probe = matches!(Pin::new(&mut input).peek().now_or_never(), Some(None));
-if is_probe && let Some(result) = self.probe(&first).await? {
-return Ok(Box::pin(futures_util::stream::iter([Ok(result)])));
-}
+            let is_probe = matches!(Pin::new(&mut input).peek().now_or_never(), Some(None));
+            if is_probe && let Some(result) = self.probe(&first).await? {
+                return Ok(Box::pin(futures_util::stream::iter([Ok(result)])));
+            }
             let input = futures_util::stream::once(std::future::ready(first)).chain(input);
             let address = self.address().await.map_err(unreachable)?;
             let envelope = self.envelope;

@@ -174,9 +174,11 @@ impl Timeouts {
     }
 
     /// Returns how long a follower supports the leader after a heartbeat. The next one follows the response.
-/// If the leader has closed its stream, there is no allowance for a retransmission.
-pub(crate) fn lease(self, is_disconnected: bool) -> Duration {
-        self.floors.election_max.max(self.floors.heartbeat + self.delay(if is_disconnected { 1 } else { 5 }, 0))
+    /// If the leader has closed its stream, there is no allowance for a retransmission.
+    pub(crate) fn lease(self, is_disconnected: bool) -> Duration {
+        self.floors
+            .election_max
+            .max(self.floors.heartbeat + self.delay(if is_disconnected { 1 } else { 5 }, 0))
     }
 
     /// Returns how long a candidate has to win and send a heartbeat, after `failures` elections without a result.
