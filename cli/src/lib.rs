@@ -88,10 +88,12 @@ fn exit_with_clap_error(error: &clap::Error) -> ! {
         };
         wants_json = value.map_or(wants_json, |value| value.trim_start_matches('=') == "json");
     }
-    if !wants_json || !error.use_stderr() {
+    let text = error.render().to_string();
+    let quotes_token = values::without_tokens(&text) != text;
+    if !(wants_json || quotes_token) || !error.use_stderr() {
         error.exit();
     }
-    let text = error.render().to_string();
-    Failure::usage(text.trim().trim_start_matches("error: ")).report(Format::Json);
+    let format = if wants_json { Format::Json } else { Format::Table };
+    Failure::usage(text.trim().trim_start_matches("error: ")).report(format);
     std::process::exit(error.exit_code());
 }

@@ -160,7 +160,7 @@ fn znodes() -> Vec<Row> {
             message!(MultiRequest, operations: [message!(MultiOperation, operation: check)]),
         ),
         row("Znodes/Sync", Nothing, message!(SyncRequest, path: "/closed")),
-        row("Znodes/Watch", PathRoleToSee, watch),
+        row("Znodes/Watch", PathRole, watch),
     ]
 }
 
