@@ -16,33 +16,31 @@ use quorate_core::error::{Error, ErrorKind};
 use quorate_core::operations::command::{Command, Origin};
 use quorate_core::registry::layout;
 use quorate_core::tree::path::is_within;
+use quorate_runtime::rate_limit::{Rate, RateLimiter};
 use quorate_state::local_state::LocalState;
 use tokio::sync::watch;
-use tokio::time::Instant;
 
 /// Token buckets for the paths with a write quota. The burst size is one second's worth of writes.
 #[derive(Debug)]
 pub(super) struct Throttle {
     local: Arc<LocalState>,
     tenants: watch::Receiver<Arc<Tenants>>,
-    /// The remaining tokens and the time of the last refill, by path and by whether the writes are authorized.
-    tokens: BTreeMap<(String, bool), (f64, Instant)>,
+    /// The buckets, by path and by whether the writes are authorized.
+    buckets: RateLimiter<(String, bool)>,
 }
 
 impl Throttle {
     pub fn new(local: Arc<LocalState>) -> Throttle {
-        Throttle { tenants: local.tenants(), local, tokens: BTreeMap::new() }
+        Throttle { tenants: local.tenants(), local, buckets: RateLimiter::default() }
     }
 
     pub fn local(&self) -> &Arc<LocalState> {
         &self.local
     }
 
-    /// Reloads the quotas, and drops the token buckets of paths that no longer have a write rate limit.
-    /// Returns the quotas by path, or `None` if none of them limits the write rate.
+    /// Returns the current quotas by path, or `None` if none of them limits the write rate.
     pub fn reload(&mut self) -> Option<Arc<Tenants>> {
         let tenants = self.tenants.borrow_and_update().clone();
-        self.tokens.retain(|(path, _), _| tenants.get(path).is_some_and(|limits| limits.writes.is_some()));
         tenants.values().any(|limits| limits.writes.is_some()).then_some(tenants)
     }
 
@@ -65,7 +63,7 @@ impl Throttle {
         let (levels, authorized) = self
             .local
             .with_state(|state| (state.quota_levels(), state.authorize_write(operation, identities)));
-        let is_authorized = authorized.is_ok();
+        let key = |path: &str| (path.to_owned(), authorized.is_ok());
         // A transaction takes one token from the bucket of each quota that covers one of its paths. If any of
         // those buckets is empty, it is rejected and takes no tokens.
         let mut limited = BTreeMap::new();
@@ -75,24 +73,15 @@ impl Throttle {
                 .extend(quotas.filter(|(tenant, _)| *tenant != "/" || !is_exempt_at_root(path, identities)));
         }
         let Some((path, limit)) =
-            limited.iter().find(|(path, limit)| *self.refill(path, is_authorized, **limit) < 1.0)
+            limited.iter().find(|(path, limit)| !self.buckets.allows(&key(path), Rate::per_second(**limit)))
         else {
             for (path, limit) in limited {
-                *self.refill(path, is_authorized, limit) -= 1.0;
+                self.buckets.take(key(path), Rate::per_second(limit));
             }
             return Ok(());
         };
         let detail = format!("the quota of {path} allows {limit} writes a second; retry with backoff");
         Err(authorized.err().unwrap_or(Error::new(ErrorKind::Overloaded, detail)))
-    }
-
-    /// Refills a bucket of `path` for the elapsed time, and returns its tokens.
-    fn refill(&mut self, path: &str, is_authorized: bool, limit: u64) -> &mut f64 {
-        let (now, limit) = (Instant::now(), limit as f64);
-        let (tokens, since) = self.tokens.entry((path.into(), is_authorized)).or_insert((limit, now));
-        *tokens = (*tokens + limit * (now - *since).as_secs_f64()).min(limit);
-        *since = now;
-        tokens
     }
 }
 

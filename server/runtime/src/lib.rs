@@ -10,6 +10,8 @@ pub mod logging;
 pub mod memory;
 pub mod metrics;
 pub mod open_files;
+pub mod pool;
+pub mod rate_limit;
 pub mod tasks;
 pub mod threads;
 pub mod ticker;

@@ -1,18 +1,30 @@
 //! Rate-limited log messages. A persistent condition is logged when it starts, once a minute while it lasts,
 //! and when it ends. Slow operations are logged at most once a minute.
 
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Minimum interval between repeated messages.
-const REMINDER: Duration = Duration::from_secs(60);
+use crate::rate_limit::{Rate, RateLimiter};
+
+/// Limits a repeated message to one a minute.
+#[derive(Debug, Default)]
+pub struct LogThrottle(Mutex<RateLimiter<()>>);
+
+impl LogThrottle {
+    /// Returns whether the message may be logged now, and counts it if so.
+    pub fn admit(&self) -> bool {
+        let rate = Rate { burst: 1, refill: 1, interval: Duration::from_secs(60) };
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).take((), rate)
+    }
+}
 
 /// Logs the periods in which this member cannot serve clients.
 #[derive(Debug, Default)]
 pub struct StateLog {
     began: Option<Instant>,
-    logged_at: Option<Instant>,
+    throttle: LogThrottle,
 }
 
 impl StateLog {
@@ -24,11 +36,10 @@ impl StateLog {
                 if let Some(began) = self.began.take() {
                     tracing::info!(after_s = (now - began).as_secs(), "this member serves clients again");
                 }
-                self.logged_at = None;
+                self.throttle = LogThrottle::default();
             }
-            Err(reason) if self.logged_at.is_none_or(|logged_at| now - logged_at >= REMINDER) => {
+            Err(reason) if self.throttle.admit() => {
                 let began = *self.began.get_or_insert(now);
-                self.logged_at = Some(now);
                 tracing::warn!(
                     since_s = (now - began).as_secs(),
                     "this member cannot serve clients: {reason}"
@@ -45,7 +56,7 @@ const SLOW: Duration = Duration::from_secs(1);
 /// Logs slow operations of one kind.
 #[derive(Debug, Default)]
 pub struct SlowLog {
-    logged_at: Option<Instant>,
+    throttle: LogThrottle,
     /// The number of slow operations since the last log message.
     unlogged: u64,
 }
@@ -58,9 +69,8 @@ impl SlowLog {
             return;
         }
         self.unlogged += 1;
-        if self.logged_at.is_none_or(|logged_at| logged_at.elapsed() >= REMINDER) {
+        if self.throttle.admit() {
             let times = std::mem::take(&mut self.unlogged);
-            self.logged_at = Some(Instant::now());
             tracing::warn!(took_ms = took.as_millis(), times, "{message}");
         }
     }

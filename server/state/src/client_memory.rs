@@ -14,15 +14,15 @@
 //! local admin socket have no IP address. They are exempt from the per-client limits and from the request
 //! budget, so that an operator can always send commands.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::access::acl::Identity;
 use quorate_core::error::{Error, ErrorKind};
+use quorate_runtime::pool::{Pool, Reservation};
 use quorate_runtime::weak_table::WeakTable;
 
 /// The size limit in bytes of each session's queue while the [`Backlog`], which counts the queued bytes of
@@ -59,38 +59,21 @@ pub fn client_of(identities: &[Identity]) -> Option<IpAddr> {
 
 /// Limits the memory of requests, for each client and in total. Cheap to clone.
 #[derive(Clone, Debug)]
-pub struct RequestBudget {
-    bytes_max: usize,
-    used: Arc<Mutex<Used>>,
-}
-
-#[derive(Debug, Default)]
-struct Used {
-    total: usize,
-    by_client: HashMap<IpAddr, usize>,
-}
+pub struct RequestBudget(Pool);
 
 /// A reservation of bytes from the `RequestBudget` for one client. Dropping it releases the bytes.
 #[derive(Debug)]
-pub struct Charge {
-    budget: RequestBudget,
-    client: Option<IpAddr>,
-    bytes: usize,
-}
+pub struct Charge(Reservation);
 
 impl RequestBudget {
     /// Creates a budget of `bytes_max` for all clients together.
     pub fn new(bytes_max: usize) -> RequestBudget {
-        RequestBudget { bytes_max, used: Arc::default() }
+        RequestBudget(Pool::new(bytes_max, client_share(bytes_max)))
     }
 
     /// Returns a reservation of zero bytes for `client`, which `Charge::add` can then increase.
     pub fn charge(&self, client: Option<IpAddr>) -> Charge {
-        Charge { budget: self.clone(), client: client.map(|client| client.to_canonical()), bytes: 0 }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Used> {
-        self.used.lock().unwrap_or_else(PoisonError::into_inner)
+        Charge(self.0.reservation(client))
     }
 }
 
@@ -98,7 +81,7 @@ impl Charge {
     /// Returns another, empty charge for the same client.
     #[must_use]
     pub fn another(&self) -> Charge {
-        self.budget.charge(self.client)
+        Charge(self.0.pool().reservation(self.0.owner()))
     }
 
     /// Charges `bytes` more.
@@ -106,44 +89,22 @@ impl Charge {
     /// # Errors
     /// `Overloaded` if that would exceed the client's share or the total. Nothing is charged then.
     pub fn add(&mut self, bytes: usize) -> Result<(), Error> {
-        let Some(client) = self.client.filter(|_| bytes > 0) else { return Ok(()) };
-        let (total, share) = (self.budget.bytes_max, client_share(self.budget.bytes_max));
-        let mut used = self.budget.lock();
-        let (owner, limit) = if used.by_client.get(&client).unwrap_or(&0) + bytes > share {
-            (client.to_string(), share)
-        } else if used.total + bytes > total {
-            ("all clients".to_owned(), total)
-        } else {
-            *used.by_client.entry(client).or_default() += bytes;
-            used.total += bytes;
-            self.bytes += bytes;
+        if bytes == 0 || self.0.owner().is_none() {
             return Ok(());
-        };
-        let detail = format!(
-            "in-flight requests from {owner} would exceed {limit} bytes of memory on this member; \
-             retry with backoff or raise client_memory_mb"
-        );
-        Err(Error::new(ErrorKind::Overloaded, detail))
+        }
+        self.0.add(bytes).map_err(|full| {
+            let detail = format!(
+                "in-flight requests from {full} would exceed {} bytes of memory on this member; \
+                 retry with backoff or raise client_memory_mb",
+                full.limit
+            );
+            Error::new(ErrorKind::Overloaded, detail)
+        })
     }
 
     /// Releases everything that was charged so far.
     pub fn release(&mut self) {
-        let Some(client) = self.client.filter(|_| self.bytes > 0) else { return };
-        let mut used = self.budget.lock();
-        used.total -= self.bytes;
-        if let Some(own) = used.by_client.get_mut(&client) {
-            *own -= self.bytes;
-            if *own == 0 {
-                used.by_client.remove(&client);
-            }
-        }
-        self.bytes = 0;
-    }
-}
-
-impl Drop for Charge {
-    fn drop(&mut self) {
-        self.release();
+        self.0.set(0);
     }
 }
 

@@ -5,15 +5,17 @@
 //! fail by using them all. The HTTP port and the admin socket have limits of their own, so that clients
 //! cannot lock out probes and operators. Authentication and authorization happen elsewhere.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quorate_runtime::log_throttle::LogThrottle;
+use quorate_runtime::pool::{Exhausted, Pool, Reservation};
 use rustix::process::{Resource, getrlimit};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
 use crate::permit::Permit;
 use crate::security::metrics::{RejectedConnections, RejectionReason};
@@ -22,8 +24,6 @@ use crate::security::metrics::{RejectedConnections, RejectionReason};
 pub const PER_ADDRESS_DEFAULT: usize = 10_000;
 /// The pause after a failed `accept`.
 pub(super) const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
-/// The minimum interval between log messages about one limit.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The connection limits of all of a member's listeners. Cheap to clone.
 #[derive(Clone, Debug)]
@@ -67,10 +67,12 @@ impl ConnectionLimits {
         let closing = Arc::new(Semaphore::new(closing));
         let limit = |name, max: usize, per_address: usize, replaces| {
             // One address may never take the last tenth.
-            let per_address_max = per_address.min(max - max / 10);
-            let (closing, table) = (closing.clone(), Mutex::default());
-            let pool = Arc::new(Pool { name, max, per_address_max, replaces, closing, table });
-            ConnectionLimit { pool, port: None }
+            let slots = Pool::new(max, per_address.min(max - max / 10));
+            let (closing, table, log) = (closing.clone(), Mutex::default(), LogThrottle::default());
+            ConnectionLimit {
+                shared: Arc::new(Shared { name, slots, replaces, closing, table, log }),
+                port: None,
+            }
         };
         ConnectionLimits {
             clients: limit("client", clients, per_address, Replaces::None),
@@ -87,22 +89,22 @@ impl ConnectionLimits {
 /// A limit on the connections of one or more listeners. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct ConnectionLimit {
-    pool: Arc<Pool>,
+    shared: Arc<Shared>,
     /// The port's metric label, and the counter of rejected connections. `None` if rejections are not
     /// counted.
     port: Option<(&'static str, RejectedConnections)>,
 }
 
 #[derive(Debug)]
-struct Pool {
+struct Shared {
     name: &'static str,
-    max: usize,
-    per_address_max: usize,
+    slots: Pool,
     replaces: Replaces,
     /// Limits how many connections may be waiting to close after they were rejected or evicted by a newer
     /// connection. Each of them still holds a file descriptor.
     closing: Arc<Semaphore>,
     table: Mutex<Table>,
+    log: LogThrottle,
 }
 
 /// Which open connections a new one may replace when the limit is reached.
@@ -117,14 +119,12 @@ enum Replaces {
 struct Table {
     /// The open connections by id, oldest first.
     open: BTreeMap<u64, Entry>,
-    by_address: HashMap<IpAddr, usize>,
     last_id: u64,
-    logged_at: Option<Instant>,
 }
 
 #[derive(Debug)]
 struct Entry {
-    address: Option<IpAddr>,
+    slot: Reservation,
     /// The channel that signals the connection to close when a newer one replaces it. `None` if the connection
     /// may not be replaced.
     close: Option<oneshot::Sender<OwnedSemaphorePermit>>,
@@ -144,7 +144,7 @@ impl ConnectionLimit {
     }
 
     /// Counts a rejected connection in the metrics.
-    pub fn count(&self, reason: RejectionReason) {
+    fn count(&self, reason: RejectionReason) {
         if let Some((port, rejections)) = &self.port {
             rejections.count(port, reason);
         }
@@ -174,29 +174,22 @@ impl ConnectionLimit {
 
     /// Counts a new connection from `address`. Returns `None` if the connection must be closed.
     pub(crate) fn admit(&self, address: Option<IpAddr>) -> Option<Permit> {
-        let (pool, mut table) = (&self.pool, self.lock());
-        let count_of = |address: &IpAddr| table.by_address.get(address).copied().unwrap_or(0);
-        let full_address = address.filter(|address| count_of(address) >= pool.per_address_max);
-        if (full_address.is_some() || table.open.len() >= pool.max)
-            && self.replace_oldest(&mut table, full_address).is_none()
-        {
-            self.count(full_address.map_or(RejectionReason::Limit, |_| RejectionReason::AddressLimit));
-            self.log_rejection(&mut table, full_address);
-            return None;
-        }
-        let (close, replaced) = (pool.replaces != Replaces::None).then(oneshot::channel).unzip();
+        let (shared, mut table) = (&self.shared, self.lock());
+        let slot = shared.slots.acquire(address).or_else(|full| {
+            self.replace_oldest(&mut table, full.owner).ok_or(full)?;
+            shared.slots.acquire(address)
+        });
+        let slot = slot.inspect_err(|full| self.record_rejection(*full)).ok()?;
+        let (close, replaced) = (shared.replaces != Replaces::None).then(oneshot::channel).unzip();
         table.last_id += 1;
         let id = table.last_id;
-        table.open.insert(id, Entry { address, close });
-        if let Some(address) = address {
-            *table.by_address.entry(address).or_default() += 1;
-        }
+        table.open.insert(id, Entry { slot, close });
         Some(Permit::new(self.clone(), id, replaced))
     }
 
     /// Records that a connection has completed its handshake.
     pub(crate) fn establish(&self, id: u64) {
-        if self.pool.replaces == Replaces::InHandshake
+        if self.shared.replaces == Replaces::InHandshake
             && let Some(entry) = self.lock().open.get_mut(&id)
         {
             entry.close = None;
@@ -205,66 +198,50 @@ impl ConnectionLimit {
 
     /// Stops counting a connection. Has no effect if it was replaced or released before.
     pub(crate) fn release(&self, id: u64) {
-        self.lock().remove(id);
+        self.lock().open.remove(&id);
     }
 
     /// Reserves a slot for a rejected or replaced connection until it is closed. Returns `None` if too many
     /// connections are already waiting to close.
     pub(crate) fn closing(&self) -> Option<OwnedSemaphorePermit> {
-        self.pool.closing.clone().try_acquire_owned().ok()
+        self.shared.closing.clone().try_acquire_owned().ok()
     }
 
     /// Frees a slot for a new connection by closing the oldest one that may be replaced. If `address` is
     /// given, only connections from that address are considered. Returns `None` if no connection was closed.
     fn replace_oldest(&self, table: &mut Table, address: Option<IpAddr>) -> Option<()> {
-        if self.pool.replaces == Replaces::None {
+        if self.shared.replaces == Replaces::None {
             return None;
         }
-        let may_go = |entry: &Entry| entry.close.is_some() && (address.is_none() || entry.address == address);
+        let may_go =
+            |entry: &Entry| entry.close.is_some() && (address.is_none() || entry.slot.owner() == address);
         let id = *table.open.iter().find(|(_, entry)| may_go(entry))?.0;
         let closing = self.closing()?;
         // Sending fails only if the connection is being dropped anyway.
-        drop(table.remove(id)?.close?.send(closing));
+        drop(table.open.remove(&id)?.close?.send(closing));
         self.count(RejectionReason::Replaced);
         Some(())
     }
 
-    fn log_rejection(&self, table: &mut Table, address: Option<IpAddr>) {
-        if table.logged_at.is_some_and(|at| at.elapsed() < LOG_INTERVAL) {
-            return;
-        }
-        table.logged_at = Some(Instant::now());
-        let Pool { name, max, per_address_max, .. } = &*self.pool;
-        match address {
+    /// Counts and logs a connection that was rejected because a limit is reached.
+    pub fn record_rejection(&self, Exhausted { owner, limit }: Exhausted) {
+        self.count(owner.map_or(RejectionReason::Limit, |_| RejectionReason::AddressLimit));
+        let name = self.shared.name;
+        match owner {
+            _ if !self.shared.log.admit() => {}
             Some(address) => tracing::warn!(
                 %address,
-                limit = per_address_max,
+                limit,
                 "too many {name} connections from one address, so new ones are rejected"
             ),
-            None => tracing::warn!(
-                limit = max,
-                "{name} connections have reached their limit, so new ones are rejected"
-            ),
+            None => {
+                tracing::warn!(limit, "{name} connections have reached their limit, so new ones are rejected")
+            }
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.pool.table.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Table {
-    fn remove(&mut self, id: u64) -> Option<Entry> {
-        let entry = self.open.remove(&id)?;
-        if let Some(address) = entry.address
-            && let Some(count) = self.by_address.get_mut(&address)
-        {
-            *count -= 1;
-            if *count == 0 {
-                self.by_address.remove(&address);
-            }
-        }
-        Some(entry)
+        self.shared.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -282,8 +259,9 @@ mod tests {
     fn all_listeners_together_stay_below_the_reserve() {
         for (files, reserve) in [(256, 64), (1024, 256), (65_536, 2048)] {
             let limits = ConnectionLimits::for_file_limit(files, None, PER_ADDRESS_DEFAULT);
-            let listeners = [&limits.clients, &limits.http, &limits.admin].map(|limit| limit.pool.max);
-            let closing = limits.clients.pool.closing.available_permits();
+            let listeners =
+                [&limits.clients, &limits.http, &limits.admin].map(|limit| limit.shared.slots.capacity());
+            let closing = limits.clients.shared.closing.available_permits();
             let others = limits.dns + limits.health_checks + closing;
             assert_eq!(listeners.iter().sum::<usize>() + others, files - reserve);
         }

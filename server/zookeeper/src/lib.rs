@@ -30,7 +30,7 @@ mod statistics;
 pub mod traffic;
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -44,9 +44,9 @@ use quorate_frontends::Backend;
 use quorate_frontends::administration::Administration;
 use quorate_frontends::requests::ResponseCounters;
 use quorate_runtime::environment::Environment;
+use quorate_runtime::pool::Pool;
 use quorate_transport::connection_limit::ConnectionLimit;
 use quorate_transport::security::acceptor::Acceptor;
-use quorate_transport::security::metrics::RejectionReason;
 use quorate_transport::security::socket::Caller;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -99,7 +99,11 @@ impl ZooKeeperFrontend {
             admin,
             authenticator,
             administration,
-            connections: Connections { per_address_max, shared: Arc::default() },
+            connections: Connections {
+                per_address_max,
+                slots: Pool::new(usize::MAX, per_address_max),
+                shared: Arc::default(),
+            },
             traffic: Arc::default(),
             responses,
             may_reconfigure,
@@ -114,6 +118,9 @@ impl ZooKeeperFrontend {
 
     /// Handles an `auth` request. Returns the identities that the credential establishes, and merges them
     /// into `known`, the connection's list of identities.
+    ///
+    /// After a retryable error, the caller must close the connection without a response. Clients reconnect
+    /// then, whereas they treat any error in the response as final.
     async fn authenticate(
         &self,
         known: &mut Vec<Identity>,
@@ -144,15 +151,15 @@ pub async fn serve(
     loop {
         tokio::select! {
             (stream, address, permit) = admission.accept(&listener) => {
-                if let Some(counted) = frontend.connections.count(address.ip()) {
-                    let served = accept(frontend.clone(), stream, address, acceptor.clone());
-                    serving.spawn(async move {
-                        let _counted = (counted, permit);
-                        served.await;
-                    });
-                } else {
-                    admission.count(RejectionReason::AddressLimit);
-                    tracing::warn!(%address, limit = frontend.connections.per_address_max, "too many connections from one address; rejected a ZooKeeper client");
+                match frontend.connections.slots.acquire(Some(address.ip())) {
+                    Ok(slot) => {
+                        let served = accept(frontend.clone(), stream, address, acceptor.clone());
+                        serving.spawn(async move {
+                            let _counted = (slot, permit);
+                            served.await;
+                        });
+                    }
+                    Err(full) => admission.record_rejection(full),
                 }
             }
             Some(_) = serving.join_next(), if !serving.is_empty() => {}
@@ -205,12 +212,12 @@ async fn serve_connection(
 #[derive(Clone, Debug)]
 pub struct Connections {
     per_address_max: usize,
+    slots: Pool,
     shared: Arc<Mutex<ConnectionTable>>,
 }
 
 #[derive(Debug, Default)]
 struct ConnectionTable {
-    by_address: BTreeMap<IpAddr, usize>,
     listed: BTreeMap<u64, ConnectionInfo>,
     last: u64,
 }
@@ -230,13 +237,6 @@ pub struct ConnectionInfo {
     pub traffic: Arc<Traffic>,
 }
 
-/// Counts a connection against its address's limit until dropped.
-#[derive(Debug)]
-pub struct CountGuard {
-    connections: Connections,
-    address: IpAddr,
-}
-
 /// Keeps a connection in [`Connections::all`] until dropped.
 #[derive(Debug)]
 pub struct ListingGuard {
@@ -245,17 +245,6 @@ pub struct ListingGuard {
 }
 
 impl Connections {
-    /// Counts a new connection from `address`. Returns `None` if that address is at its limit.
-    fn count(&self, address: IpAddr) -> Option<CountGuard> {
-        let mut known = self.lock();
-        let count = known.by_address.entry(address).or_default();
-        if *count >= self.per_address_max {
-            return None;
-        }
-        *count += 1;
-        Some(CountGuard { connections: self.clone(), address })
-    }
-
     fn list(
         &self,
         address: SocketAddr,
@@ -279,18 +268,6 @@ impl Connections {
 
     fn lock(&self) -> MutexGuard<'_, ConnectionTable> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-impl Drop for CountGuard {
-    fn drop(&mut self) {
-        let mut known = self.connections.lock();
-        if let Some(count) = known.by_address.get_mut(&self.address) {
-            *count -= 1;
-            if *count == 0 {
-                known.by_address.remove(&self.address);
-            }
-        }
     }
 }
 

@@ -7,7 +7,6 @@
 //!
 //! The limits are checked before a command is proposed, so the commands in flight can exceed them.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 
 use quorate_core::access::acl::Identity;
@@ -17,6 +16,7 @@ use quorate_core::id::{SessionId, WriteNumber};
 use quorate_core::operations::command::{Command, Origin};
 use quorate_core::operations::reply::{WriteReply, WriteResult};
 use quorate_core::state::{Applied, CommandOutcome, State};
+use quorate_runtime::pool::{Exhausted, Pool, Reservation};
 use rustc_hash::FxHashMap;
 
 use super::LocalState;
@@ -38,22 +38,15 @@ const UNACKNOWLEDGED_MAX: u64 = 8;
 /// value enforces no limits.
 #[derive(Debug, Default)]
 pub(super) struct SessionOwners {
-    limit: Option<Usage>,
     sessions: FxHashMap<SessionId, Owned>,
-    by_client: HashMap<IpAddr, Usage>,
-    reply_bytes: usize,
+    slots: Pool,
+    reply_bytes: Pool,
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Usage {
-    sessions: usize,
-    reply_bytes: usize,
-}
-
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Owned {
-    client: IpAddr,
-    reply_bytes: usize,
+    slot: Reservation,
+    reply_bytes: Reservation,
 }
 
 impl LocalState {
@@ -75,14 +68,14 @@ impl LocalState {
 impl SessionOwners {
     /// Sets the limits on sessions and cached replies. `bytes` is the `client_memory_mb` setting, in bytes.
     pub(super) fn limit(&mut self, bytes: usize) {
-        self.limit =
-            Some(Usage { sessions: bytes / MEMORY_PER_SESSION, reply_bytes: bytes / REPLY_MEMORY_DIVISOR });
+        [self.slots, self.reply_bytes] = [bytes / MEMORY_PER_SESSION, bytes / REPLY_MEMORY_DIVISOR]
+            .map(|limit| Pool::new(limit, client_share(limit)));
     }
 
     /// Updates the usage totals after a command has opened a session, cached a reply or ended a session.
     pub(super) fn record(&mut self, state: &State, command: &Command, applied: &Applied) {
         match (applied.ended_session, &command.origin, &applied.outcome) {
-            (Some(session), ..) => self.release(session),
+            (Some(session), ..) => drop(self.sessions.remove(&session)),
             (None, Origin::Session { session, .. }, CommandOutcome::Reply(_)) => {
                 self.charge(*session, &command.identities, state.cached_reply_bytes(*session));
             }
@@ -97,9 +90,7 @@ impl SessionOwners {
 
     /// Forgets the sessions that an installed snapshot does not have.
     pub(super) fn release_ended(&mut self, state: &State) {
-        let ended: Vec<SessionId> =
-            self.sessions.keys().copied().filter(|session| state.session(*session).is_none()).collect();
-        ended.into_iter().for_each(|session| self.release(session));
+        self.sessions.retain(|session, _| state.session(*session).is_some());
     }
 
     /// Checks that a session may submit write `number`, which adds a reply to its cache.
@@ -109,76 +100,51 @@ impl SessionOwners {
         number: WriteNumber,
         acknowledged: WriteNumber,
     ) -> Result<(), Error> {
-        // No client can exceed its share before all clients together do, which saves most writes the lookups.
-        let is_ample = self.limit.is_none_or(|limit| self.reply_bytes <= client_share(limit.reply_bytes));
-        if is_ample || number.0.saturating_sub(acknowledged.0) <= UNACKNOWLEDGED_MAX {
+        if number.0.saturating_sub(acknowledged.0) <= UNACKNOWLEDGED_MAX {
             return Ok(());
         }
-        self.sessions.get(&session).map_or(Ok(()), |owned| self.check_replies(owned.client))
+        self.sessions.get(&session).map_or(Ok(()), |owned| self.check_replies(owned.slot.owner()))
     }
 
     fn check_open(&self, client: IpAddr, sessions: usize) -> Result<(), Error> {
-        let Some(Usage { sessions: total, .. }) = self.limit else { return Ok(()) };
-        let (owner, limit) = if self.usage(client).sessions >= client_share(total) {
-            (client.to_string(), client_share(total))
-        } else if sessions >= total {
-            ("all clients".to_owned(), total)
-        } else {
-            return self.check_replies(client);
+        // Sessions without an owner hold no slot, but count towards the total.
+        let limit = self.slots.capacity();
+        let total = if sessions < limit { Ok(()) } else { Err(Exhausted { owner: None, limit }) };
+        let Err(full) = self.slots.check(Some(client), 1).and(total) else {
+            return self.check_replies(Some(client));
         };
         let detail = format!(
-            "the sessions and leases of {owner} have reached the limit of {limit}; \
-             close some, wait until they expire, or raise client_memory_mb"
+            "the sessions and leases of {full} have reached the limit of {}; \
+             close some, wait until they expire, or raise client_memory_mb",
+            full.limit
         );
         Err(Error::new(ErrorKind::Overloaded, detail))
     }
 
-    fn check_replies(&self, client: IpAddr) -> Result<(), Error> {
-        let Some(Usage { reply_bytes: total, .. }) = self.limit else { return Ok(()) };
-        let (owner, limit) = if self.usage(client).reply_bytes > client_share(total) {
-            (client.to_string(), client_share(total))
-        } else if self.reply_bytes > total {
-            ("all clients".to_owned(), total)
-        } else {
-            return Ok(());
-        };
+    fn check_replies(&self, client: Option<IpAddr>) -> Result<(), Error> {
+        let Err(full) = self.reply_bytes.check(client, 0) else { return Ok(()) };
         let detail = format!(
-            "the unacknowledged responses of {owner} exceed {limit} bytes; \
-             acknowledge responses, close sessions, or raise client_memory_mb"
+            "the unacknowledged responses of {full} exceed {} bytes; \
+             acknowledge responses, close sessions, or raise client_memory_mb",
+            full.limit
         );
         Err(Error::new(ErrorKind::Overloaded, detail))
-    }
-
-    fn usage(&self, client: IpAddr) -> Usage {
-        self.by_client.get(&client).copied().unwrap_or_default()
     }
 
     /// Records that a session has `reply_bytes` of cached replies. If the session has no owner yet, the IP
     /// address in `caller` becomes its owner.
     fn charge(&mut self, session: SessionId, caller: &[Identity], reply_bytes: usize) {
         let reply_bytes = reply_bytes - reply_bytes % REPLY_STEP_BYTES;
-        let client = match self.sessions.get(&session) {
-            Some(owned) if owned.reply_bytes == reply_bytes => return,
-            Some(owned) => Some(owned.client),
-            None => client_of(caller),
-        };
-        let Some(client) = client else { return };
-        let earlier = self.sessions.insert(session, Owned { client, reply_bytes });
-        let earlier_bytes = earlier.map_or(0, |owned| owned.reply_bytes);
-        let usage = self.by_client.entry(client).or_default();
-        usage.sessions += usize::from(earlier.is_none());
-        usage.reply_bytes = usage.reply_bytes - earlier_bytes + reply_bytes;
-        self.reply_bytes = self.reply_bytes - earlier_bytes + reply_bytes;
-    }
-
-    fn release(&mut self, session: SessionId) {
-        let Some(Owned { client, reply_bytes }) = self.sessions.remove(&session) else { return };
-        self.reply_bytes -= reply_bytes;
-        let usage = self.by_client.get_mut(&client).expect("the session was charged to its client");
-        usage.sessions -= 1;
-        usage.reply_bytes -= reply_bytes;
-        if usage.sessions == 0 {
-            self.by_client.remove(&client);
+        if let Some(owned) = self.sessions.get_mut(&session) {
+            owned.reply_bytes.set(reply_bytes);
+        } else if let client @ Some(_) = client_of(caller) {
+            let mut owned = Owned {
+                slot: self.slots.reservation(client),
+                reply_bytes: self.reply_bytes.reservation(client),
+            };
+            owned.slot.set(1);
+            owned.reply_bytes.set(reply_bytes);
+            self.sessions.insert(session, owned);
         }
     }
 }

@@ -1,0 +1,143 @@
+//! The server's bounded pool: a limit on connections, bytes or queue slots, in total and for each owner.
+//!
+//! An owner is a client's IP address. A reservation without an owner counts only towards the total.
+
+use std::collections::HashMap;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// A limited number of units that clients reserve. The default pool has no limits. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct Pool(Arc<Mutex<Usage>>);
+
+#[derive(Debug)]
+struct Usage {
+    total_max: usize,
+    per_owner_max: usize,
+    total: usize,
+    by_owner: HashMap<IpAddr, usize>,
+}
+
+/// The limit that a reservation would exceed. Displays as the owner's address, or as "all clients".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Exhausted {
+    /// The owner whose share is used up, or `None` if the whole pool is.
+    pub owner: Option<IpAddr>,
+    /// The size of that share, or of the pool.
+    pub limit: usize,
+}
+
+/// Units of a [`Pool`] that one owner holds. Dropping the reservation releases them.
+#[derive(Debug)]
+pub struct Reservation {
+    pool: Pool,
+    owner: Option<IpAddr>,
+    units: usize,
+}
+
+impl Default for Pool {
+    fn default() -> Pool {
+        Pool::new(usize::MAX, usize::MAX)
+    }
+}
+
+impl Pool {
+    /// Creates a pool of `total_max` units, of which one owner may hold `per_owner_max`.
+    pub fn new(total_max: usize, per_owner_max: usize) -> Pool {
+        Pool(Arc::new(Mutex::new(Usage { total_max, per_owner_max, total: 0, by_owner: HashMap::new() })))
+    }
+
+    /// Returns the size of the pool.
+    pub fn capacity(&self) -> usize {
+        self.lock().total_max
+    }
+
+    /// Returns an empty reservation for `owner`.
+    pub fn reservation(&self, owner: Option<IpAddr>) -> Reservation {
+        Reservation { pool: self.clone(), owner: owner.map(|owner| owner.to_canonical()), units: 0 }
+    }
+
+    /// Reserves one unit for `owner`.
+    pub fn acquire(&self, owner: Option<IpAddr>) -> Result<Reservation, Exhausted> {
+        let mut reservation = self.reservation(owner);
+        reservation.add(1).map(|()| reservation)
+    }
+
+    /// Checks that `owner` could reserve `units` more.
+    pub fn check(&self, owner: Option<IpAddr>, units: usize) -> Result<(), Exhausted> {
+        self.lock().check(owner.map(|owner| owner.to_canonical()), units)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Usage> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Reservation {
+    /// Returns the pool that this reservation is from.
+    pub fn pool(&self) -> &Pool {
+        &self.pool
+    }
+
+    /// Returns the owner.
+    pub fn owner(&self) -> Option<IpAddr> {
+        self.owner
+    }
+
+    /// Reserves `units` more, or nothing if that would exceed a limit.
+    pub fn add(&mut self, units: usize) -> Result<(), Exhausted> {
+        let mut usage = self.pool.lock();
+        usage.check(self.owner, units)?;
+        usage.replace(self.owner, 0, units);
+        self.units += units;
+        Ok(())
+    }
+
+    /// Sets the size of the reservation, regardless of the limits.
+    pub fn set(&mut self, units: usize) {
+        if units != self.units {
+            self.pool.lock().replace(self.owner, self.units, units);
+            self.units = units;
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl Usage {
+    fn check(&self, owner: Option<IpAddr>, units: usize) -> Result<(), Exhausted> {
+        let held = owner.map(|owner| self.by_owner.get(&owner).copied().unwrap_or(0));
+        if held.is_some_and(|held| held.saturating_add(units) > self.per_owner_max) {
+            Err(Exhausted { owner, limit: self.per_owner_max })
+        } else if self.total.saturating_add(units) > self.total_max {
+            Err(Exhausted { owner: None, limit: self.total_max })
+        } else {
+            Ok(())
+        }
+    }
+
+    fn replace(&mut self, owner: Option<IpAddr>, before: usize, after: usize) {
+        self.total = self.total - before + after;
+        if let Some(owner) = owner {
+            let held = self.by_owner.entry(owner).or_default();
+            *held = *held - before + after;
+            if *held == 0 {
+                self.by_owner.remove(&owner);
+            }
+        }
+    }
+}
+
+impl fmt::Display for Exhausted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.owner {
+            Some(owner) => owner.fmt(f),
+            None => f.write_str("all clients"),
+        }
+    }
+}
