@@ -136,6 +136,11 @@ impl Error {
         Error { kind, detail: detail.into(), operation: None }
     }
 
+    /// Creates an error of the kind [`ErrorKind::BadArguments`].
+    pub fn bad_arguments(detail: impl Into<String>) -> Error {
+        Error::new(ErrorKind::BadArguments, detail)
+    }
+
     /// Sets the index of the multi operation that failed.
     pub fn at_operation(mut self, index: u32) -> Error {
         self.operation = Some(index);

@@ -156,7 +156,7 @@ fn check_result(
     let added = joining.iter().filter(|(_, server)| server.votes).map(|(id, _)| *id);
     let voters: BTreeSet<u64> = current.filter(|id| !leaving.contains(id)).chain(added).collect();
     if voters.is_empty() {
-        return Err(bad("the change would leave the cluster without voters".into()));
+        return Err(Error::bad_arguments("the change would leave the cluster without voters".into()));
     }
     check_quorum(&voters, &(&voters - unreachable))
 }
@@ -195,7 +195,9 @@ fn plan(
         None => {
             let ids = request.leaving.as_deref().unwrap_or_default().split(',');
             let ids = ids.map(str::trim).filter(|id| !id.is_empty());
-            let ids = ids.map(|id| id.parse().map_err(|_| bad(format!("{id:?} is not a valid server id"))));
+            let ids = ids.map(|id| {
+                id.parse().map_err(|_| Error::bad_arguments(format!("{id:?} is not a valid server id")))
+            });
             ids.collect::<Result<BTreeSet<u64>, Error>>()?
                 .into_iter()
                 // A member that the request lists as both leaving and joining is not removed.
@@ -206,12 +208,14 @@ fn plan(
     for (id, server) in &joining {
         if let Some(member) = known.get(id) {
             if (&member.address.peer, &member.address.client) != (&server.peer, &server.client) {
-                return Err(bad(format!(
+                return Err(Error::bad_arguments(format!(
                     "server.{id} already exists with a different address; ids are never reused"
                 )));
             }
             if member.is_voter && !server.votes {
-                return Err(bad(format!("server.{id} is a voter and cannot be demoted to an observer")));
+                return Err(Error::bad_arguments(format!(
+                    "server.{id} is a voter and cannot be demoted to an observer"
+                )));
             }
         }
         let taken = |address: &str| {
@@ -223,12 +227,14 @@ fn plan(
             others.chain(joiners).any(|(peer, client)| peer == address || client == address)
         };
         if taken(&server.peer) || taken(&server.client) {
-            return Err(bad(format!("server.{id} uses the address of another member")));
+            return Err(Error::bad_arguments(format!("server.{id} uses the address of another member")));
         }
     }
     let stay = known.values().filter(|member| member.is_voter && !leaving.contains(&member.id.0)).count();
     if stay == 0 {
-        return Err(bad("the change would remove all current voters; at least one must remain".into()));
+        return Err(Error::bad_arguments(
+            "the change would remove all current voters; at least one must remain".into(),
+        ));
     }
     Ok((joining, leaving))
 }
@@ -236,7 +242,9 @@ fn plan(
 /// Parses `server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT`.
 pub fn parse(line: &str) -> Result<(u64, ServerSpec), Error> {
     let wrong = || {
-        bad(format!("invalid server entry {line:?}; expected server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT"))
+        Error::bad_arguments(format!(
+            "invalid server entry {line:?}; expected server.N=HOST:PORT:PORT[:ROLE];[ADDRESS:]PORT"
+        ))
     };
     let (name, value) = line.split_once('=').ok_or_else(wrong)?;
     let id =
@@ -260,10 +268,6 @@ pub fn parse(line: &str) -> Result<(u64, ServerSpec), Error> {
     };
     let (peer, client) = (format!("{host}:{first}"), format!("{host}:{second}"));
     Ok((id, ServerSpec { peer, client, votes, clients: clients.into() }))
-}
-
-fn bad(reason: String) -> Error {
-    Error::new(ErrorKind::BadArguments, reason)
 }
 
 #[cfg(test)]
