@@ -28,6 +28,19 @@ impl Watches {
         self.watchers.get(&watcher).map_or(0, |watches| watches.len())
     }
 
+    /// Returns an upper bound on the number of watches that one change of the node at `path` fires. The cost
+    /// does not depend on the number of watches.
+    pub fn matches_max(&self, path: &str) -> usize {
+        let count = |path: &str, kinds: &[WatchKind]| -> usize {
+            self.paths.get(path).map_or(0, |entry| kinds.iter().map(|kind| entry.list(*kind).len()).sum())
+        };
+        let mut above = ancestors(path);
+        let on_parent = above.next().map_or(0, |parent| count(parent, &LISTS));
+        count(path, &LISTS)
+            + on_parent
+            + above.map(|path| count(path, &[WatchKind::Recursive])).sum::<usize>()
+    }
+
     /// Returns the connections that watch a node, directly or recursively, sorted and without duplicates.
     pub fn watchers_of(&self, path: &str) -> Vec<WatcherId> {
         let own = self.paths.get(path).into_iter().flat_map(|entry| &entry.lists);
