@@ -213,12 +213,12 @@ impl Coordinator {
         let mut known = *leadership.borrow_and_update();
         let mut applied = self.shared.local.progress();
         let mut progress_seen = *applied.borrow_and_update();
-        let (mut moved, mut stalled_since) = (Instant::now(), Instant::now());
+        let (mut moved, mut stalled_since) = (Instant::now(), None);
         let mut calls_lost: VecDeque<(Instant, u64)> = VecDeque::new();
         loop {
             // A write that shows no progress for this long is resent, or fails if it has no request id.
             let stall = self.shared.replica.timing().of_quorum().stall();
-            let is_quiet = moved.elapsed() > stall && calls_lost.is_empty();
+            let is_quiet = moved.elapsed() > stall && calls_lost.is_empty() && stalled_since.is_none();
             let pause = if is_quiet { stall } else { RESEND_TICK };
             let (changed, broken) = tokio::select! {
                 changed = leadership.changed() => match changed {
@@ -232,7 +232,7 @@ impl Coordinator {
             let now = Instant::now();
             let progress = *applied.borrow_and_update();
             if progress != progress_seen {
-                (progress_seen, moved, stalled_since) = (progress, now, now);
+                (progress_seen, moved, stalled_since) = (progress, now, None);
             }
             let mut resend = self.shared.local.gap_seen() || broken;
             let mut may_be_lost = broken;
@@ -251,12 +251,12 @@ impl Coordinator {
                 self.shared.local.fail_connects_before(ticket);
                 calls_lost.push_back((now + stall, ticket));
             }
-            if self.shared.replica.has_commands_in_flight() {
-                // Commands in flight are slow, not lost. Resending them would add load to a connection that
-                // is already busy.
-                stalled_since = now;
-            } else if now.duration_since(stalled_since) > stall {
-                (stalled_since, resend) = (now, true);
+            if self.shared.replica.has_commands_in_flight() || !self.shared.local.has_unapplied() {
+                // Commands in flight are slow, not lost, and an idle period is no stall. A needless resend adds
+                // load, and turns the definite rejection of a call into an unknown outcome.
+                stalled_since = None;
+            } else if now.duration_since(*stalled_since.get_or_insert(now)) > stall {
+                (stalled_since, resend) = (Some(now), true);
             }
             while let Some((when, ticket)) = calls_lost.front().copied()
                 && now >= when

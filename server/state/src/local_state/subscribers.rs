@@ -157,6 +157,12 @@ impl LocalState {
         Some((attached.in_flight.len(), attached.in_flight.weight()))
     }
 
+    /// Returns whether any write or call of this member's clients is waiting to be applied.
+    pub fn has_unapplied(&self) -> bool {
+        let inner = self.lock();
+        !inner.calls.is_empty() || inner.attached.values().any(|attached| !attached.in_flight.is_empty())
+    }
+
     /// Returns the unapplied commands that are safe to propose again, in case they were lost on the way to
     /// the leader. Each session's writes are in order.
     pub fn unapplied(&self) -> Vec<Bytes> {
