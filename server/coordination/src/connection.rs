@@ -21,6 +21,7 @@ use quorate_core::id::{AttachEpoch, SessionId, WriteNumber, Zxid};
 use quorate_core::operations::command::{CloseReason, Operation, RequestId};
 use quorate_core::operations::reply::{Attachment, ReadReply, ReadResult, WriteResult};
 use quorate_core::operations::request::{Consistency, ReadRequest};
+use quorate_core::state::Caller;
 use quorate_runtime::tasks::TaskGuard;
 use quorate_state::client_memory::{IDLE_QUEUE_CAPACITY, SHORT_QUEUE_BYTES, client_of};
 use quorate_state::local_state::AttachParams;
@@ -29,7 +30,7 @@ use quorate_state::sessions::inbox::{
 };
 use quorate_state::sessions::outbox::{Outbox, OutboxReader, Outgoing, RESERVED_REPLY_BYTES, client_outbox};
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::Coordinator;
 use crate::auth::merge_identities;
@@ -411,6 +412,7 @@ impl SessionLoop {
         let local = &self.coordinator.shared.local;
         let waiting_max = (RESERVED_REPLY_BYTES / self.coordinator.limits().znode_bytes.max(1)).max(1);
         let mut slice_end = Instant::now() + TIME_SLICE;
+        let backlog_deadline = slice_end + self.timeout / 3;
         for (xid, request, consistency, _permit) in reads.drain(..) {
             if !self.outbox.has_capacity() {
                 self.wait_outbox_capacity().await?;
@@ -423,6 +425,9 @@ impl SessionLoop {
             };
             match rejection {
                 None => {
+                    if self.outbox.backlog().admit_large().is_err() && Instant::now() < backlog_deadline {
+                        Box::pin(self.wait_backlog(&request, backlog_deadline)).await;
+                    }
                     let read = || local.read_for_session(self.id, xid, &request, waiting_max);
                     while !self.coordinator.run_read(&request, read).await {
                         self.progress.notified().await;
@@ -440,6 +445,18 @@ impl SessionLoop {
             }
         }
         Ok(())
+    }
+
+    /// Delays a read whose large response would be rejected, until other connections have drained the backlog
+    /// or `deadline` has passed. Most ZooKeeper clients do not retry a rejected read.
+    async fn wait_backlog(&self, request: &ReadRequest, deadline: Instant) {
+        let backlog = self.outbox.backlog();
+        let caller = Caller { identities: &self.identities, session: Some(self.id.0) };
+        let is_admitted = || self.coordinator.shared.local.admits_read(backlog, &caller, request);
+        if !self.coordinator.run_read(request, is_admitted).await {
+            // After a timeout, the read itself reports the overload.
+            let _ = timeout_at(deadline, backlog.wait_for_capacity()).await;
+        }
     }
 
     /// Waits until the outbox has capacity. Reads complete faster than the network can send their responses,

@@ -4,14 +4,20 @@
 use std::io::{ErrorKind, Write};
 use std::net::TcpStream;
 use std::thread::scope;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use crate::support::{Member, Session, WAIT_TIMEOUT, Wire, create, put_bytes, read, request};
+use quorate_core::access::acl::digest_id;
+use quorate_proto::v1::UserPasswordRequest;
+use quorate_proto::v1::access_client::AccessClient;
+
+use crate::support::{Member, Session, WAIT_TIMEOUT, Wire, create, put_bytes, read, request, set};
 
 const CREATE: i32 = 1;
 const EXISTS: i32 = 3;
 const GET_DATA: i32 = 4;
+const SET_DATA: i32 = 5;
 const MULTI_READ: i32 = 22;
+const AUTH: i32 = 100;
 const SET_WATCHES: i32 = 101;
 const ADD_WATCH: i32 = 106;
 /// The maximum number of watches per connection.
@@ -243,4 +249,62 @@ fn an_oversized_multi_read_is_rejected_with_or_without_a_quorum() {
         reader.send_request(2, MULTI_READ, &multi_read("/large", times));
         assert_eq!(reader.receive().expect("a response").error, error, "{times}");
     }
+}
+
+#[test]
+fn a_client_that_sends_no_pings_gets_events_and_still_expires() {
+    let member = Member::start(&[("--session-timeout-max-ms", "6000")]);
+    let (mut idle, session) = member.session();
+    idle.send_request(1, CREATE, &create("/ephemeral", b"", 1));
+    idle.send_request(2, ADD_WATCH, &add_watch("/ephemeral", RECURSIVE));
+    assert_eq!([(); 2].map(|()| idle.receive().expect("a response").error), [0, 0]);
+    // Be idle for more than a third of the timeout, after which events need a new heartbeat.
+    std::thread::sleep(Duration::from_millis(session.timeout_ms.unsigned_abs().into()) * 2 / 5);
+    member.wait_until("the session expires despite its busy watch", |member| {
+        let (mut writer, _) = member.session();
+        writer.send_request(1, SET_DATA, &set("/ephemeral", b"changed"));
+        writer.receive().is_some_and(|response| response.error == -101)
+    });
+    assert_eq!(idle.receive().expect("an event").xid, -1);
+}
+
+#[tokio::test]
+async fn logins_from_one_address_wait_and_get_no_final_error_from_a_limit() {
+    let member = Member::start(&[("--super-digest", &digest_id(b"root:pw").expect("a digest"))]);
+    let mut access = AccessClient::new(crate::grpc_services::connect(&member).await);
+    let log_in = |wire: &mut Wire, user: usize, password: &str| {
+        let mut record = vec![0; 4];
+        put_bytes(&mut record, Some(b"user"));
+        put_bytes(&mut record, Some(format!("app{user}:{password}").as_bytes()));
+        wire.send_request(-4, AUTH, &record);
+    };
+    for user in 0..16 {
+        let request = UserPasswordRequest { name: format!("app{user}"), password: "right-secret".into() };
+        let request = crate::roles::with(request, "authorization", "Basic cm9vdDpwdw==");
+        access.add_user(request).await.expect("the user is added");
+    }
+    let mut wires = [(); 16].map(|()| member.session().0);
+    wires.iter_mut().enumerate().for_each(|(user, wire)| log_in(wire, user, "right-secret"));
+    assert_eq!(wires.map(|mut wire| wire.receive().expect("a response").error), [0; 16]);
+
+    let mut wires = [(); 16].map(|()| member.session().0);
+    wires.iter_mut().enumerate().for_each(|(guess, wire)| log_in(wire, 0, &guess.to_string()));
+    let errors = wires.map(|mut wire| wire.receive().map(|response| response.error));
+    assert!(errors.contains(&None), "a throttled client is disconnected: {errors:?}");
+    assert!(errors.iter().flatten().all(|error| *error == -115), "{errors:?}");
+}
+
+#[test]
+fn large_reads_of_many_clients_wait_for_a_full_backlog() {
+    let member = Member::start(&[("--client-memory-mb", "64"), ("--session-timeout-min-ms", "40000")]);
+    let mut wires = [(); 12].map(|()| member.session().0);
+    wires[0].send_request(1, CREATE, &create("/large", &vec![b'x'; 1_000_000], 0));
+    assert_eq!(wires[0].receive().expect("a response").error, 0);
+    // Each response exceeds a socket's buffers, and three exceed this address's share of the backlog.
+    wires.iter_mut().for_each(|wire| wire.send_request(2, MULTI_READ, &multi_read("/large", 10)));
+    scope(|scope| {
+        for mut wire in wires {
+            scope.spawn(move || assert_eq!(wire.receive().expect("a response").error, 0));
+        }
+    });
 }

@@ -5,39 +5,75 @@
 //! assumption is safe only during the first third of the timeout after a confirmed heartbeat, so responses
 //! are withheld outside that period. This protects even a client that never learns that its connection was
 //! closed.
+//!
+//! A watch event does not wait for an idle client's next ping: the barrier sends a heartbeat on the client's
+//! behalf. It does so only within one timeout of the client's last packet, so that the session of a frozen
+//! client with a busy watch still expires, after at most two timeouts.
 
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 /// Decides whether one connection may send responses.
-#[derive(Debug)]
 pub(super) struct ResponseBarrier {
     confirmed_at: watch::Receiver<Instant>,
-    third: Duration,
+    session_timeout: Duration,
+    send_heartbeat: Box<dyn Fn() + Send + Sync>,
+    /// The connection's reader updates a clone of this.
+    pub(super) last_packet: LastPacket,
+}
+
+/// The time at which the client last sent a packet.
+#[derive(Clone)]
+pub(super) struct LastPacket(Arc<Mutex<Instant>>);
+
+impl LastPacket {
+    pub(super) fn record(&self) {
+        *self.lock() = Instant::now();
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Instant> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl ResponseBarrier {
-    pub(super) fn new(confirmed_at: watch::Receiver<Instant>, session_timeout: Duration) -> ResponseBarrier {
-        ResponseBarrier { confirmed_at, third: session_timeout / 3 }
+    pub(super) fn new(
+        confirmed_at: watch::Receiver<Instant>,
+        session_timeout: Duration,
+        send_heartbeat: impl Fn() + Send + Sync + 'static,
+    ) -> ResponseBarrier {
+        let last_packet = LastPacket(Arc::new(Mutex::new(Instant::now())));
+        ResponseBarrier {
+            confirmed_at,
+            session_timeout,
+            send_heartbeat: Box::new(send_heartbeat),
+            last_packet,
+        }
     }
 
     /// Returns whether a response may be sent now.
-    pub(super) fn is_open(&self) -> bool {
-        self.confirmed_at.borrow().elapsed() < self.third
+    fn is_open(&mut self) -> bool {
+        self.confirmed_at.borrow_and_update().elapsed() < self.session_timeout / 3
     }
 
     /// Waits until a response may be sent, for at most a third of the session timeout. That limit leaves the
     /// client time to reconnect. Returns false if the wait times out or the session has detached; the
     /// connection must then close.
     pub(super) async fn wait_open(&mut self) -> bool {
-        let third = self.third;
-        self.is_open()
-            || matches!(
-                timeout(third, self.confirmed_at.wait_for(|at| at.elapsed() < third)).await,
-                Ok(Ok(_))
-            )
+        let mut deadline = None;
+        while !self.is_open() {
+            if self.last_packet.lock().elapsed() < self.session_timeout {
+                (self.send_heartbeat)();
+            }
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.session_timeout / 3);
+            if !matches!(timeout_at(deadline, self.confirmed_at.changed()).await, Ok(Ok(()))) {
+                return false;
+            }
+        }
+        true
     }
 }
 
@@ -51,7 +87,7 @@ mod tests {
     async fn responses_wait_for_a_recently_sent_heartbeat() {
         let second = Duration::from_secs(1);
         let (confirm, confirmed_at) = watch::channel(Instant::now());
-        let mut barrier = ResponseBarrier::new(confirmed_at, 6 * second);
+        let mut barrier = ResponseBarrier::new(confirmed_at, 6 * second, || {});
         advance(second).await;
         assert!(barrier.wait_open().await);
         advance(second).await;
@@ -65,5 +101,19 @@ mod tests {
         };
         assert!(!tokio::join!(barrier.wait_open(), confirm_after_a_second(2 * second)).0);
         assert!(tokio::join!(barrier.wait_open(), confirm_after_a_second(second)).0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn heartbeats_are_sent_for_a_client_only_within_one_timeout_of_its_last_packet() {
+        let second = Duration::from_secs(1);
+        let (confirm, confirmed_at) = watch::channel(Instant::now());
+        let mut barrier =
+            ResponseBarrier::new(confirmed_at, 6 * second, move || _ = confirm.send_replace(Instant::now()));
+        for expected in [true, true, false] {
+            advance(2 * second).await;
+            assert_eq!(barrier.wait_open().await, expected);
+        }
+        barrier.last_packet.record();
+        assert!(barrier.wait_open().await);
     }
 }

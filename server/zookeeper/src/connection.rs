@@ -32,7 +32,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ZooKeeperFrontend;
-use super::barrier::ResponseBarrier;
+use super::barrier::{LastPacket, ResponseBarrier};
 use super::pending::{PendingRequest, PendingRequests};
 use super::replies::{put_read, put_shared_read, put_write};
 use super::requests::{self, DecodedRequest, ReconfigRequest, ResponseType};
@@ -127,12 +127,10 @@ async fn open<R, W>(
     };
     let attachment = connection.attachment;
     let session_timeout = Duration::from_millis(attachment.timeout_ms.into());
-    let mut barrier = ResponseBarrier::new(connection.confirmed_at.clone(), session_timeout);
-    if !barrier.is_open() {
-        // Attaching took so long that the session's last confirmed heartbeat is too old to send a response.
-        // The connect response also restarts the client's session timer, so send a heartbeat first.
-        frontend.coordinator.touch(attachment.session, attachment.epoch);
-    }
+    let coordinator = frontend.coordinator.clone();
+    let send_heartbeat = move || coordinator.touch(attachment.session, attachment.epoch);
+    let mut barrier = ResponseBarrier::new(connection.confirmed_at.clone(), session_timeout, send_heartbeat);
+    // The connect response also restarts the client's session timer, and attaching may have taken long.
     if !barrier.wait_open().await {
         return;
     }
@@ -192,6 +190,7 @@ async fn serve_session<R, W>(
         frontend,
         counters: counters.clone(),
         frames,
+        last_packet: barrier.last_packet.clone(),
         inbox,
         pending: pending.clone(),
         attachment,
@@ -291,6 +290,7 @@ struct RequestReader<R> {
     /// The traffic counters to update: the totals for all ZooKeeper clients, and those of this connection.
     counters: [Arc<Traffic>; 2],
     frames: Frames<R>,
+    last_packet: LastPacket,
     inbox: InboxSender,
     pending: PendingRequests,
     attachment: Attachment,
@@ -306,6 +306,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
     async fn run(mut self) -> &'static str {
         while let Some(frame) = self.frames.next().await {
             self.counters.iter().for_each(|counter| counter.receive());
+            self.last_packet.record();
             let mut jute = Jute::new(frame);
             let (Ok(xid), Ok(code)) = (jute.int(), jute.int()) else {
                 return "received a frame without a request header";
@@ -315,7 +316,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
             let (decoded, response_type) = self.frontend.require_authentication(&self.identities, request);
             let is_close = matches!(&decoded, DecodedRequest::Write(Operation::CloseSession { .. }));
             if !self.take(xid, decoded, response_type).await {
-                return "the session has ended";
+                return "the session cannot continue on this connection";
             }
             if self.is_over {
                 // Discard further input. Normally the writer sends the last response and then cancels this
@@ -335,7 +336,7 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
         "the client disconnected"
     }
 
-    /// Forwards one request to the session's inbox. Returns false if the inbox is closed.
+    /// Forwards one request to the session's inbox. Returns false if the connection must close.
     async fn take(&mut self, xid: i32, decoded: DecodedRequest, response_type: ResponseType) -> bool {
         match decoded {
             DecodedRequest::Write(operation) => {
@@ -406,25 +407,21 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
         }
     }
 
-    /// Runs a membership change, which can take a long time. The client's pings are not read meanwhile, so
-    /// this function sends heartbeats to keep the session alive.
     async fn reconfigure(&self, decoded: &ReconfigRequest) -> Result<(), Error> {
-        let Attachment { session, epoch, timeout_ms, .. } = self.attachment;
-        let mut changing = std::pin::pin!(async {
+        let changing = async {
             // Wait for all earlier requests to complete. If the writer stops first, this task is cancelled.
             self.pending.wait_empty().await;
             reconfig::change(&self.frontend, &self.identities, decoded).await
-        });
-        loop {
-            match timeout(Duration::from_millis(u64::from(timeout_ms) / 3), &mut changing).await {
-                Ok(changed) => return changed,
-                Err(_) => self.frontend.coordinator.touch(session, epoch),
-            }
-        }
+        };
+        keep_alive_during(&self.frontend, self.attachment, Box::pin(changing)).await
     }
 
     async fn authenticate(&mut self, xid: i32, scheme: &str, credential: &[u8]) -> bool {
-        let authenticated = self.frontend.authenticate(&mut self.identities, scheme, credential).await;
+        let verifying = Box::pin(self.frontend.authenticate(&mut self.identities, scheme, credential));
+        let authenticated = keep_alive_during(&self.frontend, self.attachment, verifying).await;
+        if authenticated.as_ref().is_err_and(|error| error.kind.is_retryable()) {
+            return false;
+        }
         let (is_last, since) = (authenticated.is_err(), Instant::now());
         self.push_pending(PendingRequest {
             xid,
@@ -446,6 +443,21 @@ impl<R: AsyncRead + Unpin> RequestReader<R> {
 
     async fn send(&self, incoming: Incoming) -> bool {
         self.inbox.send(incoming).await.is_ok()
+    }
+}
+
+/// Runs a request that can take long. The client's pings are not read meanwhile, so this function sends
+/// heartbeats to keep the session alive.
+async fn keep_alive_during<T>(
+    frontend: &ZooKeeperFrontend,
+    Attachment { session, epoch, timeout_ms, .. }: Attachment,
+    mut request: impl Future<Output = T> + Unpin,
+) -> T {
+    loop {
+        match timeout(Duration::from_millis(u64::from(timeout_ms) / 3), &mut request).await {
+            Ok(result) => return result,
+            Err(_) => frontend.coordinator.touch(session, epoch),
+        }
     }
 }
 

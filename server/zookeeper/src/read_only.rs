@@ -129,6 +129,9 @@ impl ReadOnlySession {
             }
             DecodedRequest::Auth { scheme, credential } => {
                 let result = self.frontend.authenticate(&mut self.identities, &scheme, &credential).await;
+                if result.as_ref().is_err_and(|error| error.kind.is_retryable()) {
+                    return false;
+                }
                 let result = result.map(|_| ReadResult::Watch);
                 put_read(out, (xid, 0), &ResponseType::Empty, &result);
                 return result.is_ok();

@@ -151,6 +151,12 @@ impl LocalState {
         }
     }
 
+    /// Returns whether `backlog` would admit the response to `request` now. Executes the read to find its size.
+    pub fn admits_read(&self, backlog: &Backlog, caller: &Caller<'_>, request: &ReadRequest) -> bool {
+        let result = self.with_state(|state| state.read(request, caller));
+        self.admit_response(backlog, result.as_ref().map_or(0, weight_of_read)).is_ok()
+    }
+
     /// Checks that a new response of `bytes` bytes fits within the memory limit of `backlog`. If it does not,
     /// drops the cached read results, which count towards that limit, and checks again.
     pub(super) fn admit_response(&self, backlog: &Backlog, bytes: usize) -> Result<(), Error> {
