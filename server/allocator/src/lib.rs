@@ -10,6 +10,7 @@
 //!
 //! This crate contains the server's only `unsafe` code.
 
+mod remote_frees;
 mod zeros;
 
 pub use zeros::Allocator;

@@ -8,6 +8,8 @@ use std::alloc::{GlobalAlloc, Layout};
 
 use mimalloc::MiMalloc;
 
+use crate::remote_frees::count_allocation;
+
 /// The size in bytes from which a zeroed allocation is left to the kernel to zero lazily. Smaller allocations
 /// would not benefit, because they are buffers that will soon be filled.
 const LARGE: usize = 2 << 20;
@@ -22,12 +24,14 @@ pub struct Allocator;
 unsafe impl GlobalAlloc for Allocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
+        count_allocation(layout.size());
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { MiMalloc.alloc(layout) }
     }
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        count_allocation(layout.size());
         // SAFETY: the caller upholds the `GlobalAlloc` contract, and the new block is not shared yet.
         unsafe {
             if layout.size() < LARGE {
@@ -49,6 +53,7 @@ unsafe impl GlobalAlloc for Allocator {
 
     #[inline]
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
+        count_allocation(size);
         // SAFETY: the caller upholds the `GlobalAlloc` contract.
         unsafe { MiMalloc.realloc(block, layout, size) }
     }
