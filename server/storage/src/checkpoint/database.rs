@@ -27,6 +27,10 @@
 //! - Writers flush after every [`UNDRAINED_MAX`] bytes, because ordinary writes also trigger some garbage
 //!   collection.
 //!
+//! **The cache exceeds its capacity.** Each of its 256 shards evicts only after 64 accesses, and a page can
+//! take most of a megabyte. With large values, sled therefore keeps hundreds of megabytes, which only closing
+//! frees. The database is reopened whenever the bytes read and written reach [`cache_budget`].
+//!
 //! Smaller workarounds are explained where they are implemented: [`remove_half_written`],
 //! [`open_on_new_thread`], [`guarded`], [`collect_garbage`], [`sled_error`], [`Database::block_above`] and
 //! `Database::drop`.
@@ -35,9 +39,11 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quorate_core::record::file::PieceError;
+use quorate_runtime::memory;
 
 use super::blocks::{self, BlockWrite};
 use super::error::CheckpointError;
@@ -47,6 +53,8 @@ use crate::files::{DiskFiles, Files};
 
 /// Size of sled's page cache in bytes. Pages are only needed while a checkpoint is written or loaded.
 const CACHE: u64 = 16 << 20;
+/// The typical number of values in one of sled's pages. A lookup loads the whole page.
+const PAGE_VALUES: usize = 8;
 /// The size in bytes of a segment of sled's log. sled keeps up to three segments in memory.
 ///
 /// sled requires each of its pages to fit in a quarter of a segment. A page holds up to 17 values just before
@@ -78,12 +86,18 @@ const BELOW_BLOCKS: &[u8] = &[0, 0xff, 0xff];
 /// An open sled database.
 pub struct Database {
     path: PathBuf,
-    /// Always `Some`, except during drop.
-    tree: Option<sled::Db>,
+    /// `None` during drop, and after reopening has failed.
+    open: Mutex<Option<Open>>,
     /// Bytes written since the last flush.
     undrained: AtomicUsize,
     /// Whether sled has panicked.
     is_broken: AtomicBool,
+}
+
+struct Open {
+    tree: sled::Db,
+    /// How many more bytes may enter sled's cache before the database is reopened.
+    cache_left: usize,
 }
 
 impl Drop for Database {
@@ -99,7 +113,7 @@ impl Drop for Database {
     fn drop(&mut self) {
         let is_broken = self.is_broken.load(Ordering::Relaxed);
         if is_broken || (self.drain().is_ok() && self.sync_files().is_err()) {
-            std::mem::forget(self.tree.take());
+            std::mem::forget(self.lock().take());
         }
     }
 }
@@ -110,6 +124,15 @@ pub type Block = (sled::IVec, sled::IVec);
 impl Database {
     /// Opens the database at `path`, creating it if necessary.
     pub fn open(path: &Path) -> Result<Database, CheckpointError> {
+        Ok(Database {
+            path: path.to_path_buf(),
+            open: Mutex::new(Some(Database::open_sled(path)?)),
+            undrained: AtomicUsize::new(0),
+            is_broken: AtomicBool::new(false),
+        })
+    }
+
+    fn open_sled(path: &Path) -> Result<Open, CheckpointError> {
         remove_half_written(path)?;
         let is_new = !Database::exists(path);
         if !is_new {
@@ -125,12 +148,7 @@ impl Database {
                         // lost.
                         sync_file(&path.join("conf"))?;
                     }
-                    return Ok(Database {
-                        path: path.to_path_buf(),
-                        tree: Some(tree),
-                        undrained: AtomicUsize::new(0),
-                        is_broken: AtomicBool::new(false),
-                    });
+                    return Ok(Open { tree, cache_left: cache_budget() });
                 }
                 Err(error) if !is_locked(&error) => return Err(sled_error(path, error)),
                 Err(_) => std::thread::sleep(LOCK_WAIT),
@@ -168,9 +186,9 @@ impl Database {
             None => tree.remove(write.key).map(drop),
         })?;
         if self.undrained.fetch_add(bytes, Ordering::Relaxed) + bytes >= UNDRAINED_MAX {
-            return self.drain();
+            self.drain()?;
         }
-        Ok(())
+        self.count_cached(bytes)
     }
 
     /// Returns the block that would contain `key`: the last block whose key is at most `key`.
@@ -179,6 +197,7 @@ impl Database {
         let mut above = key.to_vec();
         above.push(0);
         let found = self.run(|tree| tree.get_lt(&above))?;
+        self.count_cached(found.as_ref().map_or(0, |(_, value)| value.len()) * PAGE_VALUES)?;
         Ok(found.filter(|(key, _)| &key[..] > BELOW_BLOCKS))
     }
 
@@ -186,7 +205,9 @@ impl Database {
     pub fn block_above(&self, key: &[u8]) -> Result<Option<Block>, CheckpointError> {
         // Use one lookup per block instead of an iterator. sled's cache evicts pages only after a number of
         // lookups and does not count iteration, so an iterator would keep every page in memory.
-        self.run(|tree| tree.get_gt(key))
+        let found = self.run(|tree| tree.get_gt(key))?;
+        self.count_cached(found.as_ref().map_or(0, |(_, value)| value.len()))?;
+        Ok(found)
     }
 
     /// Returns the first block.
@@ -263,8 +284,34 @@ impl Database {
         })
     }
 
+    /// Records that `bytes` have entered sled's cache, and empties the cache if its budget is used up.
+    fn count_cached(&self, bytes: usize) -> Result<(), CheckpointError> {
+        if let Some(open) = &mut *self.lock()
+            && open.cache_left > bytes
+        {
+            open.cache_left -= bytes;
+            return Ok(());
+        }
+        // Sync first, so that a failing disk is an error here and not a panic in sled's drop.
+        self.sync()?;
+        let mut open = self.lock();
+        guarded(&self.path, || *open = None)?;
+        collect_garbage();
+        *open = Some(Database::open_sled(&self.path)?);
+        Ok(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Option<Open>> {
+        self.open.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     fn run<T>(&self, work: impl FnOnce(&sled::Db) -> sled::Result<T>) -> Result<T, CheckpointError> {
-        let tree = self.tree.as_ref().expect("the tree is only taken on drop");
+        let open = self.lock();
+        let Some(Open { tree, .. }) = &*open else {
+            return Err(CheckpointError::io("access", &self.path)(io::Error::other(
+                "reopening it has failed",
+            )));
+        };
         let done = guarded(&self.path, || work(tree));
         let done = done.inspect_err(|_| self.is_broken.store(true, Ordering::Relaxed))?;
         done.map_err(|error| sled_error(&self.path, error)).inspect_err(|error| {
@@ -273,6 +320,13 @@ impl Database {
             }
         })
     }
+}
+
+/// Returns how many bytes a newly opened database may cache. This is a small part of the free memory, because
+/// a compaction has two databases open, and sled's write buffers grow with the same traffic.
+fn cache_budget() -> usize {
+    let budget = memory::available().and_then(|memory| usize::try_from(memory.free / 32).ok());
+    budget.unwrap_or(usize::MAX).max(SEGMENT)
 }
 
 /// Frees the memory that a closed sled instance has left to crossbeam-epoch.
@@ -423,5 +477,22 @@ mod tests {
         });
         assert!(is_evicted);
         std::fs::rename(path.join("elsewhere"), &file).expect("renamed");
+    }
+
+    #[test]
+    fn reopening_to_empty_the_cache_loses_no_block() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let database = Database::open(directory.path()).expect("opens");
+        let take_budget = || std::mem::take(&mut database.lock().as_mut().expect("open").cache_left);
+        take_budget();
+        for key in 1..4 {
+            database.write(BlockWrite { key: vec![key], value: Some(vec![key; 40_000]) }).expect("written");
+            assert!(take_budget() >= SEGMENT, "a write reopens the database");
+        }
+        for key in 1..4 {
+            let (_, value) = database.block_above(&[key - 1]).expect("readable").expect("a block");
+            assert_eq!(value, vec![key; 40_000]);
+            assert!(take_budget() >= SEGMENT, "a read reopens the database");
+        }
     }
 }
