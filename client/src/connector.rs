@@ -3,20 +3,21 @@
 
 use std::time::Duration;
 
+use futures_util::stream::{FuturesUnordered, StreamExt};
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_proto::v1::session_client::SessionClient;
 use quorate_proto::v1::{ClientFrame, Connected, ServerFrame, server_frame};
 use tokio::sync::mpsc;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 use tonic::codec::CompressionEncoding;
 
 use crate::error::Result;
-use crate::failover::{self, Failover, backoff};
+use crate::failover::{self, Backoff, Failover};
 use crate::tls;
 
-/// How long a member may take to accept a session.
+/// How long a member may take to accept a session before another one is tried as well.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The capacity of the outbound frame queue. It is kept small so that, under load, requests wait in the
 /// session task, which batches them into one frame.
@@ -30,7 +31,9 @@ const FRAME_BYTES_MAX: usize = 256 << 20;
 pub(crate) struct Connector {
     failover: Failover,
     compression: Option<CompressionEncoding>,
-    failures: u32,
+    backoff: Backoff,
+    /// Twice the duration of the last handshake that succeeded or timed out.
+    handshake_timeout_min: Duration,
 }
 
 /// A stream to a member that has accepted the session.
@@ -46,7 +49,12 @@ pub(crate) struct Connection {
 
 impl Connector {
     pub(crate) fn new(failover: Failover, compression: Option<CompressionEncoding>) -> Connector {
-        Connector { failover, compression, failures: 0 }
+        Connector {
+            failover,
+            compression,
+            backoff: Backoff::default(),
+            handshake_timeout_min: Duration::ZERO,
+        }
     }
 
     /// Returns a copy of the connector's `Failover`, which holds the cluster's endpoints and their TLS
@@ -56,8 +64,10 @@ impl Connector {
     }
 
     /// Makes one attempt to open or resume the session: connects to a member and sends it `hello`, the
-    /// handshake request. `time_left` limits the whole attempt, and `handshake_max` limits the wait for the
-    /// member's response.
+    /// handshake request. `time_left` limits the whole attempt.
+    ///
+    /// A member that has not responded within `handshake_max` may only be slow. Its handshake stays open while
+    /// the next member is tried with twice the timeout, and the first member to accept the session is used.
     pub(crate) async fn attempt(
         &mut self,
         hello: ClientFrame,
@@ -65,20 +75,36 @@ impl Connector {
         handshake_max: Duration,
     ) -> Result<Connection, Rejection> {
         let deadline = Instant::now() + time_left;
-        let member = self.failover.search(&[], time_left).await;
-        let member = member.map_err(|error| Rejection::new(ErrorKind::Unavailable, error.reason))?;
-        let deadline = deadline.min(Instant::now() + handshake_max.min(HANDSHAKE_TIMEOUT));
-        let connection =
-            tokio::time::timeout_at(deadline, handshake(member.clone(), hello, self.compression))
-                .await
-                .unwrap_or_else(|_| {
-                    Err(Rejection::new(ErrorKind::Unavailable, "the session handshake timed out"))
-                });
-        match connection {
-            Ok(_) => self.failures = 0,
-            Err(_) => self.failover.abandon(&member),
-        }
-        connection
+        let unavailable = |reason: &str| Rejection::new(ErrorKind::Unavailable, reason);
+        let mut overdue = FuturesUnordered::new();
+        let connection = loop {
+            let timeout = handshake_max.min(HANDSHAKE_TIMEOUT).max(self.handshake_timeout_min);
+            let member = tokio::select! {
+                biased;
+                connection = first_accepted(&mut overdue) => break connection,
+                found = self.failover.search(&[], deadline.saturating_duration_since(Instant::now())) => {
+                    found.map_err(|error| unavailable(&error.reason))?
+                }
+            };
+            let mut latest = Box::pin(handshake(member.clone(), hello.clone(), self.compression));
+            let response = tokio::select! {
+                biased;
+                response = timeout_at(deadline.min(Instant::now() + timeout), &mut latest) => response,
+                connection = first_accepted(&mut overdue) => break connection,
+            };
+            if let Ok(response) = response {
+                break response.inspect_err(|_| self.failover.abandon(&member))?;
+            }
+            self.failover.abandon(&member);
+            if Instant::now() >= deadline {
+                return Err(unavailable("the session handshake timed out"));
+            }
+            self.handshake_timeout_min = timeout * 2;
+            overdue.push(latest);
+        };
+        self.handshake_timeout_min = connection.connect_sent_at.elapsed() * 2;
+        self.backoff.reset();
+        Ok(connection)
     }
 
     /// Closes a failed connection. Its member is tried last from now on.
@@ -88,9 +114,20 @@ impl Connector {
 
     /// Sleeps after a failed attempt, with exponential backoff.
     pub(crate) async fn pause(&mut self) {
-        tokio::time::sleep(backoff(self.failures)).await;
-        self.failures = self.failures.saturating_add(1);
+        self.backoff.wait().await;
     }
+}
+
+/// Waits until one of `handshakes` succeeds. Never resolves if all of them fail.
+async fn first_accepted(
+    handshakes: &mut FuturesUnordered<impl Future<Output = Result<Connection, Rejection>>>,
+) -> Connection {
+    while let Some(response) = handshakes.next().await {
+        if let Ok(connection) = response {
+            return connection;
+        }
+    }
+    std::future::pending().await
 }
 
 async fn handshake(

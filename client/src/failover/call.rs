@@ -7,7 +7,7 @@ use quorate_proto::convert::error_from_status;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
-use super::{Connection, Failover, Unreachable, backoff};
+use super::{Connection, Failover, Unreachable, backoff, is_current};
 use crate::tls::explain;
 
 /// The default of [`Timeouts::attempt`], unless half of [`Timeouts::total`] is shorter.
@@ -18,9 +18,8 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 /// extension requires an attempt to receive this many bytes more than the attempt that earned the previous
 /// one.
 const PROGRESS_MIN: u64 = 16 << 10;
-/// The time that must remain for a rejected write to be sent again, unless a fifth of [`Timeouts::total`] is
-/// shorter.
-const WRITE_RETRY_MARGIN: Duration = Duration::from_secs(2);
+/// The minimum time to wait for the response to a write that was rejected before, even beyond the deadline.
+const WRITE_RETRY_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
 /// The retry policy of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,9 +40,13 @@ pub enum Retry {
 pub struct Timeouts {
     /// The inactivity timeout of the whole call, including its retries. The call fails after waiting this
     /// long without transferring more of the request or response.
+    ///
+    /// The retry of a rejected write gets this time again, and at least 2 s, because abandoning it would turn
+    /// a definite rejection into an unknown outcome.
     pub total: Duration,
-    /// How long one attempt may go without progress before a retryable request is sent to another member.
-    /// This timeout doubles each time that it expires.
+    /// How long one attempt may go without progress before the client looks for another member for a
+    /// retryable request. A response that arrives meanwhile is accepted. This timeout doubles each time that
+    /// the request moves.
     pub attempt: Duration,
 }
 
@@ -106,6 +109,7 @@ struct Attempts {
 /// One attempt in flight.
 struct Attempt {
     connection: Connection,
+    /// How long the attempt may go without progress.
     timeout: Duration,
     started: Instant,
     received_before: u64,
@@ -132,13 +136,49 @@ impl Failover {
         loop {
             let attempt = self.begin(&mut attempts).await?;
             let response = send(attempt.connection.clone());
-            let status = match attempt.connection.unless_stalled(attempt.timeout, response).await {
-                Some(Ok(response)) => return Ok(response),
-                Some(Err(status)) => Some(status),
-                None => None,
+            let (status, stalled_for) = tokio::select! {
+                biased;
+                response = response => match response {
+                    Ok(response) => return Ok(response),
+                    Err(status) => (Some(status), Duration::ZERO),
+                },
+                () = attempt.connection.stalled(attempt.timeout) => (None, attempt.timeout),
+                other = Box::pin(self.better_member(&attempts, &attempt)) => {
+                    self.current = Some(other);
+                    (None, attempts.timeouts.attempt)
+                }
             };
-            self.fail(&mut attempts, attempt, status).await?;
+            self.fail(&mut attempts, attempt, status, stalled_for).await?;
         }
+    }
+
+    /// Resolves when a retryable attempt is overdue and another member has proved to be faster. If the whole
+    /// cluster or the network is slow, moving the request would only discard its response.
+    async fn better_member(&self, attempts: &Attempts, attempt: &Attempt) -> Connection {
+        let mut excluded = attempts.unimplemented.clone();
+        excluded.push(attempt.connection.index);
+        if matches!(attempts.retry, Retry::Read | Retry::IdempotentWrite)
+            && excluded.len() < self.targets.len()
+        {
+            attempt.connection.stalled(attempts.timeouts.attempt).await;
+            let other = async {
+                let other = self
+                    .search(&excluded, attempt.timeout.saturating_sub(attempts.timeouts.attempt))
+                    .await
+                    .ok()?;
+                // Any response will do: some reads need no quorum, and a rejected request moves on.
+                let _ = other.sync().await;
+                Some(other)
+            };
+            tokio::select! {
+                biased;
+                // All members with a quorum send a write to the same leader.
+                true = is_current(&attempt.connection), if attempts.retry != Retry::Read => {}
+                Some(other) = other => return other,
+                else => {}
+            }
+        }
+        std::future::pending().await
     }
 
     async fn begin(&mut self, attempts: &mut Attempts) -> Result<Attempt, CallError> {
@@ -155,11 +195,12 @@ impl Failover {
                 });
             }
         };
-        let timeout = match attempts.retry {
-            Retry::Read | Retry::IdempotentWrite if self.targets.len() > 1 => {
-                attempts.time_left().min(attempts.timeouts.attempt)
-            }
-            _ => attempts.time_left(),
+        let is_rejected_write =
+            attempts.retry != Retry::Read && attempts.last_error.is_some() && !attempts.may_be_done;
+        let timeout = if is_rejected_write {
+            attempts.timeouts.total.max(WRITE_RETRY_TIMEOUT_MIN)
+        } else {
+            attempts.time_left()
         };
         let received_before = connection.traffic.received();
         Ok(Attempt { connection, timeout, started: Instant::now(), received_before })
@@ -172,6 +213,7 @@ impl Failover {
         attempts: &mut Attempts,
         attempt: Attempt,
         status: Option<Status>,
+        stalled_for: Duration,
     ) -> Result<(), CallError> {
         let error = match &status {
             Some(status) => classify(status),
@@ -195,7 +237,6 @@ impl Failover {
         let received = attempt.connection.traffic.received() - attempt.received_before;
         if received >= attempts.received_max + PROGRESS_MIN {
             attempts.received_max = received;
-            let stalled_for = if status.is_none() { attempt.timeout } else { Duration::ZERO };
             attempts.deadline = Instant::now() + attempts.timeouts.total.saturating_sub(stalled_for);
         }
         let may_repeat = match attempts.retry {
@@ -209,8 +250,8 @@ impl Failover {
         attempts.failures += 1;
         // A member that has not been tried yet is worth an attempt, however little time is left.
         let is_rejected_by_all = !is_lost && attempts.failures as usize >= self.targets.len();
-        let rejected_after = is_rejected_by_all.then(|| attempt.started.elapsed());
-        if !may_repeat || !attempts.has_time_to_retry(pause, rejected_after) {
+        let needed = pause + if is_rejected_by_all { attempt.started.elapsed() } else { Duration::ZERO };
+        if !may_repeat || needed >= attempts.time_left() {
             // If this attempt timed out, the previous attempt's error is the better explanation.
             let earlier =
                 attempts.last_error.take().filter(|last| status.is_none() && last.kind.is_retryable());
@@ -241,17 +282,6 @@ impl Attempts {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    /// Returns whether another attempt can start after `pause`. If all members have rejected the request,
-    /// `rejected_after` is how long the last one took, and the attempt must also have time to finish. An
-    /// attempt that is cut off by the deadline would turn the definite rejection of a write into an unknown
-    /// outcome.
-    fn has_time_to_retry(&self, pause: Duration, rejected_after: Option<Duration>) -> bool {
-        let is_definite = self.retry != Retry::Read && !self.may_be_done;
-        let margin =
-            if is_definite { WRITE_RETRY_MARGIN.min(self.timeouts.total / 5) } else { Duration::ZERO };
-        pause + rejected_after.map_or(Duration::ZERO, |elapsed| elapsed.max(margin)) < self.time_left()
-    }
-
     fn give_up(&self, error: Rejection) -> CallError {
         let kind = match error.kind {
             ErrorKind::OutcomeUnknown if self.retry == Retry::Read => ErrorKind::Unavailable,
@@ -259,27 +289,5 @@ impl Attempts {
             kind => kind,
         };
         CallError::Failed(Rejection { kind, ..error })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn a_rejected_write_is_not_sent_again_just_before_the_deadline() {
-        let timeouts = Timeouts::new(Duration::from_secs(10));
-        let [mut write, read] =
-            [Retry::IdempotentWrite, Retry::Read].map(|retry| Attempts::new(retry, timeouts));
-        let (pause, rejected_after) = (Duration::from_millis(900), Some(Duration::from_millis(5)));
-        sleep(Duration::from_secs(7)).await;
-        assert!(write.has_time_to_retry(pause, rejected_after));
-        assert!(!write.has_time_to_retry(pause, Some(Duration::from_secs(3))), "the member is too slow");
-        sleep(Duration::from_secs(2)).await;
-        assert!(!write.has_time_to_retry(pause, rejected_after), "a timeout would make the outcome unknown");
-        assert!(write.has_time_to_retry(pause, None), "a member has not been tried yet");
-        assert!(read.has_time_to_retry(pause, rejected_after));
-        write.may_be_done = true;
-        assert!(write.has_time_to_retry(pause, rejected_after), "the outcome is unknown already");
     }
 }

@@ -176,7 +176,8 @@ impl Connection {
         }
     }
 
-    async fn stalled(&self, timeout: Duration) {
+    /// Resolves when the connection has transferred nothing but pings for `timeout`.
+    pub(super) async fn stalled(&self, timeout: Duration) {
         let mut idle = Duration::ZERO;
         // Keep waiting while the request may still be uploading. Ignore upload times below one tick, so that
         // sending a small request does not extend a short timeout.

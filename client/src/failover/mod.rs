@@ -25,6 +25,7 @@
 //! - A [`Connection`] fails when its member stops responding, even if the socket stays open.
 //! - [`Failover::call`] retries a request if its [`Retry`] policy allows it.
 
+mod backoff;
 mod call;
 mod connection;
 mod socket;
@@ -36,6 +37,8 @@ use futures_util::future::{BoxFuture, join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::time::{Instant, sleep, sleep_until};
 
+pub(crate) use backoff::Backoff;
+pub use backoff::backoff;
 pub use call::{CallError, Retry, Timeouts, classify, is_transient};
 pub use connection::Connection;
 use connection::Target;
@@ -48,16 +51,6 @@ const STAGGER: Duration = Duration::from_millis(250);
 /// How long the client searches for a member that can reach a quorum of the cluster. After this time, it uses
 /// any member that responds.
 const QUORUM_TIMEOUT: Duration = Duration::from_millis(1500);
-const BACKOFF_MIN: Duration = Duration::from_millis(50);
-/// The maximum delay between retries. It bounds how long a client takes to notice that the cluster has
-/// recovered.
-const BACKOFF_MAX: Duration = Duration::from_secs(1);
-
-/// Returns the delay after `failures` failed attempts: exponential, with jitter so that clients do not all
-/// retry at once.
-pub fn backoff(failures: u32) -> Duration {
-    BACKOFF_MIN.saturating_mul(1 << failures.min(16)).min(BACKOFF_MAX).mul_f64(0.5 + fastrand::f64() / 2.0)
-}
 
 /// No member could be reached.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -158,7 +151,7 @@ impl Failover {
         let order: Vec<usize> =
             self.order.iter().copied().filter(|index| !excluded.contains(index)).collect();
         let mut candidates: Vec<Candidate> = order.iter().map(|_| Candidate::Connecting).collect();
-        let mut failures = vec![0; order.len()];
+        let mut backoffs = vec![Backoff::default(); order.len()];
         let connect = |rank: usize, pause: Duration| {
             let index = order[rank];
             async move {
@@ -187,8 +180,7 @@ impl Failover {
                         Candidate::Syncing(connection) if order.len() == 1 => return Ok(connection.clone()),
                         Candidate::Syncing(connection) => steps.push(probe(rank, connection.clone()).boxed()),
                         Candidate::Unreachable(_) => {
-                            steps.push(connect(rank, backoff(failures[rank])).boxed());
-                            failures[rank] += 1;
+                            steps.push(connect(rank, backoffs[rank].next_delay()).boxed());
                             next_start = Instant::now();
                         }
                         Candidate::Stale(_) | Candidate::Connecting => next_start = Instant::now(),
@@ -234,12 +226,14 @@ impl Failover {
 }
 
 async fn probe(rank: usize, connection: Connection) -> (usize, Candidate) {
-    match connection.sync().await {
-        Err(status) if is_transient(&classify(&status)) => (rank, Candidate::Stale(connection)),
-        // The sync succeeded, or failed with an error that every member would return. Use this member, so
-        // that the caller sees any such error.
-        _ => (rank, Candidate::Current(connection)),
-    }
+    let is_current = is_current(&connection).await;
+    (rank, if is_current { Candidate::Current(connection) } else { Candidate::Stale(connection) })
+}
+
+/// Returns whether a member can reach a quorum. An error that every member would return counts as success, so
+/// that the member is used and the caller sees the error.
+async fn is_current(connection: &Connection) -> bool {
+    !connection.sync().await.is_err_and(|status| is_transient(&classify(&status)))
 }
 
 /// Returns the most informative connection error, preferring a TLS failure.

@@ -48,6 +48,8 @@ impl Drop for Fake {
 pub struct Faults {
     /// Rejects every `Connect`.
     pub reject_connects: AtomicBool,
+    /// Delays the handling of every `Connect`, in milliseconds.
+    pub connect_delay_ms: AtomicU64,
     /// Ignores heartbeats.
     pub ignore_heartbeats: AtomicBool,
     /// Stops reading frames.
@@ -291,6 +293,9 @@ impl v1::session_server::Session for SessionService {
         let first = incoming.message().await?.expect("the client sends a handshake frame");
         let (sender, frames) = mpsc::unbounded_channel();
         let member = self.0.clone();
+        if let delay @ 1.. = member.faults.connect_delay_ms.load(Ordering::SeqCst) {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+        }
         match member.handshake(first, sender.clone()) {
             Ok(id) => {
                 tokio::spawn(async move {
