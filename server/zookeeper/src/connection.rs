@@ -27,6 +27,7 @@ use quorate_proto::zookeeper::jute::{Reader as Jute, take_frame};
 use quorate_proto::zookeeper::records::{
     ConnectRequest, ConnectResponse, XID_PING, begin_frame, end_frame, put_event, put_reply_header,
 };
+use quorate_runtime::backoff::Backoff;
 use quorate_runtime::tasks::TaskGuard;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
@@ -41,8 +42,6 @@ use super::{four_letter, read_only, reconfig};
 
 /// Timeout for receiving the connect request or a four-letter command.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Delay between attempts to attach a session during a leader change.
-const ATTACH_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The number of bytes by which the read buffer grows at a time. Only frames larger than this count against
 /// the client's memory limit.
 const READ_BYTES: usize = 16 << 10;
@@ -156,6 +155,7 @@ async fn is_ahead_of_cluster(frontend: &ZooKeeperFrontend, seen: Zxid) -> bool {
 /// Opens or resumes the session, retrying while a leader is being elected. Fails if this member can no longer
 /// confirm that it is up to date, so that the client tries another member.
 async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Connection, Error> {
+    let mut backoff = Backoff::default();
     loop {
         match frontend.coordinator.connect(connect.clone()).await {
             // The connection to the leader was lost. Retry, since attaching a session twice is harmless.
@@ -163,7 +163,7 @@ async fn attach(frontend: &ZooKeeperFrontend, connect: &Connect) -> Result<Conne
                 if error.kind == ErrorKind::Unavailable
                     && frontend.coordinator.serving() == Serving::Current =>
             {
-                sleep(ATTACH_RETRY_DELAY).await;
+                backoff.wait().await;
             }
             result => return result,
         }

@@ -156,7 +156,7 @@ fn check_result(
     let added = joining.iter().filter(|(_, server)| server.votes).map(|(id, _)| *id);
     let voters: BTreeSet<u64> = current.filter(|id| !leaving.contains(id)).chain(added).collect();
     if voters.is_empty() {
-        return Err(Error::bad_arguments("the change would leave the cluster without voters".into()));
+        return Err(Error::bad_arguments("the change would leave the cluster without voters"));
     }
     check_quorum(&voters, &(&voters - unreachable))
 }
@@ -233,7 +233,7 @@ fn plan(
     let stay = known.values().filter(|member| member.is_voter && !leaving.contains(&member.id.0)).count();
     if stay == 0 {
         return Err(Error::bad_arguments(
-            "the change would remove all current voters; at least one must remain".into(),
+            "the change would remove all current voters; at least one must remain",
         ));
     }
     Ok((joining, leaving))
