@@ -115,6 +115,9 @@ impl Api {
         if names.is_empty() {
             return Err(Failure::usage("no endpoints specified; use --endpoints HOST:PORT"));
         }
+        if names.iter().any(|name| name.contains('@') && !name.starts_with("unix:")) {
+            return Err(Failure::usage("an endpoint cannot contain credentials; use --auth"));
+        }
         let is_encrypted = names.iter().any(|name| name.starts_with("https://"));
         let tls = global.tls.files().or_else(|| is_encrypted.then(TlsFiles::new));
         for name in &names {

@@ -104,10 +104,11 @@ pub fn explain(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     }
 }
 
-/// Returns whether `explanation`, a result of [`explain`], says that a member has rejected the client's
-/// certificate. That is a denial. Any other TLS failure is an outage, which an operator may repair on the member.
+/// Returns whether `explanation`, which ends with a result of [`explain`], says that a member has rejected the
+/// client's certificate. That is a denial. Any other TLS failure is an outage, which an operator may repair on
+/// the member.
 pub fn is_rejection(explanation: &str) -> bool {
-    REJECTIONS.iter().any(|(_, meaning)| *meaning == explanation)
+    REJECTIONS.iter().any(|(_, meaning)| explanation.ends_with(meaning))
 }
 
 /// Formats an error as its TLS explanation if it has one, otherwise as its chain of sources.

@@ -142,7 +142,8 @@ class Corpus(Fixture):
     def test_a_unified_port_serves_plaintext_and_old_client_certificates(self) -> None:
         self.join("trusted", "root by-twin v1-root web")
         self.serve("server-only", "client.portUnification=true")
-        self.until("plaintext", lambda: self.is_served(None))
+        self.until("the start", lambda: "member started" in self.log("member"))
+        self.assertTrue(self.is_served(None))
         for version in (ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3):
             served = []
             for name in ("v1", "by-twin", "v1-root", "by-v1-root", "by-web", "v1-by-twin", "v1-expired"):

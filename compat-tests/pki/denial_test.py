@@ -16,7 +16,7 @@ logging.getLogger("kazoo").setLevel(logging.CRITICAL)
 # For each user: how it loses access, the reason that commands give, and the status of HTTP requests.
 REVOCATIONS = {
     "role": ("for role in shop operator; do quorate role revoke $role user:role; done", "permission denied", 403),
-    "password": ("echo password-2 | quorate user passwd password", "authentication failed", 401),
+    "password": ("echo password-2 | quorate user passwd password", "authentication failed", 403),
     "certificate": ("quorate tls revoke --dir clients clients/certificate.pem", "has been revoked", None),
 }
 # Each long-running command, and what it prints once it runs.
@@ -112,12 +112,12 @@ class Denial(Fixture):
         self.start("ann")
         self.admin("quorate role grant shop x509:/CN=ann")
         token = json.loads(self.admin("quorate -o json token create ci 2>/dev/null"))["token"]
-        for header, status in [("Bearer for-a-proxy", 200), (f'Bearer "{token}"', 401), ("Basic YW5uOndyb25n", 401)]:
+        for header, status in [("Bearer for-a-proxy", 200), (f'Bearer "{token}"', 403), ("Basic YW5uOndyb25n", 403)]:
             self.assertEqual(self.request("ann", *ROUTES[0], header)[0], status, header)
         self.sh(f"quorate {client_files('ann')} --auth digest:ann:unrelated set /apps/shop/node x")
         self.assertIn("token:ci", self.sh(f"QUORATE_AUTH=$'{token} \\r' quorate {client_files('ann')} auth"))
         self.admin("quorate user remove ann")
-        self.assertEqual(self.request("ann", *ROUTES[0])[0], 401)
+        self.assertEqual(self.request("ann", *ROUTES[0])[0], 403)
 
     def test_the_console_leads_a_team_to_its_subtree(self) -> None:
         self.start("ann")

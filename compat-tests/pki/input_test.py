@@ -32,6 +32,7 @@ class Input(Fixture):
             (f"quorate --auth {SECRET}:x sync", "unsupported scheme"),
             (f"quorate --auth token:{SECRET} cluster status", "qt_"),
             (f"quorate sync / {TOKEN}", "unexpected argument"),
+            (f"quorate --endpoints http://ann:{SECRET}@{self.address()} sync", "--auth"),
             (f"quorate role grant shop ann:{SECRET}", "SCHEME:ID"),
             (f"quorate role check user:ann:{SECRET} /", "name"),
             (f"quorate team create shop token:{TOKEN}", "name"),

@@ -80,7 +80,8 @@ class Reload(Fixture):
         self.create_certificates(1, "web")
         member = self.start_member()
         self.admin("quorate sync")
-        for script, is_served in [("mv clients/ca.pem kept; echo x >clients/crl.pem", True), (": >clients/ca.pem", False),
+        for script, is_served in [("mv clients/ca.pem kept; echo x >clients/crl.pem", True),
+                                  ("echo Not Found >clients/ca.pem", True), (": >clients/ca.pem", False),
                                   ("cp kept clients/ca.pem", True)]:
             self.change([member], script)
             self.assertEqual(self.is_served(self.client("web")), is_served, script)

@@ -159,7 +159,7 @@ impl Task {
                     |last| last.to_string(),
                 )));
             }
-            match self.connector.attempt(self.connect_frame(), left, left).await {
+            match self.connector.attempt(self.connect_frame(), left, left).await.map_err(as_denial) {
                 Ok(connection) => break connection,
                 Err(error) if is_final(&error) => return Err(Error::Refused { error, zxid: Zxid(0) }),
                 // Keep the previous error: it is more informative than that of an attempt cut short by the
@@ -293,7 +293,8 @@ impl Task {
             let connect_frame = self.connect_frame();
             let handshake_max = (self.timeout / 3).max(Duration::from_millis(100));
             let attempt = async {
-                let connection = self.connector.attempt(connect_frame, left, handshake_max).await;
+                let connection =
+                    self.connector.attempt(connect_frame, left, handshake_max).await.map_err(as_denial);
                 if connection.is_err() {
                     self.connector.pause().await;
                 }
@@ -639,6 +640,14 @@ impl Task {
 
 fn is_exists(request: &v1::Request) -> bool {
     matches!(request.operation, Some(v1::request::Operation::Exists(_)))
+}
+
+/// Turns a failure to connect into `AuthFailed` if members have rejected the client's certificate.
+fn as_denial(error: Rejection) -> Rejection {
+    match crate::tls::is_rejection(&error.detail) {
+        true => Rejection { kind: ErrorKind::AuthFailed, ..error },
+        false => error,
+    }
 }
 
 /// Returns whether a handshake error is permanent, so that trying another member is pointless.

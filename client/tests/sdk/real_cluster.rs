@@ -274,7 +274,11 @@ async fn a_contender_that_loses_access_leaves_the_queue() {
         changed.await.expect("the queue should change");
     };
     let revoke = async {
-        let own = quorate::AclEntry { permissions: quorate::Permissions::ALL, scheme: "auth".into(), id: String::new() };
+        let own = quorate::AclEntry {
+            permissions: quorate::Permissions::ALL,
+            scheme: "auth".into(),
+            id: String::new(),
+        };
         for node in [path.clone(), format!("{path}/{}", queue_of(2).await[0].name)] {
             holder.set_acl(&node, vec![own.clone()]).await.expect("set_acl should succeed");
         }

@@ -299,3 +299,53 @@ impl List {
         CertificateRevocationList::from_der(&self.der).expect("these bytes have been parsed before").1
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{CertificateAuthority, Owner, Pair};
+
+    fn parsed(pair: &Pair) -> Certificate {
+        Bundle::parse(pair.certificate.as_bytes(), "").certificates.remove(0)
+    }
+
+    fn lists(text: &str) -> Vec<List> {
+        Bundle::parse(text.as_bytes(), "").lists
+    }
+
+    #[test]
+    fn lists_of_two_cas_with_one_name_both_apply() {
+        let (mut text, mut authorities, mut certificates) = (String::new(), Vec::new(), Vec::new());
+        for _ in 0..2 {
+            let (ca, own) = CertificateAuthority::create("same name", 1).expect("a CA");
+            let issue = || ca.issue(&Owner::Client("web".into()), 1).expect("a certificate");
+            let (first, second, kept) = (issue(), issue(), issue());
+            let list = ca.revoke(None, &[&first.certificate], 1).expect("a list");
+            text += &ca.revoke(Some(&list), &[&second.certificate], 1).expect("a longer list");
+            authorities.push(parsed(&own));
+            certificates.extend([(first, true), (second, true), (kept, false)]);
+        }
+        let (revocations, _) =
+            Revocations::default().updated(lists(&text), &[&authorities[0], &authorities[1]]);
+        for (certificate, is_revoked) in certificates {
+            assert_eq!(revocations.check(&parsed(&certificate)).is_err(), is_revoked);
+        }
+    }
+
+    #[test]
+    fn only_a_newer_list_ends_a_revocation() {
+        let (ca, own) = CertificateAuthority::create("tests", 1).expect("a CA");
+        let (own, web) = (parsed(&own), ca.issue(&Owner::Client("web".into()), 1).expect("a certificate"));
+        let first = ca.revoke(None, &[&web.certificate], 1).expect("a list");
+        let restarted = ca.revoke(None, &[], 1).expect("a list with the same number");
+        let newer = ca.revoke(Some(&restarted), &[], 1).expect("a list with a higher number");
+        let (active, _) = Revocations::default().updated(lists(&first), &[&own]);
+        let active = Revocations::decode(&active.encode()).expect("intact");
+        for (text, stays) in [("", true), (&restarted, true), (&newer, false)] {
+            let (next, remarks) = active.updated(lists(text), &[&own]);
+            assert_eq!(next.check(&parsed(&web)).is_err(), stays);
+            assert_eq!((remarks.retained.len(), remarks.warnings.len()), if stays { (1, 0) } else { (0, 1) });
+        }
+        assert!(active.updated(Vec::new(), &[]).1.retained.is_empty(), "a removed CA needs no list");
+    }
+}

@@ -248,7 +248,7 @@ impl Trust {
     ) -> Option<Vec<Certificate>> {
         let bundle =
             files.bundle(path, contents, &mut self.warnings).map_err(|error| self.errors.push(error)).ok()?;
-        let is_wrong_file = bundle.damage.is_some() || !bundle.keys.is_empty();
+        let is_wrong_file = bundle.damage.is_some() || !bundle.keys.is_empty() || bundle.text_lines > 0;
         let certificates = bundle.trusted.unwrap_or(bundle.certificates);
         self.errors.extend(match bundle.damage {
             Some(damage) => Some(at(path, damage)),

@@ -93,7 +93,8 @@ impl Inner {
         for ((watcher, id), path) in withheld {
             let mut roots = std::iter::successors(Some(&*path), |path| (*path != "/").then(|| parent(path)));
             match roots.find(|root| self.watches.is_registered(watcher, id, root, WatchKind::Recursive)) {
-                Some(root) => self.recheck(state, watcher, root, WatchKind::Recursive),
+                Some(root) if *root == *path => self.recheck(state, watcher, root, WatchKind::Recursive),
+                Some(_) => {}
                 None => self.deny(watcher, &path),
             }
         }

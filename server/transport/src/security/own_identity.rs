@@ -56,6 +56,7 @@ impl OwnIdentity {
     ) -> Result<(), Rejection> {
         self.check_as_client(trust, now)?;
         let (old, new) = (&active.for_clients, &self.for_clients);
+        new.chain.get(1).map_or(Ok(()), |issuer| issuer.check_time(now))?;
         let unless_intended = |reason: String| {
             Rejection::Invalid(format!("{reason} (if this is intended, restart the member)"))
         };
