@@ -106,7 +106,9 @@ class Corpus(Fixture):
         shutil.copytree(self.corpus, self.directory, dirs_exist_ok=True)
 
     def join(self, target: str, names: str, ending: str = ".pem") -> None:
-        (self.directory / target).write_text("".join((self.directory / f"{n}{ending}").read_text() for n in names.split()))
+        (self.directory / target).write_text(
+            "".join((self.directory / f"{n}{ending}").read_text() for n in names.split())
+        )
 
     def check(self, arguments: str, reason: str | None) -> None:
         code, output = self.attempt(f"quorate tls check --password-file password --certificate {arguments}")
@@ -115,11 +117,19 @@ class Corpus(Fixture):
 
     def serve(self, identity: str, *lines: str) -> subprocess.Popen:
         self.sh(f"cat {identity}.key {identity}.pem >store.pem; mkdir -p data; echo 1 >data/myid")
-        own = [f"dataDir={self.directory}/data", f"clientPort={self.ports[ZOOKEEPER]}", "clientPortAddress=127.0.0.1",
-               "ssl.keyStore.location=store.pem", "ssl.trustStore.location=trusted"]
+        own = [
+            f"dataDir={self.directory}/data",
+            f"clientPort={self.ports[ZOOKEEPER]}",
+            "clientPortAddress=127.0.0.1",
+            "ssl.keyStore.location=store.pem",
+            "ssl.trustStore.location=trusted",
+        ]
         (self.directory / "zoo.cfg").write_text("\n".join([*own, *lines]))
-        return self.spawn("member", f"quorated serve --zoo-cfg zoo.cfg --client-listen {self.address(CLIENT)} "
-                                    f"--peer-listen {self.address(PEER)} --http-listen {self.address(HTTP)}")
+        return self.spawn(
+            "member",
+            f"quorated serve --zoo-cfg zoo.cfg --client-listen {self.address(CLIENT)} "
+            f"--peer-listen {self.address(PEER)} --http-listen {self.address(HTTP)}",
+        )
 
     def test_verdicts_differ_from_openssl_only_as_documented(self) -> None:
         differences = (HERE / "../../docs/tls.md").read_text().split("### Differences from OpenSSL")[1]
@@ -128,8 +138,10 @@ class Corpus(Fixture):
                 self.join("chain", chain)
                 self.join("trusted", trusted)
                 self.join("lists", lists, "-list.pem")
-                code, output = self.attempt("openssl verify -purpose sslclient -trusted trusted -untrusted chain "
-                                            f"{lists and '-crl_check_all -CRLfile lists'} chain")
+                code, output = self.attempt(
+                    "openssl verify -purpose sslclient -trusted trusted -untrusted chain "
+                    f"{lists and '-crl_check_all -CRLfile lists'} chain"
+                )
                 self.assertEqual((code == 0) == (reason is None), difference is None, output)
                 self.assertIn(difference or "", differences)
                 self.check(f"chain --ca trusted {lists and '--crl lists'}", reason)
@@ -154,7 +166,10 @@ class Corpus(Fixture):
 
     def test_a_common_name_counts_only_without_alternatives_and_for_a_listed_host(self) -> None:
         self.join("trusted", "root")
-        lines = ["sslQuorum=true", *(f"server.{n + 1}=localhost:{self.ports[6 * n + 1]}:{self.ports[6 * n]}" for n in range(3))]
+        lines = [
+            "sslQuorum=true",
+            *(f"server.{n + 1}=localhost:{self.ports[6 * n + 1]}:{self.ports[6 * n]}" for n in range(3)),
+        ]
         for name, reason in [("cn-and-san", "does not belong"), ("web", "does not belong"), ("cn-v1", "version 1")]:
             self.assertEqual(self.serve(name, *lines).wait(60), 1)
             self.assertRegex(self.log("member"), f"store.pem: .*{reason}")
@@ -163,10 +178,13 @@ class Corpus(Fixture):
 
     def test_a_wildcard_warns_unless_members_have_their_own_ca(self) -> None:
         for client_ca, warns in [("root", True), ("twin", False)]:
-            member = self.spawn("member", f"quorated serve --member-id 1 --data-dir data-1 --peer-tls required "
-                                f"--client-listen {self.address(CLIENT)} --peer-listen {self.address(PEER)} "
-                                f"--http-listen {self.address(HTTP)} --tls-certificate wildcard.pem --tls-key wildcard.key "
-                                f"--tls-peer-ca root.pem --tls-client-ca {client_ca}.pem --tls-peer-names '*.quorate.svc'")
+            member = self.spawn(
+                "member",
+                f"quorated serve --member-id 1 --data-dir data-1 --peer-tls required "
+                f"--client-listen {self.address(CLIENT)} --peer-listen {self.address(PEER)} "
+                f"--http-listen {self.address(HTTP)} --tls-certificate wildcard.pem --tls-key wildcard.key "
+                f"--tls-peer-ca root.pem --tls-client-ca {client_ca}.pem --tls-peer-names '*.quorate.svc'",
+            )
             self.until("the start", lambda: "member started" in self.log("member"))
             self.assertEqual("any wildcard certificate" in self.log("member"), warns)
             self.assertNotIn("reject", self.log("member"))

@@ -58,8 +58,15 @@ class Denial(Fixture):
 
     def zookeeper(self, user: str) -> KazooClient:
         own = self.directory / "clients" / user
-        client = KazooClient(self.address(ZOOKEEPER), 40, use_ssl=True, verify_certs=False, certfile=f"{own}.pem",
-                             keyfile=f"{own}-key.pem", auth_data=[("user", f"{user}:password-1")])
+        client = KazooClient(
+            self.address(ZOOKEEPER),
+            40,
+            use_ssl=True,
+            verify_certs=False,
+            certfile=f"{own}.pem",
+            keyfile=f"{own}-key.pem",
+            auth_data=[("user", f"{user}:password-1")],
+        )
         self.addCleanup(client.close)
         self.addCleanup(client.stop)
         client.start(TIMEOUT)
@@ -74,9 +81,17 @@ class Denial(Fixture):
             self.admin(f"""quorate role grant operator user:{user}; quorate delete -r /apps/shop/queue || true
                 quorate create -p --sequential /apps/shop/queue/lock-""")
             quorate = f"quorate {client_files(user)} --auth user:{user}:password-1"
-            running = {name: self.spawn(name, f"{quorate} {line.replace('USER', user)}") for name, (line, _) in COMMANDS.items()}
-            self.until("the commands", lambda: self.admin("quorate config put shop.theme x")
-                       and all(text in self.log(name) for name, (_, text) in COMMANDS.items()))
+            running = {
+                name: self.spawn(name, f"{quorate} {line.replace('USER', user)}")
+                for name, (line, _) in COMMANDS.items()
+            }
+            self.until(
+                "the commands",
+                lambda: (
+                    self.admin("quorate config put shop.theme x")
+                    and all(text in self.log(name) for name, (_, text) in COMMANDS.items())
+                ),
+            )
             self.until("the queue", lambda: len(self.admin("quorate ls /apps/shop/queue").split()) == 3)
             zookeeper = self.zookeeper(user)
             zookeeper.create(f"/apps/shop/zookeeper-{user}", ephemeral=True)
@@ -115,16 +130,22 @@ class Denial(Fixture):
         for header, status in [("Bearer for-a-proxy", 200), (f'Bearer "{token}"', 403), ("Basic YW5uOndyb25n", 403)]:
             self.assertEqual(self.request("ann", *ROUTES[0], header)[0], status, header)
         self.sh(f"quorate {client_files('ann')} --auth digest:ann:unrelated set /apps/shop/node x")
-        self.assertIn("token:ci", self.sh(f"QUORATE_AUTH=$'{token} \\r' quorate {client_files('ann')} auth"))
+        self.assertIn("tokens/", self.sh(f"QUORATE_AUTH=$'{token} \\r' quorate {client_files('ann')} auth"))
         self.admin("quorate user remove ann")
         self.assertEqual(self.request("ann", *ROUTES[0])[0], 403)
 
     def test_the_console_leads_a_team_to_its_subtree(self) -> None:
         self.start("ann")
         self.admin("quorate create /apps/other; quorate set /apps hidden")
-        for route, status, text in [("node?path=/", 200, '"denied":true'), ("children?path=/apps", 200, "shop"),
-                                    ("search?path=/&text=node", 200, "/apps/shop/node"), ("services", 200, ""),
-                                    ("locks", 200, ""), ("value?path=/apps", 403, ""), ("node?path=/apps/other", 403, "")]:
+        for route, status, text in [
+            ("node?path=/", 200, '"denied":true'),
+            ("children?path=/apps", 200, "shop"),
+            ("search?path=/&text=node", 200, "/apps/shop/node"),
+            ("services", 200, ""),
+            ("locks", 200, ""),
+            ("value?path=/apps", 403, ""),
+            ("node?path=/apps/other", 403, ""),
+        ]:
             with self.subTest(route):
                 found, body = self.request("ann", CONSOLE, f"/api/{route}")
                 self.assertEqual(found, status, body)

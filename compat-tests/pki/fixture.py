@@ -31,20 +31,34 @@ class Fixture(unittest.TestCase):
 
     def attempt(self, script: str) -> tuple[int, str]:
         """Returns a script's exit code and all its output."""
-        done = subprocess.run(["bash", "-ec", f"exec 2>&1\n{script}"], cwd=self.directory, env=self.environment,
-                              stdout=subprocess.PIPE, text=True, timeout=TIMEOUT, check=False)
+        done = subprocess.run(
+            ["bash", "-ec", f"exec 2>&1\n{script}"],
+            cwd=self.directory,
+            env=self.environment,
+            stdout=subprocess.PIPE,
+            text=True,
+            timeout=TIMEOUT,
+            check=False,
+        )
         return done.returncode, done.stdout
 
     def sh(self, script: str) -> str:
         code, output = self.attempt(script)
-        self.assertEqual(code, 0, f"{script}\n{output}")
+        if code != 0:
+            self.fail(f"{script}\nexited with {code}: {output}\n{self.attempt('tail -n 8 *.log')[1]}")
         return output
 
     def spawn(self, name: str, command: str) -> subprocess.Popen:
         """Runs a command until the test ends. `log(name)` returns its output."""
         with (self.directory / f"{name}.log").open("w") as log:
-            process = subprocess.Popen(["bash", "-c", f"exec {command}"], cwd=self.directory, env=self.environment,
-                                       stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            process = subprocess.Popen(
+                ["bash", "-c", f"exec {command}"],
+                cwd=self.directory,
+                env=self.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+            )
         self.addCleanup(process.wait)
         self.addCleanup(process.kill)
         return process
@@ -74,6 +88,9 @@ class Fixture(unittest.TestCase):
         cluster = ",".join(f"{other}={self.address(PEER, other)}/{self.address(CLIENT, other)}" for other in ids)
         listeners = enumerate(["client", "peer", "http", "zookeeper-tls", "console", "consul"])
         ports = " ".join(f"--{name}-listen {self.address(port, member)}" for port, name in listeners)
+        if of > 1:
+            # Debug builds need this for their handshakes on a busy machine.
+            options += " --heartbeat-ms 500 --election-min-ms 2000 --election-max-ms 3000"
         return self.spawn(
             f"member-{member}",
             f"quorated serve --member-id {member} --data-dir data-{member} --cluster-name prod {ports} {options} "

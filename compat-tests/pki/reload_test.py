@@ -39,9 +39,12 @@ class Reload(Fixture):
         self.until("all members", lambda: all("member started" in self.log(f"member-{n}") for n in range(1, 6)))
         load = self.spawn("load", f"sh -ec 'until [ -e stop ]; do {quorate} set /load x; sleep 0.1; done'")
 
-        self.change(members, """cp -r members good; mkdir wrong; cp members/ca*.pem wrong
+        self.change(
+            members,
+            """cp -r members good; mkdir wrong; cp members/ca*.pem wrong
             for id in 1 2 3 4 5; do quorate tls create-cert --dir wrong member $id --host 127.0.0.1; done
-            mv wrong/member-* members""")
+            mv wrong/member-* members""",
+        )
         for n in range(1, 6):
             self.until("a finding", lambda n=n: re.search(f"member-{n}.pem: .*does not belong", self.findings()))
             self.assertTrue(self.presents(n, f"good/member-{n}.pem"))
@@ -80,9 +83,12 @@ class Reload(Fixture):
         self.create_certificates(1, "web")
         member = self.start_member()
         self.admin("quorate sync")
-        for script, is_served in [("mv clients/ca.pem kept; echo x >clients/crl.pem", True),
-                                  ("echo Not Found >clients/ca.pem", True), (": >clients/ca.pem", False),
-                                  ("cp kept clients/ca.pem", True)]:
+        for script, is_served in [
+            ("mv clients/ca.pem kept; echo x >clients/crl.pem", True),
+            ("echo Not Found >clients/ca.pem", True),
+            (": >clients/ca.pem", False),
+            ("cp kept clients/ca.pem", True),
+        ]:
             self.change([member], script)
             self.assertEqual(self.is_served(self.client("web")), is_served, script)
 
@@ -90,8 +96,12 @@ class Reload(Fixture):
         self.create_certificates(1, "web")
         (self.directory / "own.toml").write_text(
             'client_tls = "required"\ntls_client_auth = "none"\n'
-            'tls_certificate = "members/member-1.pem"\ntls_key = "members/member-1-key.pem"\n')
-        self.spawn("member", "env QUORATE_TLS_KEY=clients/web-key.pem quorated serve --config own.toml --member-id 1 "
-                   f"--data-dir data-1 --client-listen {self.address(CLIENT)} --peer-listen {self.address(PEER)} "
-                   f"--http-listen {self.address(HTTP)}")
+            'tls_certificate = "members/member-1.pem"\ntls_key = "members/member-1-key.pem"\n'
+        )
+        self.spawn(
+            "member",
+            "env QUORATE_TLS_KEY=clients/web-key.pem quorated serve --config own.toml --member-id 1 "
+            f"--data-dir data-1 --client-listen {self.address(CLIENT)} --peer-listen {self.address(PEER)} "
+            f"--http-listen {self.address(HTTP)}",
+        )
         self.admin("quorate sync")
