@@ -93,8 +93,8 @@ impl History {
             let (zxid, time_ms) = (state.zxid().0, state.time().0);
             points.insert(index, Point { payload, zxid, time_ms, digest: state.digest() });
             if index == 3 || index > 3 && random.below(10) == 0 {
-                let mut partial = PartialFile::create(&scratch.join("snapshot")).expect("created");
-                snapshot_file::write_at(&state, index, &mut partial).expect("written");
+                let partial = PartialFile::create(&scratch.join("snapshot")).expect("created");
+                snapshot_file::write(&state, index, &partial.file).expect("written");
                 let name = Object::Snapshot { index, zxid, time_ms }.name();
                 files.insert(name, std::fs::read(partial.path()).expect("readable"));
             }
@@ -272,4 +272,27 @@ async fn a_restore_falls_back_to_an_older_snapshot_and_says_what_is_lost() {
     let (replay, warnings) = restore().await;
     assert_eq!(replay.state.digest(), history.points[&3].digest);
     assert!(warnings[1].contains("NOT restored"), "{warnings:?}");
+}
+
+#[tokio::test]
+async fn a_damaged_file_of_the_same_name_does_not_count_as_stored() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let history = History::new(0, 1, directory.path());
+    let store = history.store(&history.files, directory.path()).await;
+    for (name, bytes) in &history.files {
+        let (object, path) = (Object::parse(name).expect("a backup file"), directory.path().join(name));
+        if object.is_snapshot() {
+            std::fs::write(&path, "damaged").expect("written");
+            let mut partial = store.begin().expect("created");
+            partial.append(bytes).expect("written");
+            store.finish(partial, &object).await.expect("stored");
+            assert_eq!(std::fs::read(path).expect("readable"), *bytes);
+        } else {
+            let mut entries = Entries::read(&path).expect("intact");
+            entries.meta.digest = None;
+            store.put_segment(&object, &entries).await.expect("the same entries are stored");
+            std::fs::write(path, "damaged").expect("written");
+            store.put_segment(&object, &entries).await.expect_err("the entries are not stored");
+        }
+    }
 }

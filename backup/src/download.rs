@@ -1,6 +1,5 @@
-//! Downloads a snapshot from a member into a file.
+//! Downloads a snapshot from a member.
 
-use std::io::Seek;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -9,8 +8,8 @@ use quorate_proto::v1;
 use quorate_tooling::{Error, Report, Result};
 
 use crate::cluster::{Cluster, read_error};
+use crate::destination::{Destination, Sink};
 use crate::objects::hex;
-use crate::partial_file::PartialFile;
 
 /// How long to wait for the first message of a snapshot download. The timeout is long because the member must
 /// write its state to disk before it can start sending.
@@ -33,13 +32,13 @@ pub struct Saved {
 /// Downloads an up-to-date snapshot. Without a quorum, takes it from the member with the newest data.
 pub async fn newest(
     cluster: &mut impl Cluster,
-    partial: &mut PartialFile,
+    sink: &mut Destination,
     report: &dyn Report,
 ) -> Result<Saved> {
-    match current(cluster, partial, report).await {
+    match current(cluster, sink, report).await {
         Err(DownloadError::NoQuorum(error)) => {
             let member = newest_member(cluster).await.ok_or(error)?;
-            Ok(Saved { possibly_stale: true, ..receive(cluster, &member, partial, report).await? })
+            Ok(Saved { possibly_stale: true, ..receive(cluster, &member, sink, report).await? })
         }
         saved => Ok(saved?),
     }
@@ -60,11 +59,11 @@ impl From<DownloadError> for Error {
     }
 }
 
-/// Downloads a snapshot into the temporary file `partial` from a member that has just confirmed a quorum, and
+/// Downloads a snapshot into `sink` from a member that has just confirmed a quorum, and
 /// verifies its checksums. If that member fails, the download restarts from another member.
 pub(crate) async fn current(
     cluster: &mut impl Cluster,
-    partial: &mut PartialFile,
+    sink: &mut impl Sink,
     report: &dyn Report,
 ) -> Result<Saved, DownloadError> {
     cluster.extend_timeout(SYNC_TIMEOUT_MIN);
@@ -77,7 +76,7 @@ pub(crate) async fn current(
                 DownloadError::Failed(failure)
             }
         })?;
-        let failure = match receive(cluster, &member, partial, report).await {
+        let failure = match receive(cluster, &member, sink, report).await {
             Ok(saved) if saved.zxid >= committed.0 => return Ok(saved),
             // The snapshot is older than the zxid that was just confirmed. This happens if a load balancer
             // sends the quorum check and the snapshot request to different members.
@@ -102,16 +101,16 @@ async fn newest_member(cluster: &impl Cluster) -> Option<Connection> {
     join_all(members).await.into_iter().max_by_key(|(applied, _)| *applied).map(|(_, member)| member)
 }
 
-/// Downloads a snapshot from `member` into `partial`, replacing any earlier content of that file.
+/// Downloads a snapshot from `member` into `sink`, replacing any earlier content.
 async fn receive(
     cluster: &impl Cluster,
     member: &Connection,
-    partial: &mut PartialFile,
+    sink: &mut impl Sink,
     report: &dyn Report,
 ) -> Result<Saved> {
     let stalled = || Error::unavailable("the snapshot download stalled; nothing was saved");
     let failed = |status| read_error(&status);
-    partial.file.set_len(0).and_then(|()| partial.file.rewind()).map_err(|error| partial.failed(&error))?;
+    sink.restart()?;
     let mut client = cluster.admin_client(member);
     let parts = member
         .unless_stalled(FIRST_PART_TIMEOUT.max(cluster.timeout()), client.snapshot(v1::SnapshotRequest {}));
@@ -124,7 +123,7 @@ async fn receive(
         if crc32fast::hash(&part.data) != part.crc32 {
             return Err(Error::other("checksum mismatch in the snapshot stream; nothing was saved"));
         }
-        partial.append(&part.data)?;
+        sink.push(part.data.clone()).await?;
         saved.bytes += part.data.len() as u64;
         (saved.applied_index, saved.zxid) = (part.applied_index, part.zxid);
         if !part.digest.is_empty() {

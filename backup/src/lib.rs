@@ -7,13 +7,14 @@
 //! - [`replay`] rebuilds the state at a [`restore_point`], and [`verify`] replays everything.
 
 pub mod objects;
-pub mod partial_file;
+mod partial_file;
 pub mod ranges;
 pub mod snapshot_file;
 pub mod store;
 
 pub mod archiver;
 mod cluster;
+pub mod destination;
 pub mod download;
 
 #[cfg(test)]

@@ -8,7 +8,7 @@
 //! - the 16-byte state hash, which comes just before the final 4-byte checksum.
 
 use std::fs::File;
-use std::io::{BufReader, BufWriter, Read, Write};
+use std::io::{BufReader, Read, Write};
 use std::path::Path;
 
 use quorate_core::cluster::ClusterRecord;
@@ -20,8 +20,6 @@ use quorate_core::record::file::{
 use quorate_core::record::snapshot_summary::SnapshotSummary;
 use quorate_core::state::{Digest, State, StateLoader};
 use quorate_tooling::{Error, Result};
-
-use crate::partial_file::PartialFile;
 
 /// A verified snapshot file.
 #[derive(Debug)]
@@ -36,7 +34,7 @@ pub struct Snapshot {
     pub state: State,
 }
 
-/// Reads and verifies a file.
+/// Reads and verifies a file, or standard input for `-`.
 ///
 /// # Errors
 /// Returns a usage error if the file cannot be read, and another if it is corrupt or not a snapshot.
@@ -63,47 +61,33 @@ pub fn summarize(path: &Path) -> Result<(Timestamp, ClusterRecord)> {
 
 fn read_with<T>(
     path: &Path,
-    read: impl FnOnce(&mut Pieces<BufReader<File>>) -> Result<T, Problem>,
+    read: impl FnOnce(&mut Pieces<BufReader<Box<dyn Read>>>) -> Result<T, Problem>,
 ) -> Result<T> {
-    let file =
-        File::open(path).map_err(|error| Error::usage(format!("cannot read {}: {error}", path.display())))?;
+    let unreadable = |error| Error::usage(format!("cannot read {}: {error}", path.display()));
+    let (file, path): (Box<dyn Read>, _) = match path == Path::new("-") {
+        true => (Box::new(std::io::stdin()), Path::new("standard input")),
+        false => (Box::new(File::open(path).map_err(unreadable)?), path),
+    };
     let mut pieces = Pieces { input: BufReader::with_capacity(1 << 20, file), bytes: 0 };
     read(&mut pieces).map_err(|problem| match problem {
         Problem::Damaged(detail) => Error::other(format!("{} is damaged: {detail}", path.display())),
         Problem::Foreign(detail) => {
             Error::other(format!("{} is not a snapshot file: {detail}", path.display()))
         }
-        Problem::Unreadable(error) => Error::usage(format!("cannot read {}: {error}", path.display())),
+        Problem::Unreadable(error) => unreadable(error),
     })
 }
 
-/// Writes `state` as a snapshot file that `quorated restore` accepts.
-///
-/// # Errors
-/// Fails if the file cannot be written.
-pub fn write(state: &State, partial: &mut PartialFile) -> Result {
-    write_at(state, 1, partial)
-}
-
-/// Like [`write()`], for a state that was taken at the log index `applied_index`.
-pub fn write_at(state: &State, applied_index: u64, partial: &mut PartialFile) -> Result {
-    let meta = meta_of(state, applied_index);
-    let mut output = BufWriter::with_capacity(1 << 20, &partial.file);
-    let mut written = output.write_all(&record_file::encode_header(Kind::Snapshot, &meta));
+/// Writes a snapshot of `state`, which was taken at the log index `applied_index`.
+pub(crate) fn write(state: &State, applied_index: u64, mut output: impl Write) -> std::io::Result<()> {
+    output.write_all(&record_file::encode_header(Kind::Snapshot, &meta_of(state, applied_index)))?;
     let mut writer = ChunkWriter::new(1 << 20);
     for record in state.all_records() {
-        if written.is_err() {
-            break;
-        }
-        written = output.write_all(&writer.push(&record.key, Some(&record.value)).unwrap_or_default());
+        output.write_all(&writer.push(&record.key, Some(&record.value)).unwrap_or_default())?;
     }
     let (last, footer) = writer.finish();
-    let written = written
-        .and_then(|()| output.write_all(&last.unwrap_or_default()))
-        .and_then(|()| output.write_all(&footer))
-        .and_then(|()| output.flush());
-    drop(output);
-    written.map_err(|error| partial.failed(&error))
+    output.write_all(&last.unwrap_or_default())?;
+    output.write_all(&footer)
 }
 
 /// Encodes the metadata for the header of a snapshot file of `state`. The Raft term, leader and membership
@@ -263,9 +247,7 @@ mod tests {
     fn a_written_state_reads_back() {
         let directory = tempfile::tempdir().expect("a directory");
         let path = directory.path().join("snapshot");
-        let mut partial = PartialFile::create(&path).expect("created");
-        write(&State::new(), &mut partial).expect("written");
-        partial.finish(&path).expect("finished");
+        write(&State::new(), 1, File::create(&path).expect("created")).expect("written");
         assert_eq!(read(&path).expect("the file is valid").state.digest(), State::new().digest());
     }
 

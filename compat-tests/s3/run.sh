@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Tests S3 backups against moto: run, list, verify and restore; recovery from an S3 outage; nested prefixes; a large
-# snapshot on a slow network; and the errors for bad settings. Cleans up on exit. Requires python3 with venv, and a package
-# index for pip.
+# snapshot on a slow network; a store that misbehaves; and the errors for bad settings. Cleans up on exit. Requires
+# python3 with venv, and a package index for pip.
 #
 # SNAPSHOT_MB=10    the size of the large snapshot
 # TRANSFER_S=3      how long its upload and its download each take
@@ -26,7 +26,7 @@ if [[ -z ${QUORATE:-} ]]; then
 fi
 python3 -m venv "$work/venv"
 "$work/venv/bin/pip" install --quiet --disable-pip-version-check -r "$root/compat-tests/s3/requirements.txt"
-port=$(free_ports 0 1000 1 2 81 86)
+port=$(free_ports 0 1000 1001 1 2 81 86)
 base=$((port + 1))
 "$work/venv/bin/moto_server" --host 127.0.0.1 --port "$port" >"$work/moto.log" 2>&1 &
 processes+=($!)
@@ -73,10 +73,10 @@ until_true 90 "the backup reports the outage" grep --quiet "reconnecting" "$work
 relay
 quorate create /afterwards
 wait_until_backed_up /afterwards
-quorate delete /meanwhile
-wait_until_backed_up /meanwhile
 kill "$run"
 wait_for_exit "$run"
+quorate delete /meanwhile
+quorate backup restore --from "$location" --subtree /meanwhile
 
 # A backup under a longer prefix is separate, and so is the empty object with which web consoles create a folder.
 before=$(quorate --output json backup list --from "$location")
@@ -85,6 +85,39 @@ quorate backup run --once --to "$location/nested"
 quorate backup run --once --to S3://backups/production
 [[ $(quorate --output json backup list --from "$location") == "$before" ]] || fail "a nested backup's files are listed"
 quorate backup verify --from s3://backups/production
+
+expect_error() {
+  local message=$1
+  shift
+  if "$@" 2>"$work/error.log"; then echo "expected this command to fail: $*"; exit 1; fi
+  grep --fixed-strings "$message" "$work/error.log" || { cat "$work/error.log"; exit 1; }
+}
+
+# A prefix is used as given. Release 0.3.0 stored "old~" as "old%7E", where its backups are still found.
+quorate backup run --once --to "s3://backups/zürich~1"
+keys=$(curl --max-time 30 --silent --show-error --fail "$AWS_ENDPOINT/backups?list-type=2")
+[[ $keys == *"<Key>zürich~1/archive.json"* ]] || fail "the prefix was changed"
+quorate backup run --once --to s3://backups/old%7E
+quorate backup verify --from "s3://backups/old~"
+expect_error "segment" quorate backup run --once --to s3://backups/a//b
+
+# A file counts as stored only if the store has it, and errors name what the store lacks.
+python3 "$root/compat-tests/s3/faults.py" "$((port + 1001))" "$port" 2>"$work/faults.log" &
+processes+=($!)
+wait_for_listener "the proxy" $! "$((port + 1001))"
+faulty() { AWS_ENDPOINT=http://127.0.0.1:$((port + 1001)) quorate backup run --once --to "s3://backups/$1" "${@:2}"; }
+faulty conflicts
+quorate create /conflicted
+faulty conflicts
+quorate backup restore --from s3://backups/conflicts --subtree /conflicted
+[[ $(faulty conflicts --new-snapshot --keep 0s) == *deleted* ]] || fail "old files were kept"
+for fault in rejects-conditions ignores-conditions; do
+  expect_error "needs conditional writes" faulty "$fault"
+  AWS_CONDITIONAL_PUT=disabled faulty "$fault"
+done
+expect_error "bytes of snapshot" faulty truncates
+expect_error "not authorized" faulty denies-lists
+expect_error "AWS_REGION" faulty other-region
 
 # A transfer may take any time, and a download resumes after each of ten interruptions. AWS_TIMEOUT shortens object_store's
 # default limit of 30 s for a whole transfer, so that a short test fails too if that limit applies.
@@ -98,12 +131,6 @@ throttled() { AWS_ENDPOINT=http://127.0.0.1:$((port + 1000)) AWS_TIMEOUT=1s quor
 throttled backup run --once --to s3://backups/large
 throttled backup verify --from s3://backups/large
 
-expect_error() {
-  local message=$1
-  shift
-  if "$@" 2>"$work/error.log"; then echo "expected this command to fail: $*"; exit 1; fi
-  grep --fixed-strings "$message" "$work/error.log" || { cat "$work/error.log"; exit 1; }
-}
 expect_error "the bucket does not exist" quorate backup run --once --to s3://missing/x
 expect_error "no backup found" quorate backup list --from s3://backups/elsewhere
 AWS_ENDPOINT=http://127.0.0.1:1 expect_error "cannot" quorate backup list --from "$location"

@@ -358,10 +358,7 @@ impl<'a, C: Cluster> Archiver<'a, C> {
         };
         let object = Object::Entries { first: *first, last: *through, time_ms };
         let commands = entries.iter().map(|entry| (entry.index, entry.commands.clone())).collect();
-        let bytes = Entries { meta, commands }.encode();
-        let size_stored = bytes.len() as u64;
-        self.store.put(&object.name(), bytes).await?;
-        self.snapshot.log_bytes += size_stored;
+        self.snapshot.log_bytes += self.store.put_segment(&object, &Entries { meta, commands }).await?;
         let mark = std::mem::take(&mut self.pending).mark;
         if let Some(mark) = mark {
             self.coverage = self.coverage.max(Some(Coverage { time_ms: mark.time_ms, zxid: mark.zxid }));

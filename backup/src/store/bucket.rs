@@ -12,21 +12,26 @@ use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::TryStreamExt;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey};
 use object_store::path::Path as Key;
 use object_store::{
     ClientConfigKey, Error as StoreError, GetOptions, GetRange, ObjectStore, ObjectStoreExt, PutMode,
-    PutOptions, RetryConfig, WriteMultipart,
+    RetryConfig, WriteMultipart,
 };
 use quorate_tooling::{Error, Result};
 
+use super::response::{Response, root_cause};
+use crate::objects::Archive;
 use crate::partial_file::PartialFile;
 
 /// The part size of multipart uploads, in bytes. S3 allows at most 10,000 parts.
 const PART_BYTES: usize = 8 << 20;
 /// The maximum number of parts uploaded concurrently.
 const CONCURRENCY: usize = 4;
+/// How often a failing S3 request is repeated.
+const RETRIES_MAX: u32 = 5;
 /// How long a failing S3 request is retried.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(20);
 /// A request fails after this long without a byte of its response.
@@ -46,18 +51,28 @@ pub struct Bucket {
     uploads: AmazonS3,
     prefix: Key,
     location: String,
+    /// False if the operator has set `AWS_CONDITIONAL_PUT=disabled`.
+    is_conditional: bool,
 }
 
 impl Bucket {
-    /// Creates the client without sending a request.
-    pub fn new(name: &str, prefix: &str) -> Result<Bucket> {
+    pub async fn open(name: &str, prefix: &str) -> Result<Bucket> {
         let location = format!("s3://{name}/{prefix}");
         // rustls requires the application to install a crypto provider. Ignore the error, which only means
         // that a provider is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let retry = RetryConfig { max_retries: 5, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
+        let retry = RetryConfig {
+            max_retries: RETRIES_MAX as usize,
+            retry_timeout: RETRY_TIMEOUT,
+            ..RetryConfig::default()
+        };
         let builder = AmazonS3Builder::from_env().with_bucket_name(name).with_retry(retry);
+        // Files are deleted one at a time, and not every service has `DeleteObjects`.
+        let builder = builder.with_disable_bulk_delete(true);
         check_environment(&builder)?;
+        let is_conditional = builder
+            .get_config_value(&AmazonS3ConfigKey::ConditionalPut)
+            .is_none_or(|mode| mode != "disabled");
         let build = |builder: AmazonS3Builder| {
             builder
                 .build()
@@ -70,7 +85,33 @@ impl Bucket {
             None => uploads.clone().with_config(read_timeout, format!("{}s", STALL_TIMEOUT.as_secs())),
         };
         let uploads = uploads.with_config(read_timeout, NO_TIMEOUT);
-        Ok(Bucket { store: build(store)?, uploads: build(uploads)?, prefix: Key::from(prefix), location })
+        let (store, uploads) = (build(store)?, build(uploads)?);
+        let mut bucket = Bucket { store, uploads, prefix: Key::default(), location, is_conditional };
+        bucket.prefix = bucket.resolve(prefix).await?;
+        Ok(bucket)
+    }
+
+    /// Returns `prefix` exactly as given, unless there is a backup only under the spelling of releases up to 0.3.0.
+    /// They percent-encoded characters such as `~` and `é`, and dropped empty segments.
+    async fn resolve(&self, prefix: &str) -> Result<Key> {
+        let exact = Key::parse(prefix).ok().filter(|_| !prefix.starts_with('/'));
+        let encoded = Key::from(prefix);
+        let has_backup = async |prefix: &Key| match self.store.get(&prefix.clone().join(Archive::NAME)).await
+        {
+            Ok(_) => Ok(true),
+            // A bucket policy may cover only one of the spellings.
+            Err(StoreError::NotFound { .. } | StoreError::PermissionDenied { .. }) => Ok(false),
+            Err(error) => Err(self.failed("read", &error)),
+        };
+        match exact {
+            Some(exact) if exact == encoded || has_backup(&exact).await? => Ok(exact),
+            _ if has_backup(&encoded).await? => Ok(encoded),
+            Some(exact) => Ok(exact),
+            None => Err(Error::usage(format!(
+                "cannot use {}: the prefix has a control character, or an empty, . or .. segment",
+                self.location
+            ))),
+        }
     }
 
     fn key(&self, name: &str) -> Key {
@@ -100,18 +141,64 @@ impl Bucket {
         Ok(files.filter_map(|found| Some((found.location.filename()?.to_owned(), found.size))).collect())
     }
 
-    pub async fn put(&self, name: &str, bytes: Vec<u8>) -> Result {
-        let options = PutOptions { mode: PutMode::Create, ..PutOptions::default() };
+    /// Creates an object unless it exists. Returns the bytes that the store has confirmed under `name`.
+    pub async fn put(&self, name: &str, bytes: Bytes) -> Result<Bytes> {
+        if !self.is_conditional
+            && let Some(existing) = self.read(name).await?
+        {
+            return Ok(existing.into());
+        }
+        for failures in 0..=RETRIES_MAX {
+            if self.create(name, bytes.clone()).await? {
+                return Ok(bytes);
+            }
+            if let Some(existing) = self.read(name).await? {
+                return Ok(existing.into());
+            }
+            tokio::time::sleep(quorate::failover::backoff(failures)).await;
+        }
+        Err(Error::unavailable(format!(
+            "cannot write to {}: the store keeps reporting a conflict for {name}",
+            self.location
+        )))
+    }
+
+    /// Returns false if the object exists (412), or if another request on its key is in flight (409), in which
+    /// case nothing may be stored. `object_store` reports both as `AlreadyExists`.
+    async fn create(&self, name: &str, bytes: Bytes) -> Result<bool> {
+        let mode = if self.is_conditional { PutMode::Create } else { PutMode::Overwrite };
         self.send(bytes.len(), async {
-            match self.uploads.put_opts(&self.key(name), bytes.into(), options).await {
-                Ok(_) | Err(StoreError::AlreadyExists { .. }) => Ok(()),
+            match self.uploads.put_opts(&self.key(name), bytes.into(), mode.into()).await {
+                Ok(_) => Ok(Ok(true)),
+                Err(StoreError::AlreadyExists { .. }) => Ok(Ok(false)),
+                Err(error) if self.is_conditional && Response::of(&error).rejects_condition() => {
+                    Ok(Err(self.needs_conditional_writes("rejects")))
+                }
                 Err(error) => Err(error),
             }
         })
-        .await
+        .await?
     }
 
-    /// Uploads a local file with a multipart upload.
+    /// Checks that the store does not overwrite the object `name`, which was just created with `bytes`. If it
+    /// does, removes the object, so that the next run checks again.
+    pub async fn check_conditional_writes(&self, name: &str, bytes: Bytes) -> Result {
+        if self.is_conditional && self.create(name, bytes).await? {
+            let _ = self.remove(name).await; // the error below matters more
+            return Err(self.needs_conditional_writes("ignores"));
+        }
+        Ok(())
+    }
+
+    fn needs_conditional_writes(&self, reaction: &str) -> Error {
+        Error::other(format!(
+            "cannot write to {}: a backup needs conditional writes, but the store {reaction} If-None-Match",
+            self.location
+        ))
+        .with_hint("set AWS_CONDITIONAL_PUT=disabled if no other backup can ever write to this location")
+    }
+
+    /// Uploads a local file with a multipart upload, and checks the size of the result.
     pub async fn upload(&self, name: &str, path: &Path) -> Result {
         let upload = self.send(0, self.uploads.put_multipart(&self.key(name))).await?;
         let mut upload = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
@@ -120,7 +207,17 @@ impl Bucket {
             let _ = self.send(0, upload.abort()).await;
             return Err(failure);
         }
-        self.send((CONCURRENCY + 1) * PART_BYTES, upload.finish()).await.map(drop)
+        self.send((CONCURRENCY + 1) * PART_BYTES, upload.finish()).await?;
+        let sent = std::fs::metadata(path).map_err(|error| Error::in_file(path, error))?.len();
+        let stored = self.send(0, self.store.head(&self.key(name))).await?.size;
+        if stored != sent {
+            self.remove(name).await?;
+            return Err(Error::unavailable(format!(
+                "{} stored {stored} of the {sent} bytes of {name}",
+                self.location
+            )));
+        }
+        Ok(())
     }
 
     async fn upload_parts(&self, upload: &mut WriteMultipart, path: &Path) -> Result {
@@ -154,18 +251,21 @@ impl Bucket {
     /// progress. The `object_store` crate's own retries are not enough, because they stop [`RETRY_TIMEOUT`]
     /// after the download began.
     pub async fn download(&self, name: &str, copy: &mut PartialFile) -> Result {
-        let mut received = 0;
+        let (mut received, mut e_tag) = (0, None);
         loop {
             let start = received;
             let range = (start > 0).then_some(GetRange::Offset(start));
             let found = match self
                 .store
-                .get_opts(&self.key(name), GetOptions { range, ..GetOptions::default() })
+                .get_opts(&self.key(name), GetOptions { range, if_match: e_tag, ..GetOptions::default() })
                 .await
             {
                 Err(StoreError::NotFound { .. }) => return Err(super::deleted(name)),
                 found => found.map_err(|error| self.failed("read", &error))?,
             };
+            // Never join the parts of two versions of an object.
+            e_tag = found.meta.e_tag.clone();
+            let size = found.meta.size;
             let mut parts = found.into_stream();
             loop {
                 match parts.try_next().await {
@@ -173,8 +273,11 @@ impl Bucket {
                         copy.append(&part)?;
                         received += part.len() as u64;
                     }
-                    Ok(None) => return Ok(()),
-                    Err(_) if received > start => break,
+                    _ if received == size => return Ok(()),
+                    _ if received > start => break,
+                    Ok(None) => {
+                        return Err(Error::unavailable(format!("the download of {name} ended early")));
+                    }
                     Err(error) => return Err(self.failed("read", &error)),
                 }
             }
@@ -195,40 +298,8 @@ impl Bucket {
     }
 
     fn failed(&self, action: &str, error: &StoreError) -> Error {
-        let location = &self.location;
-        match error {
-            StoreError::Unauthenticated { .. } | StoreError::PermissionDenied { .. } => {
-                let failure = Error::other(format!(
-                    "cannot {action} {location}: credentials are missing, invalid or not authorized for this bucket"
-                ));
-                failure.with_hint(
-                    "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or attach an IAM role to the instance",
-                )
-            }
-            StoreError::NotFound { .. } => {
-                Error::other(format!("cannot {action} {location}: the bucket does not exist"))
-            }
-            error => {
-                let message = root_cause(error);
-                if message.contains("NoSuchBucket") {
-                    return Error::other(format!("cannot {action} {location}: the bucket does not exist"));
-                }
-                // Keep only the first line of the error message, because it may contain a whole HTML error
-                // page.
-                let message = message.lines().next().unwrap_or_default();
-                Error::unavailable(format!("cannot {action} {location}: {message}"))
-            }
-        }
+        Response::of(error).into_error(&format!("cannot {action} {}", self.location))
     }
-}
-
-/// Returns the innermost error's message. The outer errors only repeat the request.
-fn root_cause(error: &StoreError) -> String {
-    let mut cause: &dyn std::error::Error = error;
-    while let Some(inner) = cause.source() {
-        cause = inner;
-    }
-    cause.to_string()
 }
 
 /// Rejects an `http://` endpoint unless `AWS_ALLOW_HTTP` is set.

@@ -4,6 +4,7 @@ use std::fs::{File, TryLockError};
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use quorate_tooling::{Error, Result};
 
 use crate::objects::{Archive, Object};
@@ -83,11 +84,15 @@ impl Directory {
         Ok(named.filter(|(name, _)| !name.ends_with(".partial") && name != LOST_AND_FOUND).collect())
     }
 
-    pub fn put(&self, name: &str, bytes: &[u8]) -> Result {
+    /// Creates a file unless it exists. Returns the bytes that are stored under `name`.
+    pub fn put(&self, name: &str, bytes: Bytes) -> Result<Bytes> {
         let target = self.path(name);
         let mut partial = PartialFile::create(&target)?;
-        partial.append(bytes)?;
-        partial.finish_new(&target).map(drop)
+        partial.append(&bytes)?;
+        if partial.finish_new(&target)? {
+            return Ok(bytes);
+        }
+        std::fs::read(&target).map(Bytes::from).map_err(|error| Error::in_file(&target, error))
     }
 
     pub fn remove(&self, name: &str) -> Result {

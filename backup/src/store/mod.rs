@@ -4,10 +4,13 @@
 mod bucket;
 mod directory;
 mod location;
+#[cfg(feature = "s3")]
+mod response;
 
 use std::cell::RefCell;
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use quorate_tooling::{Error, Result};
 
 #[cfg(feature = "s3")]
@@ -15,7 +18,7 @@ use self::bucket::Bucket;
 pub use self::directory::LOST_AND_FOUND;
 use self::directory::{DOWNLOAD, Directory};
 pub use self::location::Location;
-use crate::objects::{Archive, ClusterIds, Object};
+use crate::objects::{Archive, ClusterIds, Entries, Object};
 use crate::partial_file::PartialFile;
 
 /// The storage location of one cluster's backup.
@@ -43,7 +46,7 @@ pub struct StoredObject {
 }
 
 /// A backup file that is readable on the local file system.
-pub struct LocalFile {
+pub(crate) struct LocalFile {
     pub path: PathBuf,
     /// The temporary local copy of a file from a bucket, which is deleted on drop. `None` for a directory
     /// store.
@@ -56,7 +59,7 @@ impl Store {
     /// # Errors
     /// Returns a usage error if the location contains no backup.
     pub async fn open(location: Location) -> Result<Store> {
-        let store = Store::at(location)?;
+        let store = Store::at(location).await?;
         let location = store.location();
         match store.archive().await? {
             Some(archive) => {
@@ -72,8 +75,8 @@ impl Store {
     /// # Errors
     /// Returns a conflict if the location contains another cluster's backup or unrelated files, or if
     /// another process is writing to it.
-    pub async fn prepare(location: Location, cluster: &ClusterIds) -> Result<Store> {
-        let mut store = Store::at(location)?;
+    pub(crate) async fn prepare(location: Location, cluster: &ClusterIds) -> Result<Store> {
+        let mut store = Store::at(location).await?;
         let location = store.location();
         match &store.backend {
             Backend::Directory(directory) => directory.create_all()?,
@@ -113,7 +116,7 @@ impl Store {
 
     /// Records `unique_id`, the random id that a cluster receives when it reaches cluster version 3, in the
     /// backup. Does nothing if the backup already has such an id, or if `unique_id` is empty.
-    pub async fn record_unique_id(&self, unique_id: &str) -> Result {
+    pub(crate) async fn record_unique_id(&self, unique_id: &str) -> Result {
         let known = self.cluster();
         if unique_id.is_empty() || known.unique_id.is_some() {
             return Ok(());
@@ -123,23 +126,31 @@ impl Store {
 
     async fn write_archive(&self, name: &str, cluster: &ClusterIds) -> Result {
         let archive = Archive { format: Archive::FORMAT, cluster: cluster.clone() };
-        self.put(name, serde_json::to_vec(&archive).expect("plain data encodes")).await?;
-        // An existing file is kept, so read it back: another cluster's backup may have started at the same time.
-        if self.read_archive(name).await? != Some(archive) {
+        let bytes = Bytes::from(serde_json::to_vec(&archive).expect("plain data encodes"));
+        // Another cluster's backup may have started at the same time.
+        if self.put(name, bytes.clone()).await? != bytes {
             return Err(Error::conflict(format!(
                 "another cluster's backup is writing to {}",
                 self.location()
             )));
         }
+        #[cfg(feature = "s3")]
+        if let Backend::Bucket(bucket) = &self.backend
+            && name == Archive::NAME
+        {
+            bucket.check_conditional_writes(name, bytes).await?;
+        }
         self.cluster.replace(cluster.clone());
         Ok(())
     }
 
-    fn at(location: Location) -> Result<Store> {
+    async fn at(location: Location) -> Result<Store> {
         let backend = match location {
             Location::Directory(path) => Backend::Directory(Directory::new(path)),
             #[cfg(feature = "s3")]
-            Location::Bucket { name, prefix } => Backend::Bucket(Box::new(Bucket::new(&name, &prefix)?)),
+            Location::Bucket { name, prefix } => {
+                Backend::Bucket(Box::new(Bucket::open(&name, &prefix).await?))
+            }
             #[cfg(not(feature = "s3"))]
             Location::Bucket { name, prefix } => {
                 let failure =
@@ -206,17 +217,34 @@ impl Store {
         Ok(stored)
     }
 
-    /// Writes a small file. An existing file with the same name is kept.
-    pub async fn put(&self, name: &str, bytes: Vec<u8>) -> Result {
+    /// Stores a log segment, and returns its size. An existing file counts only if it has the same entries.
+    pub(crate) async fn put_segment(&self, object: &Object, entries: &Entries) -> Result<u64> {
+        let (name, bytes) = (object.name(), Bytes::from(entries.encode()));
+        let stored = self.put(&name, bytes.clone()).await?;
+        // A second archiver may have stored the same entries with or without a digest.
+        let is_equivalent = |Entries { meta, commands }| {
+            commands == entries.commands
+                && (meta.first, meta.last) == (object.first(), object.last())
+                && meta.cluster.difference(&entries.meta.cluster).is_none()
+        };
+        if stored == bytes || Entries::decode(stored).is_ok_and(is_equivalent) {
+            return Ok(bytes.len() as u64);
+        }
+        Err(Error::conflict(format!("{name} already exists in {} with other contents", self.location()))
+            .with_hint("check the backup with `quorate backup verify`"))
+    }
+
+    /// Writes a small file unless it exists. Returns the bytes that are stored under `name`.
+    async fn put(&self, name: &str, bytes: Bytes) -> Result<Bytes> {
         match &self.backend {
-            Backend::Directory(directory) => directory.put(name, &bytes),
+            Backend::Directory(directory) => directory.put(name, bytes),
             #[cfg(feature = "s3")]
             Backend::Bucket(bucket) => bucket.put(name, bytes).await,
         }
     }
 
     /// Creates a temporary file for a snapshot download.
-    pub fn begin(&self) -> Result<PartialFile> {
+    pub(crate) fn begin(&self) -> Result<PartialFile> {
         match &self.backend {
             Backend::Directory(directory) => PartialFile::create(&directory.path(DOWNLOAD)),
             #[cfg(feature = "s3")]
@@ -224,17 +252,18 @@ impl Store {
         }
     }
 
-    /// Moves a completed temporary file into the store as `object`.
-    pub async fn finish(&self, partial: PartialFile, object: &Object) -> Result {
+    /// Moves a verified snapshot into the store. It replaces a file of the same name, which has either the same
+    /// state or damage.
+    pub(crate) async fn finish(&self, partial: PartialFile, object: &Object) -> Result {
         match &self.backend {
-            Backend::Directory(directory) => partial.finish_new(&directory.path(&object.name())).map(drop),
+            Backend::Directory(directory) => partial.finish(&directory.path(&object.name())),
             #[cfg(feature = "s3")]
             Backend::Bucket(bucket) => bucket.upload(&object.name(), partial.path()).await,
         }
     }
 
     /// Returns a local path for `object`, downloading it first if necessary.
-    pub async fn fetch(&self, object: &Object) -> Result<LocalFile> {
+    pub(crate) async fn fetch(&self, object: &Object) -> Result<LocalFile> {
         match &self.backend {
             Backend::Directory(directory) => {
                 let path = directory.path(&object.name());
@@ -252,7 +281,7 @@ impl Store {
         }
     }
 
-    pub async fn remove(&self, object: &Object) -> Result {
+    pub(crate) async fn remove(&self, object: &Object) -> Result {
         match &self.backend {
             Backend::Directory(directory) => directory.remove(&object.name()),
             #[cfg(feature = "s3")]

@@ -43,6 +43,23 @@ impl Output {
         }
     }
 
+    /// Like [`show`](Self::show), but prints to standard error if standard output `carries_data`.
+    pub fn show_beside<D: Serialize>(
+        &self,
+        carries_data: bool,
+        document: &D,
+        table: impl FnOnce(&Style) -> String,
+    ) -> Outcome {
+        let text = match self.format {
+            _ if !carries_data => return self.show(document, table),
+            Format::Json => {
+                escape_json(serde_json::to_string(document).expect("all JSON map keys are strings"))
+            }
+            Format::Table => table(&Style::of_stderr()),
+        };
+        Ok(writeln!(std::io::stderr(), "{text}")?)
+    }
+
     /// Prints a JSON document on one line.
     pub fn json_line<D: Serialize>(&self, document: &D) -> Outcome {
         let mut line = escape_json(serde_json::to_string(document).expect("all JSON map keys are strings"));

@@ -4,10 +4,9 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use quorate_backup::partial_file::PartialFile;
+use quorate_backup::destination::Destination;
 use quorate_backup::replay::state_at;
 use quorate_backup::restore_point::RestorePoint;
-use quorate_backup::snapshot_file;
 use quorate_backup::store::LOST_AND_FOUND;
 
 use super::location::{self, PROGRESS_TEMPLATE};
@@ -39,7 +38,7 @@ pub struct RestoreArguments {
     /// Data directory of the new member. Must be empty or not exist.
     #[arg(long)]
     data_dir: Option<PathBuf>,
-    /// Restore into a snapshot file.
+    /// Restore into a snapshot file, or - for standard output.
     #[arg(long, value_name = "FILE")]
     snapshot: Option<PathBuf>,
     /// Restore this node and its descendants into the running cluster, except ephemeral nodes.
@@ -58,9 +57,7 @@ pub struct RestoreArguments {
 
 pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome {
     let RestoreArguments { from, at, data_dir, snapshot, subtree, delete, dry_run, options } = arguments;
-    if let Some(file) = snapshot.as_ref().filter(|file| file.exists()) {
-        return Err(Failure::conflict(format!("{} already exists", file.display())));
-    }
+    let destination = snapshot.as_ref().map(|file| Destination::open(file, false)).transpose()?;
     if let Some(directory) = data_dir.as_ref().filter(|directory| is_non_empty(directory)) {
         let what = format!("{} is not empty: restore into an empty or new directory", directory.display());
         return Err(Failure::conflict(what));
@@ -73,17 +70,15 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
     if let Some(path) = subtree {
         return mirror::write_subtree(context, state, &store.cluster(), path, delete, dry_run).await;
     }
-    if let Some(file) = snapshot {
-        let mut partial = PartialFile::create(&file)?;
-        snapshot_file::write(&state, &mut partial)?;
-        partial.finish(&file)?;
+    if let Some((file, destination)) = snapshot.zip(destination) {
+        let is_stdout = destination.is_stdout();
+        destination.save(&state)?;
         let document = serde_json::json!({ "file": file, "zxid": zxid.0, "time_ms": state.time().0 });
-        return context.output.show(&document, |_| format!("wrote {}", file.display()));
+        return context.output.show_beside(is_stdout, &document, |_| format!("wrote {}", file.display()));
     }
     let Some(data_dir) = data_dir else { return Ok(()) };
-    let (file, mut partial) = temporary_snapshot(&data_dir)?;
-    snapshot_file::write(&state, &mut partial)?;
-    partial.finish(&file)?;
+    let (file, destination) = temporary_snapshot(&data_dir)?;
+    destination.save(&state)?;
     drop(state);
     let restored = run_server(&file, &data_dir, &options, context);
     // Ignore errors: a leftover temporary snapshot is harmless, and its `.qsnap` suffix identifies it.
@@ -94,10 +89,10 @@ pub async fn run(arguments: RestoreArguments, context: &mut Context) -> Outcome 
 /// Creates a temporary file for the snapshot that is restored into `data_dir`. The file is placed next to
 /// that directory, where there is likely to be enough space. If the parent directory is missing or not
 /// writable, the file is placed in `TMPDIR`.
-fn temporary_snapshot(data_dir: &std::path::Path) -> Outcome<(PathBuf, PartialFile)> {
+fn temporary_snapshot(data_dir: &std::path::Path) -> Outcome<(PathBuf, Destination)> {
     let create = |base: &std::path::Path| {
         let file = base.with_extension(format!("{}.qsnap", std::process::id()));
-        PartialFile::create(&file).map(|partial| (file, partial))
+        Destination::file(file.clone()).map(|destination| (file, destination))
     };
     Ok(create(data_dir).or_else(|_| create(&std::env::temp_dir().join("quorate")))?)
 }

@@ -16,7 +16,7 @@ use crate::output::table::{Cell, Table};
 /// Verify a snapshot file and print a summary. Does not need a running cluster.
 #[derive(Args, Debug)]
 pub struct InspectArguments {
-    /// Path of the snapshot file.
+    /// Path of the snapshot file, or - for standard input.
     file: PathBuf,
 }
 

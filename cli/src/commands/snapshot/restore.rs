@@ -1,7 +1,7 @@
 //! `quorate snapshot restore`: runs `quorated restore`, which writes the data directory.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output};
+use std::process::{Command, Output, Stdio};
 
 use clap::Args;
 
@@ -14,7 +14,7 @@ use crate::failure::{Failure, Outcome};
 /// Does not need a running cluster. The new cluster has a new id, no sessions and no ephemeral nodes.
 #[derive(Args, Debug)]
 pub struct RestoreArguments {
-    /// Path of the snapshot file.
+    /// Path of the snapshot file, or - for standard input.
     file: PathBuf,
     /// Data directory of the new member. Must be empty or not exist.
     #[arg(long)]
@@ -26,8 +26,10 @@ pub struct RestoreArguments {
 
 pub fn run(arguments: RestoreArguments, context: &Context) -> Outcome {
     let RestoreArguments { file, data_dir, options } = arguments;
-    std::fs::metadata(&file)
-        .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
+    if file != Path::new("-") {
+        std::fs::metadata(&file)
+            .map_err(|error| Failure::usage(format!("cannot read {}: {error}", file.display())))?;
+    }
     run_server(&file, &data_dir, &options, context)
 }
 
@@ -38,7 +40,7 @@ pub fn run_server(file: &Path, data_dir: &Path, options: &[String], context: &Co
     command.arg("restore").arg("--snapshot").arg(file).arg("--data-dir").arg(data_dir).args(options);
     let is_json = context.output.format == Format::Json;
     let ended = match is_json {
-        true => command.arg("--json").output(),
+        true => command.arg("--json").stdin(Stdio::inherit()).output(),
         false => command.status().map(|status| Output { status, stdout: Vec::new(), stderr: Vec::new() }),
     };
     let ended = ended.map_err(|error| {

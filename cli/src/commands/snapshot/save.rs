@@ -5,13 +5,13 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use quorate_backup::destination::Destination;
 use quorate_backup::download::{self, Saved};
-use quorate_backup::partial_file::PartialFile;
 use quorate_backup::snapshot_file;
 use serde::Serialize;
 
 use crate::context::Context;
-use crate::failure::{Failure, Outcome};
+use crate::failure::{CONFLICT, Failure, Outcome};
 use crate::output::human::{now_ms, size, time};
 use crate::reporter::Reporter;
 
@@ -22,7 +22,7 @@ use crate::reporter::Reporter;
 /// warning then shows how old that data is.
 #[derive(Args, Debug)]
 pub struct SaveArguments {
-    /// Path of the snapshot file to write.
+    /// Path of the snapshot file to write, or - for standard output. It may be a FIFO or a device.
     file: PathBuf,
     /// Replace the file if it exists.
     #[arg(short, long)]
@@ -50,17 +50,15 @@ struct SavedJson {
 
 pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
     let SaveArguments { file, force } = arguments;
-    if !force && file.exists() {
-        return Err(Failure::conflict(format!(
-            "{} already exists; use --force to overwrite it",
-            file.display()
-        )));
-    }
-    let mut partial = PartialFile::create(&file)?;
+    let mut destination = Destination::open(&file, force).map_err(|error| match Failure::from(error) {
+        failure if failure.exit_code() == CONFLICT => failure.with_hint("use --force to overwrite it"),
+        failure => failure,
+    })?;
+    let (is_file, is_stdout) = (destination.is_file(), destination.is_stdout());
     let reporter =
         Reporter::new(context.output, "{spinner} saving  {binary_bytes}  {binary_bytes_per_sec}  {elapsed}");
     let Saved { bytes, applied_index, zxid, digest, possibly_stale } =
-        download::newest(context, &mut partial, &reporter).await?;
+        download::newest(context, &mut destination, &reporter).await?;
     drop(reporter);
     let mut document = SavedJson {
         file: file.display().to_string(),
@@ -71,9 +69,10 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
         possibly_stale,
         ..SavedJson::default()
     };
-    partial.finish(&file)?;
+    destination.finish()?;
     if document.possibly_stale {
-        let last = snapshot_file::read(&file).ok().map(|snapshot| snapshot.state.time());
+        let last =
+            is_file.then(|| snapshot_file::summarize(&file)).and_then(Result::ok).map(|(time, _)| time);
         document.time_ms = last.map(|last| last.0);
         document.age_ms = last.map(|last| (now_ms() - last.0).max(0));
         context.output.warn(&format!(
@@ -81,7 +80,7 @@ pub async fn run(arguments: SaveArguments, context: &mut Context) -> Outcome {
             last.map_or_else(|| "an unknown time".into(), |last| time(last, now_ms())),
         ));
     }
-    context.output.show(&document, |style| {
+    context.output.show_beside(is_stdout, &document, |style| {
         format!(
             "saved {} ({}) as of transaction {}{}\n{}",
             document.file,
