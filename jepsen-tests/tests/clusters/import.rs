@@ -1,5 +1,7 @@
 //! `quorate import` and `export` through the ZooKeeper frontend of another cluster.
 
+mod keeper;
+
 use std::process::{Command, Output};
 use std::time::Duration;
 
@@ -18,6 +20,16 @@ pub fn quorate(cluster: &Cluster, arguments: &[&str]) -> Result<Output, Failure>
     let mut command = Command::new(Binaries::find()?.quorate);
     command.args(["--output", "json", "--endpoints", &cluster.endpoints().join(",")]).args(arguments);
     Ok(command.output()?)
+}
+
+/// Runs a bash script in the cluster's directory, with `quorate` connected to it. Every command must succeed.
+pub fn shell(cluster: &Cluster, script: &str) -> Result<(), Failure> {
+    let mut command = Command::new("bash");
+    command.args(["-euxo", "pipefail", "-c", &format!("quorate() {{ \"$0\" \"$@\"; }}\n{script}")]);
+    command.arg(Binaries::find()?.quorate.canonicalize()?).current_dir(cluster.base_dir());
+    let output = command.env("QUORATE_ENDPOINTS", cluster.endpoints().join(",")).output()?;
+    assert!(output.status.success(), "{}", printed(&output));
+    Ok(())
 }
 
 /// Returns everything that a command has printed.

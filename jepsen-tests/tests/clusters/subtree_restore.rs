@@ -8,7 +8,7 @@ use jepsen_tests::scenarios::Failure;
 use quorate::{AclEntry, Client, CreateMode, ErrorKind};
 use quorate_proto::v1;
 
-use crate::import::{bulk_client, foreign_acl, printed, quorate};
+use crate::import::{bulk_client, foreign_acl, printed, quorate, shell};
 use crate::quotas::administer;
 
 /// Runs `quorate`, which must succeed, and returns what it has printed.
@@ -158,5 +158,85 @@ fn a_restore_into_another_cluster_warns_and_names_both() -> Result<(), Failure> 
         }
         succeed(&target, &["get", "/app"])?;
         Ok(())
+    })
+}
+
+#[test]
+fn a_copy_fails_if_it_would_skip_its_own_path() -> Result<(), Failure> {
+    run_local(async {
+        let cluster = Cluster::start(Options::members(1).zookeeper()).await?;
+        let location = cluster.base_dir().join("backup").display().to_string();
+        let frontend = cluster.zookeeper_endpoints().join(",");
+        let client = Client::builder().endpoints(cluster.endpoints()).connect().await?;
+        client.create("/held", "").mode(CreateMode::Ephemeral).await?;
+        client.create("/zookeeper/mine", "").await?;
+        succeed(&cluster, &["backup", "run", "--once", "--to", &location])?;
+        for copy in [
+            ["backup", "restore", "--from", &location, "--subtree"],
+            ["import", "zookeeper", "--from", &frontend, "--path"],
+            ["export", "zookeeper", "--to", &frontend, "--path"],
+        ] {
+            for (path, code) in [("/held", 2), ("/zookeeper", 2), ("/zookeeper/mine", 2), ("/mistyped", 3)] {
+                let output = quorate(&cluster, &[&copy[..], &[path]].concat())?;
+                assert_eq!(
+                    (output.status.code(), output.stdout.len()),
+                    (Some(code), 0),
+                    "{copy:?} {path}: {}",
+                    printed(&output)
+                );
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_team_copies_its_subtree_without_reading_the_ancestors() -> Result<(), Failure> {
+    run_local(async {
+        const ANN: &str = "digest:ann:secret";
+        let home = Cluster::start(Options::members(1).zookeeper()).await?;
+        let other = Cluster::start(Options::members(1).zookeeper()).await?;
+        let (frontend, remote) =
+            (home.zookeeper_endpoints().join(","), other.zookeeper_endpoints().join(","));
+        let location = home.base_dir().join("backup").display().to_string();
+        administer(
+            &home,
+            &[
+                "policy set --default-access deny",
+                &format!("team create shop {ANN}"),
+                "create /apps/shop/settings one",
+                &format!("backup run --once --to {location}"),
+            ],
+        )?;
+        let run = |cluster, line: &str| {
+            succeed(cluster, &line.split(' ').chain(["--auth", ANN]).collect::<Vec<_>>())
+        };
+        assert_eq!(quorate(&home, &["--auth", ANN, "get", "/apps"])?.status.code(), Some(6));
+
+        let flags = format!("--path /apps/shop --zookeeper-auth {ANN}");
+        succeed(&other, &["create", "/apps"])?;
+        for (cluster, outwards) in [
+            (&home, format!("export zookeeper --to {remote} {flags}")),
+            (&other, format!("import zookeeper --from {frontend} {flags}")),
+        ] {
+            succeed(&other, &["delete", "--recursive", "/apps"])?;
+            assert!(run(cluster, &outwards)?.contains("created empty"), "{outwards}");
+            assert!(run(&other, "get /apps/shop/settings")?.contains("\"one\""), "{outwards}");
+        }
+        for (cluster, inwards) in [
+            (&home, format!("backup restore --from {location} --subtree /apps/shop")),
+            (&home, format!("import zookeeper --from {remote} {flags}")),
+            (&other, format!("export zookeeper --to {frontend} {flags}")),
+        ] {
+            for damage in ["set /apps/shop/settings two", "delete --recursive /apps/shop"] {
+                administer(&home, &[damage])?;
+                run(cluster, &inwards)?;
+                assert!(run(&home, "get /apps/shop/settings")?.contains("\"one\""), "{damage}, {inwards}");
+            }
+        }
+
+        let script = r"printf '%s\n' 'create -p /apps/shop/a/b' 'create -pe /apps/shop/c/d' 'tree /apps/shop' \
+            'ls -R /apps/shop' 'lock /apps/shop/lock -- true' 'delete -r /apps/shop/a'";
+        shell(&home, &format!("{script} | quorate --auth {ANN} shell"))
     })
 }

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, HashSet, VecDeque};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_core::tree::path::join;
+use quorate_core::tree::path::{join, parent};
 use quorate_core::watches::change::EventKind;
 use quorate_tooling::{Error, Report, Result};
 use serde::Serialize;
 
-use super::tree_handle::TreeHandle;
+use super::tree_handle::{Ancestor, TreeHandle};
 
 /// The maximum number of nodes copied concurrently.
 const CONCURRENCY: usize = 64;
@@ -46,13 +46,17 @@ pub(super) fn is_user_path(path: &str) -> bool {
     path != SYSTEM_ROOT && !path.starts_with("/zookeeper/")
 }
 
-/// Copies the missing ancestors of `path`, without their other children.
-pub(super) async fn ensure_parents(source: &TreeHandle<'_>, target: &TreeHandle<'_>, path: &str) -> Result {
-    for (index, _) in path.match_indices('/').skip(1) {
-        if target.read(&path[..index]).await?.is_none()
-            && let Some(node) = source.read_unmasked(&path[..index]).await?
-        {
-            target.create(&path[..index], &node).await?;
+/// Copies the missing ancestors of `path`, without their other children. Reads nothing above the nearest one that
+/// exists or that the caller may not read.
+async fn ensure_parents(source: &TreeHandle<'_>, target: &TreeHandle<'_>, path: &str) -> Result {
+    let (mut missing, mut above) = (Vec::new(), parent(path));
+    while above != "/" && matches!(target.ancestor(above).await?, Ancestor::Missing) {
+        missing.push(above);
+        above = parent(above);
+    }
+    for path in missing.into_iter().rev() {
+        if let Some(node) = source.read_unmasked(path).await? {
+            target.create(path, &node).await?;
         }
     }
     Ok(())

@@ -21,8 +21,8 @@ use super::plan::{Origin, Plan, Planner};
 use super::progress::{CopyOptions, Progress, REPAIR_ROUNDS_MAX};
 use super::scope::Scope;
 use super::system_nodes;
-use super::tree_handle::{AUTH_HINT, zookeeper_failure};
-use super::zookeeper_source::{KEEPER_ROOT, Source};
+use super::tree_handle::{AUTH_HINT, TreeHandle, zookeeper_failure};
+use super::zookeeper_source::Source;
 use crate::loader::{BulkApi, Loader};
 use crate::zookeeper::{self, Client};
 
@@ -81,7 +81,7 @@ impl<A: BulkApi> Import<'_, A> {
         let (top, report) = (self.scope.top.clone(), progress.report);
         // Set the watch before reading, so that no change is missed.
         let changes = match options.follow {
-            true => Some(self.zookeeper.watch(&top).await.map_err(|error| zookeeper_failure(&error, &top))?),
+            true => Some(TreeHandle::zookeeper(self.zookeeper).changes(&top).await?),
             false => None,
         };
         let (trees, plan) = self.compare(progress).await?;
@@ -154,7 +154,7 @@ impl<A: BulkApi> Import<'_, A> {
         let mut source = Source::read_tree(self.zookeeper, &self.scope, progress.report).await?;
         let needed = target.missing.iter().filter(|(_, root)| source.nodes.contains_key(root));
         let ancestors = needed.map(|(ancestor, _)| ancestor.clone()).collect();
-        source.read_nodes(self.zookeeper, ancestors).await?;
+        source.read_ancestors(self.zookeeper, ancestors).await?;
         // Continue with the source's next epoch. Its own zxids stay below that until it elects a new leader.
         let epoch = sync().await?.0 >> 32;
         self.loader.raise_zxid(Zxid((epoch + 1) << 32));
@@ -294,12 +294,7 @@ fn announce(report: &dyn Report, source: &Source, plan: &Plan) {
         "these quotas are not copied, because ZooKeeper denied permission to read them",
         &source.hidden_quotas,
     );
-    if source.is_keeper {
-        report.warn(&format!(
-            "{KEEPER_ROOT} is not copied: it is a ClickHouse Keeper system node that advertises \
-             Keeper-only features"
-        ));
-    }
+    outcome::list(report, outcome::PLACEHOLDERS, &source.placeholders);
     outcome::list(
         report,
         "these nodes have higher versions, sequence counters or zxids in the cluster than in ZooKeeper; \

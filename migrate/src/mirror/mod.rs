@@ -30,19 +30,21 @@ mod system_nodes;
 mod tree_handle;
 mod zookeeper_source;
 
+use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::error::ErrorKind;
 use quorate_core::state::State;
+use quorate_core::tree::path::is_within;
 use quorate_tooling::{Error, Result};
 
 use crate::loader::{BulkApi, Loader};
-use crate::zookeeper;
+use crate::zookeeper::{self, KEEPER_ROOT, has_keeper_nodes};
 pub use copy::CopyStats;
 pub use exact::Unsupported;
 pub use import::release;
 pub use outcome::{Action, Change, Copied, Summary};
 pub use progress::{CopyOptions, Following, Progress};
 use scope::Scope;
-use tree_handle::TreeHandle;
+use tree_handle::{Ancestor, TreeHandle, zookeeper_failure};
 
 /// The cluster that an import or a restore writes to.
 pub enum Destination<A> {
@@ -63,6 +65,10 @@ impl<A: BulkApi> Destination<A> {
         };
         Ok(Destination::Plain(session.await?, reason))
     }
+
+    fn is_exact(&self) -> bool {
+        matches!(self, Destination::Exact(_))
+    }
 }
 
 /// Copies a subtree from a running ensemble.
@@ -72,10 +78,41 @@ pub async fn import(
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
+    let (top, tree) = (options.path.as_str(), TreeHandle::zookeeper(source));
+    check_top(top, tree.read(top).await?.map(|node| node.is_ephemeral), target.is_exact())?;
+    let is_keeper = source.is_keeper().await.map_err(|error| zookeeper_failure(&error, "/"))?;
+    let mut hidden = Vec::new();
+    if (top == "/" || is_within(top, KEEPER_ROOT))
+        && tree.children(KEEPER_ROOT).await.is_some_and(|names| has_keeper_nodes(&names))
+    {
+        let skipped =
+            format!("{KEEPER_ROOT} is not copied: it announces features that only ClickHouse Keeper has");
+        if top != "/" {
+            return Err(Error::usage(skipped));
+        }
+        progress.report.warn(&skipped);
+        hidden.push(KEEPER_ROOT);
+    }
     match target {
-        Destination::Exact(loader) => import::run(source, *loader, options, progress).await,
+        Destination::Exact(loader) => {
+            if is_keeper {
+                progress.report.warn(
+                    "ClickHouse Keeper does not show sequence counters, so each continues from its node's \
+                     cversion: numbers may be skipped, but none is repeated",
+                );
+            }
+            let mut copied = import::run(source, *loader, options, progress).await?;
+            if let Copied::Compared(summary) = &mut copied {
+                summary.equal &= !is_keeper;
+            }
+            Ok(copied)
+        }
         Destination::Plain(session, reason) => {
-            let (source, target) = (TreeHandle::zookeeper(source), TreeHandle::quorate(session));
+            // The cluster's own nodes are neither read nor deleted, unless the source has some too.
+            if top == "/" && matches!(tree.ancestor("/quorate").await?, Ancestor::Missing) {
+                hidden.push("/quorate");
+            }
+            let (source, target) = (tree.without(&hidden), TreeHandle::quorate(session).without(&hidden));
             plain::run((&source, &target), Some(reason), options, progress).await
         }
     }
@@ -88,7 +125,9 @@ pub async fn export(
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
-    plain::run((&TreeHandle::quorate(source), &TreeHandle::zookeeper(target)), None, options, progress).await
+    let source = TreeHandle::quorate(source);
+    check_top(&options.path, source.read(&options.path).await?.map(|node| node.is_ephemeral), false)?;
+    plain::run((&source, &TreeHandle::zookeeper(target)), None, options, progress).await
 }
 
 /// Copies a subtree from `state`, which was restored from a backup.
@@ -98,9 +137,10 @@ pub async fn restore(
     options: &CopyOptions,
     progress: &mut Progress<'_>,
 ) -> Result<Copied> {
-    if state.node_image(&options.path).is_none() {
+    let Some(top) = state.node_image(&options.path) else {
         return Err(Error::not_found(format!("{} did not exist at the restore point", options.path)));
-    }
+    };
+    check_top(&top.path, Some(top.kind.is_ephemeral()), target.is_exact())?;
     if state.is_importing(&options.path) {
         progress.report.warn(&format!("{} was still being imported at the restore point", options.path));
     }
@@ -120,4 +160,18 @@ pub async fn restore(
             plain::run((&source, &target), Some(reason), options, progress).await
         }
     }
+}
+
+/// Fails if a copy would skip `top`, the node that it was asked for: the two trees would then compare as equal.
+/// `is_ephemeral` is `None` if the source lacks the node.
+fn check_top(top: &str, is_ephemeral: Option<bool>, copies_quotas: bool) -> Result {
+    let reason = match is_ephemeral {
+        None => return Err(Error::not_found(format!("{top} does not exist in the source"))),
+        Some(true) => "it is an ephemeral node, which belongs to its session",
+        _ if copy::is_user_path(top) => return Ok(()),
+        _ if !is_within(top, QUOTA_ROOT) => "the path /zookeeper is reserved",
+        _ if copies_quotas => return Ok(()),
+        _ => "only an import or a restore with the role admin and cluster version 3 copies quotas",
+    };
+    Err(Error::usage(format!("cannot copy {top}: {reason}")))
 }

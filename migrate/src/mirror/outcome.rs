@@ -9,6 +9,10 @@ use super::copy::CopyStats;
 /// The number of items that a list of warnings shows. The others are only counted.
 const LISTED_MAX: usize = 1_000;
 
+/// The heading of the missing ancestors that a copy cannot take from its source.
+pub(super) const PLACEHOLDERS: &str =
+    "these ancestors cannot be read in the source, so they are created empty and with an open ACL";
+
 /// What a copy does to a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]

@@ -9,6 +9,7 @@ use super::exact::{self, Unsupported};
 use super::outcome::{self, Copied, Summary};
 use super::preflight::Preflight;
 use super::progress::{CopyOptions, Progress, REPAIR_ROUNDS_MAX};
+use super::scope::ancestors;
 use super::tree_handle::TreeHandle;
 use super::{compare, copy, follow, system_nodes};
 
@@ -37,7 +38,7 @@ pub(super) async fn run(
     // Set the watch before reading, so that no change is missed.
     let changes = if options.follow { Some(source.changes(path).await?) } else { None };
     progress.report.begin("checking");
-    let preflight = Preflight::read(source, target, options).await?;
+    let mut preflight = Preflight::read(source, target, options).await?;
     if let Some(client) = target.session() {
         let is_old = reason == Some(Unsupported::ClusterVersion);
         let rejections =
@@ -58,14 +59,18 @@ pub(super) async fn run(
         &queues,
     );
     system_nodes::warn(progress, path, source.children(copy::SYSTEM_ROOT)).await;
+    outcome::list(report, outcome::PLACEHOLDERS, &preflight.placeholders);
     if options.dry_run {
         return Ok(Copied::Planned(preflight.changes));
     }
+    let missing: Vec<_> = ancestors(path).filter_map(|path| preflight.source.remove_entry(path)).collect();
     drop(preflight);
 
     progress.report.begin("copying");
     let copied = async {
-        copy::ensure_parents(source, target, path).await?;
+        for (path, node) in &missing {
+            target.create(path, node).await?;
+        }
         copy::tree(source, target, path, delete, &mut progress.copied, report).await
     };
     if let Err(failure) = copied.await {

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use quorate::{Client, Identity, Permissions};
+use quorate::{AclEntry, Client, Identity, Permissions};
 use quorate_core::access::acl;
 use quorate_core::access::roles;
 use quorate_core::cluster::version::ClusterVersion;
@@ -15,7 +15,7 @@ use super::compare::read_tree;
 use super::outcome::{Action, Change};
 use super::progress::CopyOptions;
 use super::scope::ancestors;
-use super::tree_handle::{Node, TreeHandle};
+use super::tree_handle::{Ancestor, Node, TreeHandle, is_masked};
 
 /// The maximum number of writes in one trial transaction, which tests permissions and never commits.
 const PROBES_MAX: usize = 200;
@@ -23,9 +23,12 @@ const PROBES_MAX: usize = 200;
 /// The persistent nodes of both trees, by path, and the changes that make the target a copy.
 #[derive(Debug)]
 pub(super) struct Preflight {
+    /// The subtree, and those of its ancestors that the target lacks.
     pub source: BTreeMap<String, Node>,
     target: BTreeMap<String, Node>,
     pub changes: Vec<Change>,
+    /// The missing ancestors that the caller may not read in the source.
+    pub placeholders: Vec<String>,
 }
 
 impl Preflight {
@@ -44,17 +47,24 @@ impl Preflight {
         let deleted = target.keys().filter(|path| options.delete && !source.contains_key(*path));
         let mut changes: Vec<Change> =
             deleted.map(|path| Change { action: Action::Delete, path: path.clone() }).collect();
+        let mut placeholders = Vec::new();
         if !target.contains_key(top) && source.contains_key(top) {
             for path in ancestors(top).collect::<Vec<_>>().into_iter().rev().chain(["/"]) {
-                match to.read(path).await {
-                    Ok(Some(node)) => drop(target.insert(path.to_owned(), node)),
-                    Ok(None) => {
-                        source.extend(from.read_unmasked(path).await?.map(|node| (path.to_owned(), node)));
+                match to.ancestor(path).await? {
+                    Ancestor::Found(node) => drop(target.insert(path.to_owned(), node)),
+                    Ancestor::Missing => {
+                        let node = match from.ancestor(path).await? {
+                            Ancestor::Found(node) if !node.acl.iter().any(is_masked) => node,
+                            _ => {
+                                placeholders.push(path.to_owned());
+                                Node { acl: AclEntry::open(), ..Node::default() }
+                            }
+                        };
+                        source.insert(path.to_owned(), node);
                         continue;
                     }
                     // The caller may be allowed to create children without being allowed to read the ACL.
-                    Err(failure) if failure.is(ErrorKind::NoAuth) => {}
-                    Err(failure) => return Err(failure),
+                    Ancestor::Denied => {}
                 }
                 break;
             }
@@ -67,7 +77,7 @@ impl Preflight {
             };
             Some(Change { action, path: path.clone() })
         }));
-        Ok(Preflight { source, target, changes })
+        Ok(Preflight { source, target, changes, placeholders })
     }
 
     /// Returns errors for the planned changes that the target cluster would reject if `client` made them.

@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use quorate::{AclEntry, ErrorKind};
 use quorate_core::state::State;
+use quorate_core::tree::path::{last_name, parent};
 use quorate_tooling::{Error, Result};
 
 use super::backup_tree::{BackupTree, read_only_error};
@@ -38,12 +39,19 @@ enum Tree<'a> {
 }
 
 /// The fields of a node that are needed to copy it to another tree.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Node {
     pub data: Bytes,
     pub acl: Vec<AclEntry>,
     pub children: Vec<String>,
     pub is_ephemeral: bool,
+}
+
+/// What is known about a node that the caller need not be allowed to read.
+pub(super) enum Ancestor {
+    Missing,
+    Denied,
+    Found(Node),
 }
 
 impl<'a> TreeHandle<'a> {
@@ -105,16 +113,29 @@ impl<'a> TreeHandle<'a> {
     pub async fn read(&self, path: &str) -> Result<Option<Node>> {
         let mut node = self.fetch(path).await?;
         if let Some(node) = &mut node {
-            for root in &self.hidden {
-                if let Some((_, name)) = root.rsplit_once('/').filter(|(parent, _)| *parent == path) {
-                    node.children.retain(|child| child != name);
-                }
+            for root in self.hidden.iter().filter(|root| parent(root) == path) {
+                node.children.retain(|child| child != last_name(root));
             }
         }
         if node.as_ref().is_some_and(|node| !node.is_ephemeral) {
             self.seen().insert(path.to_owned());
         }
         Ok(node)
+    }
+
+    /// Reads a node above the one to copy. Does not record it as seen.
+    pub async fn ancestor(&self, path: &str) -> Result<Ancestor> {
+        let node = match &self.tree {
+            Tree::ZooKeeper(client) => match fetch_from(client, path).await {
+                Err(zookeeper::Error::Rejected(ErrorKind::NoAuth)) => return Ok(Ancestor::Denied),
+                node => node.map_err(|error| zookeeper_failure(&error, path)),
+            },
+            _ => self.fetch(path).await,
+        };
+        match node {
+            Err(error) if error.is(ErrorKind::NoAuth) => Ok(Ancestor::Denied),
+            node => Ok(node?.map_or(Ancestor::Missing, Ancestor::Found)),
+        }
     }
 
     /// Returns the names of a node's children, or `None` if reading fails. Does not record the node as seen.
@@ -147,17 +168,7 @@ impl<'a> TreeHandle<'a> {
     async fn fetch(&self, path: &str) -> Result<Option<Node>> {
         match &self.tree {
             Tree::ZooKeeper(client) => {
-                let (data, children, acl) =
-                    tokio::join!(client.data(path), client.children(path), client.acl(path));
-                if [data.as_ref().err(), children.as_ref().err(), acl.as_ref().err()]
-                    .contains(&Some(&zookeeper::Error::Rejected(ErrorKind::NoNode)))
-                {
-                    return Ok(None);
-                }
-                let failed = |error| zookeeper_failure(&error, path);
-                let ((data, stat), children) = (data.map_err(failed)?, children.map_err(failed)?);
-                let ((acl, _), is_ephemeral) = (acl.map_err(failed)?, stat.ephemeral_owner.0 != 0);
-                Ok(Some(Node { data: data.unwrap_or_default(), acl, children, is_ephemeral }))
+                fetch_from(client, path).await.map_err(|error| zookeeper_failure(&error, path))
             }
             Tree::Quorate(client) => {
                 let client = session(client);
@@ -281,10 +292,28 @@ impl<'a> TreeHandle<'a> {
     pub async fn changes(&self, path: &str) -> Result<zookeeper::Changes> {
         match &self.tree {
             Tree::ZooKeeper(client) => {
-                client.watch(path).await.map_err(|error| zookeeper_failure(&error, path))
+                client.watch(path).await.map_err(|error| match zookeeper_failure(&error, path) {
+                    error if error.hint.is_some() => error,
+                    error => error.with_hint(
+                        "--follow needs addWatch, which ZooKeeper before 3.6 and older Keepers lack",
+                    ),
+                })
             }
             _ => Err(Error::usage("--follow is only supported for import")),
         }
+    }
+}
+
+async fn fetch_from(client: &zookeeper::Client, path: &str) -> Result<Option<Node>, zookeeper::Error> {
+    match tokio::try_join!(client.data(path), client.children(path), client.acl(path)) {
+        Ok(((data, stat), children, (acl, _))) => Ok(Some(Node {
+            data: data.unwrap_or_default(),
+            acl,
+            children,
+            is_ephemeral: stat.ephemeral_owner.0 != 0,
+        })),
+        Err(zookeeper::Error::Rejected(ErrorKind::NoNode)) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 

@@ -2,23 +2,20 @@
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use quorate_core::access::acl::AclEntry;
 use quorate_core::error::{Error as Rejection, ErrorKind};
 use quorate_core::operations::bulk::NodeImage;
 use quorate_core::tree::path;
-use quorate_tooling::{Report, Result, Silent};
+use quorate_tooling::{Error, Report, Result, Silent};
 
 use super::copy::is_user_path;
 use super::plan::Nodes;
 use super::scope::Scope;
 use super::tree_handle::{MASKED, is_masked, zookeeper_failure};
-use crate::zookeeper::{self, Client};
+use crate::zookeeper::{self, Client, KEEPER_ROOT, has_keeper_nodes};
 
 /// The maximum number of nodes that are read concurrently.
 const CONCURRENCY: usize = 256;
-
-/// The subtree in which ClickHouse Keeper announces its protocol extensions. It is not copied, because
-/// ClickHouse would then try to use those extensions with Quorate.
-pub(super) const KEEPER_ROOT: &str = "/keeper";
 
 /// The nodes that were read from an ensemble.
 #[derive(Debug, Default)]
@@ -31,8 +28,8 @@ pub(super) struct Source {
     pub problems: Vec<Rejection>,
     /// The paths of the quota nodes that the caller may not read.
     pub hidden_quotas: Vec<String>,
-    /// Whether the source is a ClickHouse Keeper, whose [`KEEPER_ROOT`] was left out.
-    pub is_keeper: bool,
+    /// The ancestors that the caller may not read, and for which `nodes` has placeholders.
+    pub placeholders: Vec<String>,
 }
 
 /// What reading one path found.
@@ -40,6 +37,8 @@ enum Found {
     Nothing,
     Ephemeral,
     Unreadable,
+    /// A node of ClickHouse Keeper whose cversion has wrapped.
+    UnknownCounter,
     /// A persistent node, with the names of its children if they were requested.
     Node(NodeImage, Vec<String>),
 }
@@ -55,6 +54,31 @@ impl Source {
     /// Reads the nodes at `paths`, without their children.
     pub async fn read_nodes(&mut self, client: &Client, paths: Vec<String>) -> Result {
         self.read(client, paths, None, &Silent).await
+    }
+
+    /// Reads ancestors of the copied subtrees. Those that the caller may not read become empty, open nodes.
+    pub async fn read_ancestors(&mut self, client: &Client, paths: Vec<String>) -> Result {
+        for path in paths {
+            let node = match read_node(client, &path, false)
+                .await
+                .map_err(|error| zookeeper_failure(&error, &path))?
+            {
+                Found::Nothing | Found::Ephemeral => continue,
+                Found::Node(node, _) if !node.acl.iter().any(is_masked) => node,
+                _ => {
+                    self.placeholders.push(path.clone());
+                    // The counter accounts for the one child that the copy creates.
+                    NodeImage {
+                        path: path.clone(),
+                        acl: AclEntry::open(),
+                        sequence: 1,
+                        ..NodeImage::default()
+                    }
+                }
+            };
+            self.nodes.insert(path, node);
+        }
+        Ok(())
     }
 
     async fn read(
@@ -77,14 +101,15 @@ impl Source {
                 |reason| self.problems.push(Rejection::new(ErrorKind::NoAuth, format!("{path}: {reason}")));
             match found.map_err(|error| zookeeper_failure(&error, &path))? {
                 Found::Nothing => {}
+                Found::UnknownCounter => {
+                    return Err(Error::other(format!(
+                        "cannot copy {path}: its cversion in Keeper has wrapped, so its sequence counter is unknown"
+                    )));
+                }
                 Found::Ephemeral => self.ephemerals.push(path),
                 Found::Unreadable if !is_user_path(&path) => self.hidden_quotas.push(path),
                 Found::Unreadable => problem("ZooKeeper denied permission to read the node"),
-                Found::Node(_, children)
-                    if path == KEEPER_ROOT && children.iter().any(|name| is_keepers(name)) =>
-                {
-                    self.is_keeper = true;
-                }
+                Found::Node(_, children) if path == KEEPER_ROOT && has_keeper_nodes(&children) => {}
                 Found::Node(node, children) => {
                     if node.acl.iter().any(is_masked) {
                         problem(MASKED);
@@ -103,10 +128,6 @@ impl Source {
     }
 }
 
-fn is_keepers(name: &str) -> bool {
-    matches!(name, "feature_flags" | "api_version")
-}
-
 async fn read_node(client: &Client, path: &str, with_children: bool) -> Result<Found, zookeeper::Error> {
     let read = async {
         let ((data, mut stat), (acl, acl_stat)) = tokio::try_join!(client.data(path), client.acl(path))?;
@@ -117,7 +138,16 @@ async fn read_node(client: &Client, path: &str, with_children: bool) -> Result<F
         stat.aversion = acl_stat.aversion;
         let children =
             if with_children && stat.num_children > 0 { client.children(path).await? } else { Vec::new() };
-        Ok(Found::Node(NodeImage::from_stat(path.to_owned(), data, acl, &stat), children))
+        let mut node = NodeImage::from_stat(path.to_owned(), data, acl, &stat);
+        if client.is_keeper().await? {
+            // No request shows Keeper's counter, and ZooKeeper's formula can give half of it. Every create
+            // also raises cversion, which is therefore an upper bound until it wraps.
+            if stat.cversion < 0 {
+                return Ok(Found::UnknownCounter);
+            }
+            node.sequence = node.sequence.max(stat.cversion);
+        }
+        Ok(Found::Node(node, children))
     };
     match read.await {
         Err(zookeeper::Error::Rejected(ErrorKind::NoNode)) => Ok(Found::Nothing),

@@ -22,12 +22,12 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::{AclEntry, Stat, Zxid};
+use quorate::{AclEntry, ErrorKind, Stat, Zxid};
 use quorate_core::access::tenants::QUOTA_ROOT;
 use quorate_core::tree::path::is_within;
 use quorate_proto::zookeeper::jute::Reader;
 use quorate_proto::zookeeper::records::{read_acl, read_stat};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{OnceCell, mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use address::ConnectString;
@@ -37,6 +37,10 @@ pub use security::{Credential, Security, Tls};
 use session::{QueuedRequest, Session};
 use watch::Watch;
 pub use watch::{Changes, Event};
+
+/// The subtree in which ClickHouse Keeper announces its protocol extensions. It is not copied, because
+/// ClickHouse would then try to use those extensions with Quorate.
+pub(crate) const KEEPER_ROOT: &str = "/keeper";
 
 /// The capacity of the request queue. Callers wait when it is full.
 const REQUESTS_MAX: usize = 256;
@@ -57,6 +61,7 @@ pub struct Client {
     /// The chroot that is prepended to every path, or empty if there is none.
     root: String,
     task: JoinHandle<()>,
+    is_keeper: OnceCell<bool>,
 }
 
 impl Client {
@@ -72,7 +77,7 @@ impl Client {
         let (requests, queue) = mpsc::channel(REQUESTS_MAX);
         let (ended, last_zxid) = (session.ended(), session.last_zxid());
         let task = tokio::spawn(session.run(connection, queue));
-        Ok(Client { requests, ended, last_zxid, root, task })
+        Ok(Client { requests, ended, last_zxid, root, task, is_keeper: OnceCell::new() })
     }
 
     /// Closes the session, and waits briefly for the server to confirm. An unclosed session expires.
@@ -100,10 +105,31 @@ impl Client {
         Ok(reply.vector(4, Reader::string)?)
     }
 
-    /// Returns a node's ACL and its Stat.
+    /// Returns a node's ACL and its Stat. An empty ACL, which ClickHouse Keeper reports for an open node, becomes
+    /// `world:anyone`.
     pub async fn acl(&self, path: &str) -> Result<(Vec<AclEntry>, Stat), Error> {
         let mut reply = self.call(Request::acl(&self.full(path)), None).await?;
-        Ok((read_acl(&mut reply)?, read_stat(&mut reply)?))
+        let acl = read_acl(&mut reply)?;
+        Ok((if acl.is_empty() { AclEntry::open() } else { acl }, read_stat(&mut reply)?))
+    }
+
+    /// Returns whether the servers are ClickHouse Keeper. They have either its system nodes, outside any chroot, or
+    /// an empty ACL on the root, which ZooKeeper does not allow.
+    pub async fn is_keeper(&self) -> Result<bool, Error> {
+        let read = async |request| match self.call(request, None).await {
+            Err(Error::Rejected(ErrorKind::NoNode | ErrorKind::NoAuth)) => Ok(None),
+            reply => reply.map(Some),
+        };
+        let detect = async || {
+            if let Some(mut reply) = read(Request::children(KEEPER_ROOT)).await?
+                && has_keeper_nodes(&reply.vector(4, Reader::string)?)
+            {
+                return Ok(true);
+            }
+            let Some(mut reply) = read(Request::acl("/")).await? else { return Ok(false) };
+            Ok(read_acl(&mut reply)?.is_empty())
+        };
+        self.is_keeper.get_or_try_init(detect).await.copied()
     }
 
     /// Creates a persistent node.
@@ -157,4 +183,9 @@ impl Client {
             (root, path) => format!("{root}{path}"),
         }
     }
+}
+
+/// Returns whether these children of [`KEEPER_ROOT`] are ClickHouse Keeper's, and not an application's.
+pub(crate) fn has_keeper_nodes(names: &[String]) -> bool {
+    names.iter().any(|name| matches!(name.as_str(), "feature_flags" | "api_version"))
 }
