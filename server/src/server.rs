@@ -118,7 +118,7 @@ async fn run(
     stopping.send_replace(true);
     systemd::stopping();
     if outcome.is_ok() {
-        member.replica.transfer_leadership_away().await;
+        member.replica.retire().await;
     }
     stop(member).await;
     tracing::info!(member = %config.replica.member, "member stopped");

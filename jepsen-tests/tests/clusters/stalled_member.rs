@@ -313,3 +313,18 @@ async fn a_new_leader_bisects_a_long_log_with_one_round_trip_per_step() {
     // Fourteen round trips for the election, the new connections and the read, and eight for the bisection.
     timeout(22 * round_trip, replica.read_barrier()).await.expect("the new leader commits").expect("a read");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_leader_hands_over_to_the_faster_follower_even_with_a_stalled_disk() {
+    let cluster = Cluster::start().await;
+    let followers: Vec<&Host> = cluster.hosts.iter().filter(|host| !host.leads()).collect();
+    followers[0].set_sync_time(Duration::from_millis(500));
+    for _ in 0..8 {
+        write_through(cluster.leader()).await;
+        sleep(Duration::from_secs(1)).await;
+    }
+    cluster.leader().set_sync_time(PROGRESS_TIMEOUT);
+    let leader = cluster.leader().with_components(|member| member.replica.clone()).expect("the leader runs");
+    timeout(Duration::from_secs(4), leader.retire()).await.expect("the leader sees the transfer succeed");
+    assert!(followers[1].leads());
+}

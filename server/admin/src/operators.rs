@@ -13,7 +13,7 @@ use crate::ClusterAdmin;
 pub use quorate_consensus::session_details::SessionDetails;
 
 impl ClusterAdmin {
-    /// Transfers leadership to member `to`, or by default to the most up-to-date follower. Returns the
+    /// Transfers leadership to member `to`, or by default to the best successor. Returns the
     /// target's id and the term.
     ///
     /// # Errors
@@ -22,7 +22,7 @@ impl ClusterAdmin {
         let replica = self.coordinator.replica();
         let to = match to {
             Some(to) => to,
-            None => replica.furthest_follower().await?.0,
+            None => replica.best_successor().await?.0,
         };
         replica.change_membership(MembershipChange::Transfer { to }).await?;
         let mut leadership = replica.leadership();

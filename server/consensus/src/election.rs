@@ -8,6 +8,7 @@
 //! ```
 
 use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -28,7 +29,10 @@ type RaftResult<T> = Result<T, RaftError<TypeConfig>>;
 
 /// The progress of this member's campaign, with which two campaigning members agree on who goes first.
 #[derive(Debug, Default)]
-pub(crate) struct Campaign(Mutex<CampaignState>);
+pub(crate) struct Campaign {
+    state: Mutex<CampaignState>,
+    is_retired: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct CampaignState {
@@ -38,8 +42,13 @@ struct CampaignState {
 }
 
 impl Campaign {
+    /// Prevents all further campaigns.
+    pub(crate) fn retire(&self) {
+        self.is_retired.store(true, Ordering::Relaxed);
+    }
+
     fn lock(&self) -> MutexGuard<'_, CampaignState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -140,6 +149,7 @@ async fn win_pre_vote(inner: &Inner, ballot: &Ballot) -> bool {
     let mut term = ballot.vote.leader_id().term + 1;
     let (mut polls, mut granted) = (FuturesUnordered::new(), BTreeSet::new());
     while inner.lease.remaining().is_none()
+        && !inner.campaign.is_retired.load(Ordering::Relaxed)
         && inner.suspension().is_none()
         && inner.timing.disk_stall().is_none()
     {

@@ -1,13 +1,16 @@
 //! Tracks the current leader, and transfers leadership away from this member.
 
+use futures_util::future::join_all;
 use openraft::async_runtime::watch::WatchReceiver;
 use quorate_core::error::{Error, ErrorKind};
 use quorate_core::id::MemberId;
+use quorate_runtime::backoff::Backoff;
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::membership::IfHealthy;
 use crate::messages::{PeerRequest, PeerResponse};
-use crate::{QuorateRaft, Replica, membership};
+use crate::{Inner, QuorateRaft, Replica, membership};
 
 /// The current leader and term, as known to this member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,27 +27,34 @@ impl Replica {
         self.inner.leadership.clone()
     }
 
-    /// Returns the voter with the highest last log index, excluding the leader.
-    pub async fn furthest_follower(&self) -> Result<MemberId, Error> {
-        let leader = self.inner.leadership.borrow().leader;
-        let mut best: Option<(u64, MemberId)> = None;
-        for member in self.members().into_iter().filter(|member| member.is_voter && Some(member.id) != leader)
-        {
-            let last = if member.id == self.inner.member {
-                Some(self.inner.own_status().last_log_index)
-            } else {
-                match self.inner.query_member(member.id.0, &PeerRequest::Status).await {
-                    Ok(PeerResponse::Status(status)) => Some(status.last_log_index),
-                    Ok(_) | Err(_) => None,
-                }
-            };
-            if let Some(last) = last
-                && best.is_none_or(|(ahead, _)| last > ahead)
-            {
-                best = Some((last, member.id));
+    /// Returns the best successor of the leader: of the voters that are nearly caught up, the one with the shortest
+    /// round trip and sync time.
+    pub async fn best_successor(&self) -> Result<MemberId, Error> {
+        let (leader, own) = (self.inner.leadership.borrow().leader, self.inner.member);
+        let followers = self.inner.voters().into_iter().map(MemberId).filter(|voter| Some(*voter) != leader);
+        let statuses = followers.map(|voter| async move {
+            if voter == own {
+                return Some(self.inner.own_status());
             }
-        }
-        best.map(|(_, member)| member).ok_or_else(|| {
+            match self.inner.query_member(voter.0, &PeerRequest::Status).await {
+                Ok(PeerResponse::Status(status)) => Some(*status),
+                Ok(_) | Err(_) => None,
+            }
+        });
+        let statuses: Vec<_> = join_all(statuses).await.into_iter().flatten().collect();
+        let last = statuses.iter().map(|status| status.last_log_index).max().unwrap_or(0);
+        // A follower with a stalled disk reports its status, but acknowledges no heartbeats.
+        let responding = self.inner.responding_followers();
+        let best = statuses.iter().min_by_key(|status| {
+            let lags = status.last_log_index + membership::PROMOTE_LAG_MAX < last;
+            let delay = if status.member == own.0 {
+                self.timing().own_sync().unwrap_or_default()
+            } else {
+                self.timing().of_peer(status.member).append()
+            };
+            (!responding.contains(&status.member), lags, delay)
+        });
+        best.map(|status| MemberId(status.member)).ok_or_else(|| {
             Error::new(
                 ErrorKind::Unavailable,
                 "cannot transfer leadership: no voter other than the leader responds",
@@ -52,18 +62,60 @@ impl Replica {
         })
     }
 
-    /// If this member is the leader, transfers leadership to the most up-to-date reachable voter.
+    /// Gives up the leadership and any further campaign, because this member is about to stop.
+    pub async fn retire(&self) {
+        self.inner.campaign.retire();
+        self.transfer_leadership_away().await;
+    }
+
+    /// If this member is the leader, transfers leadership to its best successor.
     pub async fn transfer_leadership_away(&self) {
         if self.inner.leadership.borrow().leader != Some(self.inner.member) {
             return;
         }
-        let best = self.furthest_follower().await.ok().map(|member| member.0);
+        let best = self.best_successor().await.ok().map(|member| member.0);
         if let Some(to) = best {
             let change = membership::MembershipChange::Transfer { to };
             if let Err(error) = self.inner.change_membership_on_leader(change, IfHealthy::Reject).await {
                 tracing::warn!(%error, to, "leadership transfer failed; the remaining members will hold an election");
             }
         }
+    }
+}
+
+impl Inner {
+    /// Transfers this member's leadership to the voter `to`, and waits for the result of the election.
+    pub(crate) async fn transfer_leadership(&self, to: u64) -> Result<(), Error> {
+        self.check_transfer_target(to).await?;
+        let term = self.leadership.borrow().term;
+        self.raft
+            .trigger()
+            .transfer_leader(to)
+            .await
+            .map_err(|error| Error::new(ErrorKind::Unavailable, error.to_string()))?;
+        let elected = async {
+            let mut backoff = Backoff::default();
+            loop {
+                backoff.wait().await;
+                let mut known = *self.leadership.borrow();
+                // This member learns of a new term only after storing it, so with a stalled disk it must ask.
+                if self.timing.disk_stall().is_some()
+                    && let Ok(PeerResponse::Status(status)) =
+                        self.query_member(to, &PeerRequest::Status).await
+                {
+                    known = Leadership { leader: status.leader.map(MemberId), term: status.term };
+                }
+                if let Some(leader) = known.leader.filter(|_| known.term > term) {
+                    return leader.0;
+                }
+            }
+        };
+        let detail = match timeout(self.timing.of_quorum().new_leader(), elected).await {
+            Ok(leader) if leader == to => return Ok(()),
+            Ok(leader) => format!("member {leader} won the election instead of member {to}"),
+            Err(_) => format!("member {to} did not become the leader in time"),
+        };
+        Err(Error::new(ErrorKind::OutcomeUnknown, format!("{detail}; run: quorate cluster status")))
     }
 }
 

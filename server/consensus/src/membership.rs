@@ -257,17 +257,7 @@ impl Inner {
                 if to == self.member.0 {
                     return Ok(());
                 }
-                self.check_transfer_target(to).await?;
-                self.raft.trigger().transfer_leader(to).await.map_err(unavailable)?;
-                let mut leadership = self.leadership.clone();
-                let moved = leadership.wait_for(|now| now.leader == Some(MemberId(to)));
-                match timeout(self.timing.of_quorum().new_leader(), moved).await {
-                    Ok(Ok(_)) => Ok(()),
-                    _ => Err(Error::new(
-                        ErrorKind::OutcomeUnknown,
-                        format!("member {to} did not become the leader in time; run: quorate cluster status"),
-                    )),
-                }
+                self.transfer_leadership(to).await
             }
         }
     }

@@ -193,7 +193,12 @@ impl Timeouts {
 
     /// Returns how long commands wait for the entries in flight before they get an entry of their own.
     pub(crate) fn batch(self) -> Duration {
-        (SECOND / 100).max(self.delay(1, 1) / 8)
+        (SECOND / 100).max(self.append() / 8)
+    }
+
+    /// Returns the expected duration of an append.
+    pub(crate) fn append(self) -> Duration {
+        self.delay(1, 1)
     }
 
     fn delay(self, round_trips: u32, syncs: u32) -> Duration {

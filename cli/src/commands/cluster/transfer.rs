@@ -12,7 +12,7 @@ use crate::values::parse_member_id;
 /// Transfer leadership to another member.
 #[derive(Args, Debug)]
 pub struct TransferArguments {
-    /// Id of the new leader. Defaults to the voter with the most up-to-date log.
+    /// Id of the new leader. Defaults to the fastest voter that is caught up.
     #[arg(value_parser = parse_member_id)]
     to: Option<u64>,
 }
