@@ -169,5 +169,8 @@ async fn listen(key: &'static str, address: &str) -> Result<TcpListener, ServerE
         Err(_) if address.starts_with("[::]:") => TcpListener::bind(address.replace("[::]", "0.0.0.0")).await,
         bound => bound,
     };
+    // The default backlog of 128 drops connections when many clients reconnect at once. The kernel lowers this
+    // one to `net.core.somaxconn`.
+    let bound = bound.and_then(|listener| Ok(rustix::net::listen(&listener, i32::MAX).map(|()| listener)?));
     bound.map_err(|source| ServerError::Listen { key, address: address.to_owned(), source })
 }
