@@ -43,6 +43,7 @@ use tokio::task::JoinHandle;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::failover::Backoff;
 use crate::registry::ServiceFollower;
 pub use picker::{Choice, Picker};
 pub use selection::{Candidate, Selection};
@@ -50,9 +51,6 @@ use target::Targets;
 
 /// The default time that a request waits for an available instance.
 const WAIT_DEFAULT: Duration = Duration::from_secs(5);
-/// The initial backoff between attempts to watch the service again. It doubles up to [`REWATCH_BACKOFF_MAX`].
-const REWATCH_BACKOFF_MIN: Duration = Duration::from_millis(200);
-const REWATCH_BACKOFF_MAX: Duration = Duration::from_secs(2);
 
 /// A request's key, for ring hash and Maglev. Put it into the request's extensions.
 ///
@@ -244,7 +242,7 @@ impl Subscription {
     /// Watches the service again after the session has ended, retrying indefinitely. Returns `None` if the
     /// client was closed.
     async fn rewatch(mut self) -> Option<(Subscription, ServiceFollower)> {
-        let mut pause = REWATCH_BACKOFF_MIN;
+        let mut backoff = Backoff::default();
         loop {
             let error = match self.client.ensure_session().await {
                 Ok(client) => {
@@ -258,8 +256,7 @@ impl Subscription {
                 Err(error) => error,
             };
             tracing::debug!(service = self.service, %error, "failed to watch the service; retrying");
-            tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
-            pause = (pause * 2).min(REWATCH_BACKOFF_MAX);
+            backoff.wait().await;
         }
     }
 }

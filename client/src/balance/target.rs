@@ -21,13 +21,13 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::selection::{Locale, Selection};
 use super::{OwnedTask, Picker};
+use crate::failover::Backoff;
 use crate::registry::{Entry, Service};
 
 /// The timeout for connecting to an instance.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The initial reconnect backoff. It doubles up to [`BACKOFF_MAX`].
-const BACKOFF_MIN: Duration = Duration::from_millis(100);
-const BACKOFF_MAX: Duration = Duration::from_secs(5);
+/// The delays between attempts to connect to an instance.
+const RECONNECT: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(5));
 /// The idle time before TCP keepalive probes start, and the timeout of HTTP/2 pings.
 const KEEPALIVE: Duration = Duration::from_secs(10);
 /// The HTTP/2 ping interval. It is just over 5 minutes, because gRPC servers close a connection that pings
@@ -219,12 +219,12 @@ impl Target {
 
     /// Connects to the instance, and reconnects whenever the connection is marked as broken.
     async fn run(self: Arc<Target>, endpoint: Endpoint) {
-        let mut pause = BACKOFF_MIN;
+        let mut backoff = RECONNECT;
         let mut number = 0;
         loop {
             match endpoint.connect().await {
                 Ok(channel) => {
-                    pause = BACKOFF_MIN;
+                    backoff.reset();
                     number += 1;
                     {
                         let mut lock_channel = self.lock_channel();
@@ -233,14 +233,12 @@ impl Target {
                     }
                     self.changed.notify_one();
                     self.broken.notified().await;
-                    tokio::time::sleep(pause).await;
                 }
                 Err(error) => {
                     tracing::debug!(%error, uri = %endpoint.uri(), "failed to connect to an instance");
-                    tokio::time::sleep(pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
-                    pause = (pause * 2).min(BACKOFF_MAX);
                 }
             }
+            backoff.wait().await;
         }
     }
 }

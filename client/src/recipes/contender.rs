@@ -27,6 +27,7 @@ use super::nearest;
 use crate::calls::{Children, Created};
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::failover::Backoff;
 use crate::pending::Pending;
 use crate::watch::OneShot;
 
@@ -34,10 +35,6 @@ use crate::watch::OneShot;
 /// client takes it at once if that read is recent enough. Otherwise the client first reads the queue again,
 /// to check that its own node still exists.
 const OWN_READ_MAX_AGE: Duration = Duration::from_millis(50);
-
-/// The delay before a client checks again that its node in a lock or election still exists, after the check
-/// failed with a retryable error.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A pending `exists` request with a one-shot watch.
 type Watched = Pending<(Option<Stat>, OneShot)>;
@@ -217,11 +214,12 @@ impl Contender {
 
     /// Waits until this contender's node is deleted or the session ends, and returns the reason.
     pub(super) async fn lost(&self) -> Error {
+        let mut backoff = Backoff::default();
         loop {
             match self.wait_for_own_deletion().await {
                 Ok(()) => return lost(self.token()),
                 // The check failed, which does not mean that the node was deleted.
-                Err(error) if error.is_retryable() => tokio::time::sleep(RETRY_DELAY).await,
+                Err(error) if error.is_retryable() => backoff.wait().await,
                 Err(error) => return error,
             }
         }

@@ -7,7 +7,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_core::error::ErrorKind;
@@ -21,10 +20,8 @@ use tokio::task::JoinHandle;
 
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::failover::Backoff;
 use crate::watch::{NodeEvent, Watch, WatchEvent};
-
-/// The delay before retrying a failed read.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// A node in the cache.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,12 +61,16 @@ impl TreeCache {
         follower.read_all().await?;
         sender.send_replace((client.last_zxid(), None));
         let task = tokio::spawn(async move {
+            let mut backoff = Backoff::default();
             let error = loop {
                 match follower.step().await {
-                    Ok(zxid) => drop(sender.send_replace((zxid, None))),
+                    Ok(zxid) => {
+                        backoff.reset();
+                        sender.send_replace((zxid, None));
+                    }
                     Err(error) if error.is_retryable() => {
                         follower.needs_reload = true;
-                        tokio::time::sleep(RETRY_DELAY).await;
+                        backoff.wait().await;
                     }
                     Err(error) => break error,
                 }

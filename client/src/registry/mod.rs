@@ -51,6 +51,7 @@ use crate::calls::write_result;
 use crate::chroot::Chroot;
 use crate::client::Client;
 use crate::error::{Error, Result};
+use crate::failover::Backoff;
 use crate::session::{ReadOrder, SessionState};
 use crate::watch::{NodeEvent, Watch, WatchEvent};
 
@@ -58,8 +59,6 @@ use crate::watch::{NodeEvent, Watch, WatchEvent};
 const ATTEMPTS_MAX: usize = 8;
 /// The capacity of a [`ServiceFollower`]'s event queue.
 const EVENT_QUEUE_CAPACITY: usize = 16_384;
-/// The delay before a [`ServiceFollower`] retries a failed read.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The number of children to list per request.
 const PAGE_SIZE: u32 = 1000;
 
@@ -492,10 +491,12 @@ impl ServiceFollower {
         let (sender, changes) = watch::channel((first.version(), None));
         let shared = current.clone();
         let task = tokio::spawn(async move {
+            let mut backoff = Backoff::default();
             let error = loop {
                 match source.step().await {
                     Ok(service) => {
                         let version = service.version();
+                        backoff.reset();
                         shared.store(service);
                         sender.send_replace((version, None));
                     }
@@ -503,7 +504,7 @@ impl ServiceFollower {
                     // the service stays stale until a full reload succeeds.
                     Err(error) if error.is_retryable() => {
                         source.needs_reload = true;
-                        tokio::time::sleep(RETRY_DELAY).await;
+                        backoff.wait().await;
                     }
                     Err(error) => break error,
                 }
