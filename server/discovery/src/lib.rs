@@ -20,9 +20,11 @@ pub mod registrar;
 pub mod reports;
 mod routes;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use quorate_coordination::Coordinator;
+use quorate_core::registry::ServiceName;
+use quorate_runtime::rate_limit::RateLimiter;
 
 pub use self::links::Links;
 
@@ -36,7 +38,7 @@ pub struct Discovery {
 #[derive(Debug, Default)]
 struct Shared {
     directory: directory::Directory,
-    limiter: registrar::RegistrationLimiter,
+    limiter: Mutex<RateLimiter<(ServiceName, String)>>,
     lease_locks: lease_locks::LeaseLocks,
     reports: reports::Reports,
     checks: checks::Checks,

@@ -5,8 +5,7 @@
 //! [`quorate_core::registry`] builds the write that registers an instance; this module retries it on
 //! conflicts.
 
-use std::collections::{HashMap, VecDeque};
-use std::sync::{Mutex, PoisonError};
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use quorate_coordination::Coordinator;
@@ -19,19 +18,17 @@ use quorate_core::operations::reply::WriteReply;
 use quorate_core::operations::request::{Consistency, ReadRequest};
 use quorate_core::registry::{Entry, Instance, Policy, ServiceName, registration};
 use quorate_core::tree::znode::CreateMode;
+use quorate_runtime::rate_limit::Rate;
 use quorate_state::sessions::inbox::Incoming;
 use quorate_state::sessions::outbox::Outgoing;
-use tokio::time::Instant;
 
 use crate::Discovery;
 
 /// Maximum attempts for a write that conflicts with other clients' changes to the same node.
 pub(crate) const ATTEMPTS_MAX: usize = 8;
-/// Maximum registrations of one instance per [`WINDOW`]. Further ones are rejected with `Throttled`.
-const REGISTRATIONS_MAX: u32 = 20;
-/// The period over which [`REGISTRATIONS_MAX`] applies.
-const WINDOW: Duration = Duration::from_secs(10);
-/// Maximum number of instances that the registration rate limiter tracks. Beyond this, it forgets the oldest.
+/// How often one instance may register. Further registrations are rejected with `Throttled`.
+const REGISTRATIONS: Rate = Rate { burst: 20, refill: 20, interval: Duration::from_secs(10) };
+/// Maximum number of instances that the registration rate limiter tracks. Further ones are not limited.
 const COUNTED_MAX: usize = 65_536;
 
 /// How long an instance lives.
@@ -77,48 +74,6 @@ pub struct Registered {
     pub lease: Option<(SessionId, [u8; 16], u32)>,
 }
 
-/// Rate-limits registrations per instance, to slow down an instance that is flapping.
-#[derive(Debug, Default)]
-pub(super) struct RegistrationLimiter {
-    counts: Mutex<RegistrationCounts>,
-}
-
-#[derive(Debug, Default)]
-struct RegistrationCounts {
-    by_instance: HashMap<(ServiceName, String), u32>,
-    /// The start time of each instance's current rate-limit window, with the instance's service and id,
-    /// oldest first.
-    windows: VecDeque<(Instant, (ServiceName, String))>,
-}
-
-impl RegistrationLimiter {
-    fn admit(&self, service: &ServiceName, id: &str) -> Result<(), Error> {
-        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
-        let (RegistrationCounts { by_instance, windows }, now) = (&mut *counts, Instant::now());
-        while let Some((since, key)) = windows.front()
-            && (now.duration_since(*since) >= WINDOW || windows.len() >= COUNTED_MAX)
-        {
-            by_instance.remove(key);
-            windows.pop_front();
-        }
-        let count = by_instance.entry((service.clone(), id.into())).or_insert_with_key(|key| {
-            windows.push_back((now, key.clone()));
-            0
-        });
-        *count += 1;
-        if *count > REGISTRATIONS_MAX {
-            let seconds = WINDOW.as_secs();
-            return Err(Error::new(
-                ErrorKind::Throttled,
-                format!(
-                    "instance {id} of {service} tried to register more than {REGISTRATIONS_MAX} times in {seconds} s; retry later"
-                ),
-            ));
-        }
-        Ok(())
-    }
-}
-
 /// A drop guard that closes a session opened for one call, if the call fails or is cancelled.
 ///
 /// If the call has a request id, a retry on any member may reuse the session. The guard then leaves the
@@ -160,6 +115,20 @@ impl Drop for SessionGuard {
 }
 
 impl Discovery {
+    /// Rate-limits registrations per instance, to slow down an instance that is flapping.
+    fn limit_registrations(&self, service: &ServiceName, id: &str) -> Result<(), Error> {
+        let mut limiter = self.shared.limiter.lock().unwrap_or_else(PoisonError::into_inner);
+        let key = (service.clone(), id.to_owned());
+        if !limiter.can_track(&key, COUNTED_MAX) || limiter.take(key, REGISTRATIONS) {
+            return Ok(());
+        }
+        let (limit, seconds) = (REGISTRATIONS.burst, REGISTRATIONS.interval.as_secs());
+        let detail = format!(
+            "instance {id} of {service} tried to register more than {limit} times in {seconds} s; retry later"
+        );
+        Err(Error::new(ErrorKind::Throttled, detail))
+    }
+
     /// Registers an instance of a service.
     ///
     /// # Errors
@@ -201,7 +170,7 @@ impl Discovery {
             .coordinator
             .with_state(|state| state.authorize_path(&path, Permissions::CREATE, &identities));
         if authorized.is_ok() {
-            self.shared.limiter.admit(service, &instance.id)?;
+            self.limit_registrations(service, &instance.id)?;
         }
         // A new instance of Consul's API needs no read barrier. It is persistent, so it has no maintenance node to
         // inherit. If this member lags and the instance does exist, the create fails and is retried as a change.

@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use quorate_runtime::log_throttle::LogThrottle;
 
 use super::Monitor;
 
 /// How often this member checks whether its configuration lists servers of another cluster. The check
 /// contacts each configured server that has never joined this cluster.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How often a conflict is logged again while it lasts.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 
 const REMEDY: &str = "initial_cluster applies only to an empty data directory. To form one cluster, keep one member's \
      data, start the others with empty data directories and join = true, and run `quorate cluster add` for each";
@@ -44,16 +42,15 @@ impl Monitor {
 
     /// Checks the configuration periodically, and logs a conflict as an error.
     pub(super) async fn watch_configuration(&self) {
-        let mut logged: Option<Instant> = None;
+        let log = LogThrottle::default();
         self.coordinator().until_current().await;
         loop {
             let foreign = self.coordinator().replica().foreign_configured_members().await;
             self.observed().foreign_members = foreign;
             if let Some(conflict) = self.configuration_conflict()
-                && logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
+                && log.admit()
             {
                 tracing::error!("{conflict}");
-                logged = Some(Instant::now());
             }
             self.coordinator().replica().ticker().next(CHECK_INTERVAL).await;
         }

@@ -6,15 +6,12 @@
 //! that a probe may start only if `running in its service + running in its namespace < free slots`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
 
 use quorate_core::registry::ServiceName;
+use quorate_runtime::log_throttle::LogThrottle;
 use tokio::time::Instant;
 
 use super::scheduler::{DueProbe, milliseconds};
-
-/// The minimum interval between two warnings about late probes.
-const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The probes that are due, at most one per check, and the number in flight.
 #[derive(Debug)]
@@ -25,7 +22,7 @@ pub(super) struct ProbeQueue {
     services: BTreeMap<ServiceName, ServiceQueue>,
     /// The services with waiting probes, in round-robin order.
     turns: VecDeque<ServiceName>,
-    warned_at: Option<Instant>,
+    log: LogThrottle,
 }
 
 /// An instance id and a check id.
@@ -47,7 +44,7 @@ impl ProbeQueue {
             in_flight_by_namespace: BTreeMap::new(),
             services: BTreeMap::new(),
             turns: VecDeque::new(),
-            warned_at: None,
+            log: LogThrottle::default(),
         }
     }
 
@@ -79,10 +76,7 @@ impl ProbeQueue {
             self.free -= 1;
             self.in_flight_by_namespace.insert(name.namespace().to_owned(), of_namespace + 1);
             let delay = now.saturating_duration_since(due);
-            if delay > milliseconds(probe.check.interval_ms.max(1000))
-                && self.warned_at.is_none_or(|at| now >= at + WARNING_INTERVAL)
-            {
-                self.warned_at = Some(now);
+            if delay > milliseconds(probe.check.interval_ms.max(1000)) && self.log.admit() {
                 tracing::warn!(service = %name, ?delay, waiting = service.order.len(), "health checks are late, because too many probes are in flight; shorten their timeouts or raise the limit on open files");
             }
             if !service.order.is_empty() {

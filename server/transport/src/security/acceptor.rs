@@ -6,16 +6,17 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_runtime::log_throttle::LogThrottle;
 use rustix::net::sockopt;
 use rustls::ServerConfig;
 use rustls::pki_types::UnixTime;
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::TlsMode;
@@ -31,9 +32,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection stays open after a failed handshake. Closing it while the client is sending would
 /// reset it, and the client would not read the alert that explains the failure.
 const LINGER: Duration = Duration::from_secs(1);
-/// The minimum interval between log messages about rejected connections. The metric still counts every
-/// rejection.
-const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// The TCP keepalive interval on peer connections, which detects a peer whose machine has disappeared.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEPALIVE_PROBES: u32 = 3;
@@ -90,7 +88,7 @@ pub struct Acceptor {
     is_closed: bool,
     certificates: Option<Certificates>,
     rejections: RejectedConnections,
-    logged_at: Arc<Mutex<Option<Instant>>>,
+    log: Arc<LogThrottle>,
 }
 
 impl Acceptor {
@@ -102,7 +100,7 @@ impl Acceptor {
         rejections: RejectedConnections,
     ) -> Acceptor {
         let mode = if certificates.is_some() { mode } else { TlsMode::Off };
-        Acceptor { port, mode, is_closed: false, certificates, rejections, logged_at: Arc::default() }
+        Acceptor { port, mode, is_closed: false, certificates, rejections, log: Arc::default() }
     }
 
     /// Returns this acceptor, configured to reject every connection if `is_closed` is true.
@@ -208,9 +206,7 @@ impl Acceptor {
 
     fn reject(&self, address: SocketAddr, reason: RejectionReason, detail: &str) {
         self.rejections.count(self.port.name(), reason);
-        let mut logged_at = self.logged_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged_at = Some(Instant::now());
+        if self.log.admit() {
             tracing::warn!(port = self.port.name(), %address, "rejected a connection: {detail}");
         }
     }
