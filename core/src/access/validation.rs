@@ -12,7 +12,7 @@ use super::policy::{self, Policy};
 use crate::access::acl::{self, Identity};
 use crate::access::roles::{self, Line};
 use crate::cluster::version::ClusterVersion;
-use crate::error::{Error, ErrorKind};
+use crate::error::Error;
 use crate::operations::command::{Create, MultiOperation, Operation};
 use crate::registry::names::check_label;
 use crate::registry::{configuration, layout};
@@ -24,7 +24,7 @@ use crate::tree::path::{excerpt, is_within};
 /// policy. Writes to other znodes always pass.
 ///
 /// # Errors
-/// Returns [`ErrorKind::BadArguments`] if the data is invalid or needs a newer cluster version. The message
+/// Returns `BadArguments` if the data is invalid or needs a newer cluster version. The message
 /// describes the first problem found.
 pub fn check_write(state: &State, operation: &Operation) -> Result<(), Error> {
     let check = |path: &str, data: Option<&[u8]>| check_node(state, path, data.unwrap_or_default());
@@ -45,13 +45,13 @@ pub fn check_write(state: &State, operation: &Operation) -> Result<(), Error> {
 /// used only in the error message.
 ///
 /// # Errors
-/// Returns [`ErrorKind::BadArguments`] if the version is older. The message says how to upgrade the cluster.
+/// Returns `BadArguments` if the version is older. The message says how to upgrade the cluster.
 pub fn require_support(cluster_version: ClusterVersion, feature: &str) -> Result<(), Error> {
     match cluster_version.supports_access_policy() {
         true => Ok(()),
-        false => {
-            Err(bad(format!("cluster version 3 is required for {feature}: run `quorate cluster upgrade`")))
-        }
+        false => Err(Error::bad_arguments(format!(
+            "cluster version 3 is required for {feature}: run `quorate cluster upgrade`"
+        ))),
     }
 }
 
@@ -59,18 +59,20 @@ pub fn require_support(cluster_version: ClusterVersion, feature: &str) -> Result
 /// `holder`, and the identity must fit on one line of the role's definition.
 ///
 /// # Errors
-/// Returns [`ErrorKind::BadArguments`] if the identity is invalid. The message omits the identity, which may
+/// Returns `BadArguments` if the identity is invalid. The message omits the identity, which may
 /// contain a password.
 pub fn check_holder(holder: &Identity) -> Result<(), Error> {
     if holder.id.contains(text::is_control) || holder.id.trim() != holder.id {
-        return Err(bad(
-            "an identity must not contain control characters, or start or end with a space".into()
+        return Err(Error::bad_arguments(
+            "an identity must not contain control characters, or start or end with a space",
         ));
     }
     if holder.scheme == "digest"
         && !holder.id.split_once(':').is_some_and(|(_, hash)| acl::is_digest_hash(hash))
     {
-        return Err(bad("a digest identity must be digest:USER:HASH, as `quorate auth` prints it".into()));
+        return Err(Error::bad_arguments(
+            "a digest identity must be digest:USER:HASH, as `quorate auth` prints it",
+        ));
     }
     Ok(())
 }
@@ -78,11 +80,12 @@ pub fn check_holder(holder: &Identity) -> Result<(), Error> {
 /// Checks that `path`, the path pattern on which a role grants permissions, can match at least one znode.
 ///
 /// # Errors
-/// Returns [`ErrorKind::BadArguments`] if a `*` is not at the end of a path segment, or if the path points
+/// Returns `BadArguments` if a `*` is not at the end of a path segment, or if the path points
 /// into the service registry or the configuration store and contains a name that is not valid there.
 pub fn check_rule_path(path: &str) -> Result<(), Error> {
-    let cannot_match =
-        |problem: &str| bad(format!("the rule for {:?} cannot match: {problem}", excerpt(path)));
+    let cannot_match = |problem: &str| {
+        Error::bad_arguments(format!("the rule for {:?} cannot match: {problem}", excerpt(path)))
+    };
     if path.split('/').any(|name| name.strip_suffix('*').unwrap_or(name).contains('*')) {
         return Err(cannot_match("* is allowed only as a whole name or at the end of one, as in shop.*"));
     }
@@ -115,11 +118,11 @@ fn check_node(state: &State, path: &str, data: &[u8]) -> Result<(), Error> {
     match path.rsplit_once('/').unwrap_or_default() {
         _ if path == policy::PATH => Policy::decode(data).map(drop),
         (accounts::USERS, _) if !data.starts_with(b"$argon2id$") => {
-            Err(bad("a user's node must contain an Argon2id hash: use `quorate user`".into()))
+            Err(Error::bad_arguments("a user's node must contain an Argon2id hash: use `quorate user`"))
         }
-        (accounts::TOKENS, _) if Token::decode(data).is_none() => {
-            Err(bad("the node's data is not a valid token record: manage tokens with `quorate token`".into()))
-        }
+        (accounts::TOKENS, _) if Token::decode(data).is_none() => Err(Error::bad_arguments(
+            "the node's data is not a valid token record: manage tokens with `quorate token`",
+        )),
         (roles::ROOT, role) => {
             let known: BTreeSet<String> = state.access().lines_of(role).iter().map(Line::to_string).collect();
             // Apply rejects the lines that cannot be parsed.
@@ -146,10 +149,6 @@ fn check_line(line: &Line, cluster_version: ClusterVersion) -> Result<(), Error>
             }
         }
     }
-}
-
-fn bad(detail: String) -> Error {
-    Error::new(ErrorKind::BadArguments, detail)
 }
 
 #[cfg(test)]

@@ -158,10 +158,10 @@ impl Replica {
                     Ok(other) => {
                         Err(Error::new(ErrorKind::Internal, format!("unexpected response {other:?}")))
                     }
-                    Err(PeerError::Rejected(Rejection::Malformed(_))) => Err(bad_arguments(format!(
+                    Err(PeerError::Rejected(Rejection::Malformed(_))) => Err(Error::bad_arguments(format!(
                         "member {leader} is the leader and runs an older release that does not support this change; upgrade it first"
                     ))),
-                    Err(PeerError::Rejected(reason)) => Err(bad_arguments(reason.to_string())),
+                    Err(PeerError::Rejected(reason)) => Err(Error::bad_arguments(reason.to_string())),
                     Err(error) => Err(Error::new(ErrorKind::OutcomeUnknown, error.to_string())),
                 }
             }
@@ -199,7 +199,7 @@ impl Inner {
             }
             MembershipChange::Promote { member } => {
                 if !known.contains_key(&member) {
-                    return Err(bad_arguments(format!(
+                    return Err(Error::bad_arguments(format!(
                         "member {member} is not in the cluster; add it first"
                     )));
                 }
@@ -210,10 +210,10 @@ impl Inner {
             }
             MembershipChange::Remove { member } => {
                 if !known.contains_key(&member) {
-                    return Err(bad_arguments(format!("member {member} is not in the cluster")));
+                    return Err(Error::bad_arguments(format!("member {member} is not in the cluster")));
                 }
                 if voters.len() == 1 && voters.contains(&member) {
-                    return Err(bad_arguments(format!(
+                    return Err(Error::bad_arguments(format!(
                         "member {member} is the only voter and cannot be removed"
                     )));
                 }
@@ -221,15 +221,17 @@ impl Inner {
             }
             MembershipChange::Replace { lost, member, address } => {
                 if !known.contains_key(&lost) && !self.ids_used().contains(&lost) {
-                    return Err(bad_arguments(format!("member {lost} is not in the cluster and never was")));
+                    return Err(Error::bad_arguments(format!(
+                        "member {lost} is not in the cluster and never was"
+                    )));
                 }
                 if lost == member {
-                    return Err(bad_arguments(format!(
+                    return Err(Error::bad_arguments(format!(
                         "member {lost} cannot replace itself; ids are never reused, choose a new one"
                     )));
                 }
                 if lost == self.member.0 {
-                    return Err(bad_arguments(format!(
+                    return Err(Error::bad_arguments(format!(
                         "cannot replace member {lost}: it is the running leader, and replacement is for \
                          members that have lost their disk"
                     )));
@@ -249,7 +251,7 @@ impl Inner {
             }
             MembershipChange::Transfer { to } => {
                 if !voters.contains(&to) {
-                    return Err(bad_arguments(format!(
+                    return Err(Error::bad_arguments(format!(
                         "cannot transfer leadership: member {to} is not a voter"
                     )));
                 }
@@ -265,7 +267,7 @@ impl Inner {
     /// Fails if `member` responds, because only an unreachable member may be replaced as lost.
     async fn check_unreachable(&self, member: u64) -> Result<(), Error> {
         match self.query_member(member, &PeerRequest::Status).await {
-            Ok(_) => Err(bad_arguments(format!(
+            Ok(_) => Err(Error::bad_arguments(format!(
                 "member {member} still responds, and replacement is for members that have lost their disk; \
                  to replace it anyway, pass --allow-healthy"
             ))),
@@ -292,15 +294,15 @@ impl Inner {
 
     async fn check_new(&self, member: u64, known: &BTreeMap<u64, MemberAddress>) -> Result<(), Error> {
         if member == 0 {
-            return Err(bad_arguments("member id 0 is reserved".into()));
+            return Err(Error::bad_arguments("member id 0 is reserved"));
         }
         if known.contains_key(&member) {
-            return Err(bad_arguments(format!("member {member} is in the cluster already")));
+            return Err(Error::bad_arguments(format!("member {member} is in the cluster already")));
         }
         // Catch up first, so that the list of used ids is current.
         self.read_barrier().await?;
         if self.ids_used().contains(&member) {
-            return Err(bad_arguments(format!(
+            return Err(Error::bad_arguments(format!(
                 "member id {member} was used before; ids are never reused, choose a new one"
             )));
         }
@@ -321,7 +323,7 @@ impl Inner {
                 && Some(id) != replaced
                 && (id == self.member.0 || self.check_unreachable(id).await.is_err())
             {
-                return Err(bad_arguments(format!(
+                return Err(Error::bad_arguments(format!(
                     "peer_address: member {id} is running at {}, so that address is taken; pass the \
                      addresses of the new member",
                     address.peer
@@ -457,10 +459,6 @@ fn members_of(stored: &StoredMembership) -> Vec<Member> {
         is_voter: voters.contains(id),
     });
     members.collect()
-}
-
-fn bad_arguments(reason: String) -> Error {
-    Error::new(ErrorKind::BadArguments, reason)
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Error {

@@ -311,11 +311,6 @@ pub struct WriteJson {
 /// The result of a handler that responds with JSON.
 pub type JsonResult<T> = Result<Json<T>, ApiError>;
 
-/// Returns the error for an invalid parameter or request body.
-pub fn bad_arguments(detail: String) -> Error {
-    Error::new(ErrorKind::BadArguments, detail)
-}
-
 /// Returns the internal error for a read result whose type does not match the request.
 pub fn unexpected(result: &ReadResult) -> Error {
     Error::new(ErrorKind::Internal, format!("a read returned a result of the wrong type: {result:?}"))

@@ -14,7 +14,7 @@ use quorate_core::registry::{Entry, PolicyEntry, ServiceName};
 use quorate_discovery::checks::CheckResult;
 use serde::{Deserialize, Serialize};
 
-use crate::request::{JsonResult, Principal, WriteJson, bad_arguments};
+use crate::request::{JsonResult, Principal, WriteJson};
 use crate::tree::owner;
 
 /// The maximum number of services in one response.
@@ -145,7 +145,7 @@ pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<
         Some("draining") => Mode::Draining { window_ms: DRAIN_MS },
         Some("maintenance") => Mode::Maintenance,
         other => {
-            return Err(bad_arguments(format!(
+            return Err(Error::bad_arguments(format!(
                 "invalid mode {other:?}: must be serving, draining or maintenance"
             ))
             .into());
@@ -158,7 +158,7 @@ pub async fn set_mode(principal: Principal, query: InstanceQuery) -> JsonResult<
 
 /// Sets an instance's load-balancing weight.
 pub async fn set_weight(principal: Principal, query: InstanceQuery) -> JsonResult<WriteJson> {
-    let weight = query.weight.ok_or_else(|| bad_arguments("the weight parameter is missing".into()))?;
+    let weight = query.weight.ok_or_else(|| Error::bad_arguments("the weight parameter is missing"))?;
     let name = ServiceName::new(&query.namespace, &query.service)?;
     let changed =
         principal.discovery().set_weight(&name, &query.instance, weight, &principal.identities).await?;
@@ -178,10 +178,11 @@ pub async fn set_policy(principal: Principal, query: PolicyQuery, changed: Bytes
     let name = ServiceName::new(&query.namespace, &query.service)?;
     principal.discovery().check_readable(&name, &principal.identities)?;
     let changed: PolicyJson = serde_json::from_slice(&changed)
-        .map_err(|error| bad_arguments(format!("invalid policy: {error}")))?;
+        .map_err(|error| Error::bad_arguments(format!("invalid policy: {error}")))?;
     let balancing = Balancing::from_name(&changed.balancing);
-    let balancing = balancing
-        .ok_or_else(|| bad_arguments(format!("unknown balancing algorithm {:?}", changed.balancing)))?;
+    let balancing = balancing.ok_or_else(|| {
+        Error::bad_arguments(format!("unknown balancing algorithm {:?}", changed.balancing))
+    })?;
     let discovery = principal.discovery();
     discovery.wait_directory(Consistency::Linearizable).await?;
     let current = discovery.service(&name);

@@ -13,7 +13,7 @@ use quorate_core::tree::znode::CreateMode;
 use serde::{Deserialize, Serialize};
 
 use crate::BODY_BYTES_MAX;
-use crate::request::{ApiError, JsonResult, Principal, bad_arguments, skip_inaccessible};
+use crate::request::{ApiError, JsonResult, Principal, skip_inaccessible};
 use crate::walk::Walk;
 
 /// The maximum number of nodes in an exported or imported file. An import is one transaction, so this equals
@@ -101,10 +101,10 @@ pub async fn import(
     // Some Windows editors add a byte-order mark.
     let file = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&file);
     let Subtree { nodes } = serde_json::from_slice(file).map_err(|error| {
-        bad_arguments(format!("cannot import: the file is not a valid subtree export: {error}"))
+        Error::bad_arguments(format!("cannot import: the file is not a valid subtree export: {error}"))
     })?;
     if nodes.is_empty() || nodes.len() > NODES_MAX {
-        return Err(bad_arguments(format!(
+        return Err(Error::bad_arguments(format!(
             "cannot import a file with {} nodes: it must have 1 to {NODES_MAX} nodes",
             nodes.len()
         ))
@@ -154,7 +154,7 @@ impl NodeJson {
 
     fn data(&self) -> Result<Bytes, Error> {
         if !self.path.is_empty() && !self.path.starts_with('/') {
-            return Err(bad_arguments(format!(
+            return Err(Error::bad_arguments(format!(
                 "invalid path {:?} in the file: it must be empty or start with a slash",
                 self.path
             )));
@@ -164,11 +164,11 @@ impl NodeJson {
             (None, Some(coded)) => {
                 let data = BASE64_STANDARD.decode(coded);
                 data.map(Into::into).map_err(|error| {
-                    bad_arguments(format!("invalid base64 in node {:?}: {error}", self.path))
+                    Error::bad_arguments(format!("invalid base64 in node {:?}: {error}", self.path))
                 })
             }
             (None, None) => Ok(Bytes::new()),
-            (Some(_), Some(_)) => Err(bad_arguments(format!(
+            (Some(_), Some(_)) => Err(Error::bad_arguments(format!(
                 "node {:?} has both `value` and `base64`: specify only one",
                 self.path
             ))),

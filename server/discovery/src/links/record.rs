@@ -64,14 +64,14 @@ impl Link {
         check_label("link.name", &self.name)?;
         check_label("link.own_name", &self.own_name)?;
         if self.name == self.own_name {
-            return Err(bad(format!(
+            return Err(Error::bad_arguments(format!(
                 "link.own_name: {} is also the link's name; the two clusters need different names",
                 self.name
             )));
         }
         if self.endpoints.is_empty() || self.endpoints.len() > ENDPOINTS_MAX {
             let count = self.endpoints.len();
-            return Err(bad(format!(
+            return Err(Error::bad_arguments(format!(
                 "link.endpoints: {count} endpoints were given, but a link needs 1 to {ENDPOINTS_MAX}"
             )));
         }
@@ -86,12 +86,13 @@ impl Link {
         let patterns = self.accept.as_deref().unwrap_or_default();
         if patterns.len() > PATTERNS_MAX {
             let count = patterns.len();
-            return Err(bad(format!(
+            return Err(Error::bad_arguments(format!(
                 "link.accept: {count} entries were given, but at most {PATTERNS_MAX} are allowed"
             )));
         }
         for pattern in patterns {
-            check_pattern(pattern).map_err(|reason| bad(format!("link.accept: {reason}")))?;
+            check_pattern(pattern)
+                .map_err(|reason| Error::bad_arguments(format!("link.accept: {reason}")))?;
         }
         let is_encrypted = !self.authorities.is_empty() || !self.server_name.is_empty();
         let scheme = if is_encrypted { "https" } else { "http" };
@@ -106,12 +107,12 @@ impl Link {
                     && uri.path() == "/"
             });
             if !is_complete {
-                return Err(bad(format!(
+                return Err(Error::bad_arguments(format!(
                     "link.endpoints: {endpoint:?} is not HOST:PORT or https://HOST:PORT"
                 )));
             }
             if is_encrypted && endpoint.starts_with("http://") {
-                return Err(bad(format!(
+                return Err(Error::bad_arguments(format!(
                     "link.endpoints: {endpoint} is plain text, but the link has TLS settings; use https://"
                 )));
             }
@@ -129,13 +130,16 @@ impl Link {
         }
         let mut roots = RootCertStore::empty();
         for certificate in CertificateDer::pem_slice_iter(self.authorities.as_bytes()) {
-            let certificate = certificate.map_err(|error| bad(format!("link.authorities: {error}")))?;
-            roots.add(certificate).map_err(|error| bad(format!("link.authorities: {error}")))?;
+            let certificate =
+                certificate.map_err(|error| Error::bad_arguments(format!("link.authorities: {error}")))?;
+            roots
+                .add(certificate)
+                .map_err(|error| Error::bad_arguments(format!("link.authorities: {error}")))?;
         }
         match roots.is_empty() {
             true => {
                 let diagnosis = diagnose("FILE", self.authorities.as_bytes(), CERTIFICATE);
-                Err(bad(format!("link.authorities {diagnosis}")))
+                Err(Error::bad_arguments(format!("link.authorities {diagnosis}")))
             }
             false => Ok(Some(roots)),
         }
@@ -182,10 +186,6 @@ pub struct StoredStatus {
     pub problem: String,
     /// The linked cluster's id, pinned at first contact. Responses from any other cluster are rejected.
     pub cluster: String,
-}
-
-fn bad(detail: String) -> Error {
-    Error::new(ErrorKind::BadArguments, detail)
 }
 
 #[cfg(test)]
