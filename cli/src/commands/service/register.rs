@@ -27,8 +27,8 @@ use crate::values::parse_duration;
 const STALE_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(45);
 /// The delay between attempts to register while an earlier registration still exists.
 const REGISTER_RETRY_INTERVAL: Duration = Duration::from_millis(500);
-/// How long the command waits for deregistration after Ctrl-C. If that times out, the instance is removed
-/// when its TTL expires.
+/// How long the command waits for deregistration after Ctrl-C, in addition to the time that registering
+/// took. If that times out, the instance is removed when its TTL expires.
 const DEREGISTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Register an instance and keep it registered until Ctrl-C, or while COMMAND runs.
@@ -180,7 +180,9 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
         }
         register(context, &service, instance, ttl).await
     };
+    let started = Instant::now();
     let (client, registration) = child::unless_stopped(registering).await??;
+    let deregister_timeout = client.session_timeout().min(DEREGISTER_TIMEOUT + started.elapsed());
     let name = format!("{id} of {service}");
     let outcome = if command.is_empty() {
         let keeping = child::unless_stopped(async {
@@ -199,7 +201,7 @@ pub async fn run(arguments: RegisterArguments, context: &mut Context) -> Outcome
         let _ = registration.deregister().await;
         client.close().await
     };
-    let _ = tokio::time::timeout(DEREGISTER_TIMEOUT, leaving).await;
+    let _ = tokio::time::timeout(deregister_timeout, leaving).await;
     outcome
 }
 
