@@ -323,3 +323,29 @@ fn a_backup_takes_a_new_snapshot_after_the_log_was_purged() -> Result<(), Failur
         Ok(())
     })
 }
+
+#[test]
+fn a_snapshot_passes_through_pipes_and_links() -> Result<(), Failure> {
+    const SCRIPT: &str = r#"
+        head --bytes 500K /dev/urandom | quorate create /large -
+        quorate snapshot save - | quorate snapshot inspect -
+        mkfifo fifo
+        timeout 60 cat fifo >received &
+        quorate snapshot save fifo
+        wait $!
+        quorate snapshot inspect received
+        ln -s /proc/self/fd/1 stdout
+        quorate snapshot save --force stdout | quorate snapshot inspect -
+        quorate snapshot save stdout >redirected
+        quorate snapshot inspect redirected
+        [[ -p fifo && -L stdout && ! -e - ]]
+        if quorate snapshot save - | true; then exit 1; fi
+
+        quorate backup run --once --to backup
+        restore() { quorate --output json snapshot restore "$1" --data-dir "$2" -- --member-id 1; }
+        if restore <(head --bytes 100K received) first; then exit 1; fi
+        restore <(cat received) first
+        quorate backup restore --from backup --snapshot - | restore - second
+    "#;
+    run_local(async { crate::import::shell(&Cluster::start(Options::members(1)).await?, SCRIPT) })
+}

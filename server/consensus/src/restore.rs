@@ -6,6 +6,7 @@
 //! whose membership is this member alone. Further members are added as to any running cluster.
 
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use openraft::vote::RaftLeaderId;
 use quorate_core::state::{LoadError, State};
 use quorate_runtime::environment::Environment;
 use quorate_storage::bootstrap_file::{self, BootstrapRecord};
-use quorate_storage::checkpoint::{CheckpointMeta, SledCheckpoints, store_state};
+use quorate_storage::checkpoint::{CheckpointError, CheckpointMeta, SledCheckpoints, store_state};
 use quorate_storage::data_dir::lock_data_dir;
 use quorate_storage::files::{DiskFiles, temporary_name};
 use quorate_storage::log_store::{LogError, LogOptions, LogStore, OpenMode, WriterMode};
@@ -150,7 +151,12 @@ fn read(config: &ReplicaConfig, snapshot: &Path) -> Result<State, StorageError> 
     let outcome = (|| {
         let files = SnapshotStore::open(Arc::new(DiskFiles), scratch.join("snapshots"))?;
         let store = SledCheckpoints::open(&scratch.join("checkpoint"))?;
-        let mut reader = files.reader(snapshot)?;
+        let seekable = spool(snapshot, &scratch).map_err(|source| CheckpointError::Io {
+            action: "copy",
+            path: snapshot.into(),
+            source,
+        })?;
+        let mut reader = files.reader(&seekable)?;
         let mut receiver: Option<SnapshotReceiver> = None;
         while let Some(piece) = reader.next_piece()? {
             match &mut receiver {
@@ -167,4 +173,19 @@ fn read(config: &ReplicaConfig, snapshot: &Path) -> Result<State, StorageError> 
         tracing::warn!(%error, directory = %scratch.display(), "failed to remove a temporary directory");
     }
     outcome
+}
+
+/// Returns a path at which the snapshot can be read by offset. Standard input (`-`) and pipes are first copied
+/// into `scratch`.
+fn spool(snapshot: &Path, scratch: &Path) -> std::io::Result<PathBuf> {
+    let mut input: Box<dyn std::io::Read> = match snapshot.metadata() {
+        _ if snapshot == Path::new("-") => Box::new(std::io::stdin()),
+        Ok(found) if !found.is_file() && !found.is_dir() => Box::new(File::open(snapshot)?),
+        _ => return Ok(snapshot.into()),
+    };
+    let (copy, mut options) = (scratch.join("piped-snapshot"), File::options());
+    #[cfg(unix)]
+    std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
+    std::io::copy(&mut input, &mut options.write(true).create(true).truncate(true).open(&copy)?)?;
+    Ok(copy)
 }
