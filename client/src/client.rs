@@ -32,6 +32,18 @@ use crate::watch::WatchCall;
 ///
 /// Requests take effect in the order in which they were queued. Each write is applied exactly once, even
 /// across lost connections and leader changes. All methods may be called from any task.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// client.ensure_path("/app/settings").await?;
+/// assert_eq!(client.set("/app/settings", "blue").await?.version, 1);
+/// assert!(client.list("/app").await?.names().eq(["settings"]));
+///
+/// client.delete_recursive("/app").await?;
+/// assert!(client.exists("/app").await?.is_none());
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) handle: Arc<Handle>,

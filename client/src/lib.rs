@@ -1,22 +1,19 @@
 //! The Rust SDK of Quorate: sessions, znodes, watches and recipes. docs/sdk.md is the user guide.
 //!
-//! ```no_run
-//! # async fn example() -> quorate::Result<()> {
-//! use quorate::{Client, CreateMode, WatchEvent};
+//! ```
+//! # quorate_fake::with_endpoint(async |endpoint| {
+//! use quorate::{Client, CreateMode};
 //!
-//! let client = Client::builder().endpoints(["127.0.0.1:7400"]).connect().await?;
+//! // `endpoint` is a member's client address, such as "127.0.0.1:7400".
+//! let client = Client::builder().endpoints([endpoint]).connect().await?;
 //! client.create("/greeting", "hello").await?;
+//! assert_eq!(client.get("/greeting").await?.data, Some("hello".into()));
 //!
-//! let mut watch = client.watch("/greeting").with_value().await?;
-//! client.set("/greeting", "good morning").await?;
-//! if let Some(WatchEvent::Node(event)) = watch.next().await.transpose()? {
-//!     println!("{:?} {} {:?}", event.kind, event.path, event.value);
-//! }
-//!
-//! let me = client.create("/workers-", "").mode(CreateMode::EphemeralSequential).await?;
-//! println!("I am {}", me.path);
-//! client.close().await
-//! # }
+//! let worker = client.create("/worker-", "").mode(CreateMode::EphemeralSequential).await?;
+//! println!("{} exists until the session ends", worker.path);
+//! client.close().await?;
+//! # Ok(())
+//! # });
 //! ```
 //!
 //! - [`Client`]: a handle to a session; [`ClientBuilder`]: its options;

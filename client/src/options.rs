@@ -21,19 +21,19 @@ const OUTSTANDING_MAX: usize = 1 << 24;
 
 /// The options of a client. [`ClientBuilder::connect`] opens the session.
 ///
-/// ```no_run
-/// # async fn example() -> quorate::Result<()> {
+/// ```
+/// # quorate_fake::with_endpoint(async |endpoint| {
 /// use std::time::Duration;
 ///
 /// let client = quorate::Client::builder()
-///     .endpoints(["10.0.0.1:7400", "10.0.0.2:7400", "10.0.0.3:7400"])
+///     .endpoints([endpoint])
 ///     .session_timeout(Duration::from_secs(10))
 ///     .chroot("/app")
 ///     .auth("digest", "alice:secret")
 ///     .connect()
 ///     .await?;
 /// # Ok(())
-/// # }
+/// # });
 /// ```
 #[derive(Clone, Debug)]
 pub struct ClientBuilder {

@@ -16,12 +16,15 @@ use crate::pending::Pending;
 
 /// Several operations that are applied atomically. Each operation sees the effects of those before it.
 ///
-/// ```no_run
-/// # async fn example(client: quorate::Client, token: quorate::Zxid) -> quorate::Result<()> {
-/// // Applied only if the lock is still held with this fencing token.
-/// client.transaction().guard_lock("/locks/ledger", token).set("/ledger", "42").send().await?;
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// client.transaction().create("/a", "100").create("/b", "0").await?;
+///
+/// // The second operation fails, so the first has no effect.
+/// assert!(client.transaction().set("/a", "60").set("/missing", "40").await.is_err());
+/// assert_eq!(client.get("/a").await?.data, Some("100".into()));
 /// # Ok(())
-/// # }
+/// # });
 /// ```
 #[derive(Clone, Debug)]
 #[must_use = "a transaction does nothing until it is sent or awaited"]

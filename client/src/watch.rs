@@ -148,6 +148,18 @@ impl IntoFuture for WatchCall<'_> {
 /// stream ends with an error when the session ends or the client loses permission to watch.
 ///
 /// A watch does not keep the session alive; a [`Client`] does.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::WatchEvent;
+///
+/// let mut watch = client.watch("/").recursive().await?;
+/// client.create("/greeting", "hello").await?;
+/// let event = watch.next().await.transpose()?;
+/// assert!(matches!(event, Some(WatchEvent::Node(event)) if event.path == "/greeting"));
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Debug)]
 pub struct Watch {
     listener: Listener,

@@ -9,6 +9,18 @@ use crate::client::Client;
 use crate::error::Result;
 
 /// A barrier at a path.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::Barrier;
+///
+/// let maintenance = Barrier::new(&client, "/maintenance");
+/// maintenance.close().await?;
+/// // Usually other processes wait.
+/// tokio::try_join!(maintenance.wait(), maintenance.open())?;
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Barrier {
     client: Client,

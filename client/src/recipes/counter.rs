@@ -7,6 +7,18 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 
 /// A counter at a path.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::Counter;
+///
+/// let visits = Counter::new(&client, "/visits");
+/// visits.add(5).await?;
+/// visits.add(-2).await?;
+/// assert_eq!(visits.value().await?, 3);
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Counter {
     client: Client,

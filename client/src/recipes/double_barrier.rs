@@ -18,6 +18,20 @@ use crate::client::Client;
 use crate::error::Result;
 
 /// A double barrier at a path, for a fixed number of participants.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::DoubleBarrier;
+///
+/// let round = DoubleBarrier::new(&client, "/round", 2);
+/// let worker = async || {
+///     let guard = round.enter().await?; // both have arrived
+///     guard.leave().await // both have finished
+/// };
+/// tokio::try_join!(worker(), worker())?;
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct DoubleBarrier {
     client: Client,

@@ -14,6 +14,18 @@ use crate::error::{Error, Result};
 use crate::watch::Watch;
 
 /// An election at a path. It is compatible with the server's `Elections` gRPC service.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::Election;
+///
+/// let election = Election::new(&client, "/leader/billing");
+/// let leadership = election.campaign("host-1").await?;
+/// assert_eq!(election.leader().await?.and_then(|leader| leader.value), Some("host-1".into()));
+/// leadership.resign().await?;
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Election {
     client: Client,

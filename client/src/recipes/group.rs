@@ -12,6 +12,19 @@ use crate::error::{Error, Result};
 use crate::watch::Watch;
 
 /// A group at a path.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::Group;
+///
+/// let workers = Group::new(&client, "/workers");
+/// let membership = workers.join("host-1").await?;
+/// assert_eq!(workers.members().await?[0].data, Some("host-1".into()));
+/// membership.leave().await?;
+/// assert!(workers.members().await?.is_empty());
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Group {
     client: Client,

@@ -11,16 +11,16 @@ use crate::error::{Error, Result};
 
 /// A distributed lock at a path. It is compatible with the server's `Locks` gRPC service.
 ///
-/// ```no_run
-/// # async fn example(client: quorate::Client) -> quorate::Result<()> {
+/// ```
+/// # quorate_fake::with_client(async |client| {
 /// use quorate::recipes::Lock;
 ///
 /// let guard = Lock::new(&client, "/locks/ledger").acquire().await?;
 /// // Rejected if the lock was lost, even if this process has not noticed yet.
-/// client.transaction().guard_lock("/locks/ledger", guard.token()).set("/ledger", "42").await?;
+/// client.transaction().guard_lock("/locks/ledger", guard.token()).create("/ledger", "42").await?;
 /// guard.release().await?;
 /// # Ok(())
-/// # }
+/// # });
 /// ```
 #[derive(Clone, Debug)]
 pub struct Lock {

@@ -17,6 +17,18 @@ const PREFIX: &str = "item-";
 const PREFETCH: u32 = 16;
 
 /// A queue at a path. Every item is a node, so use it for thousands of items, not millions.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::Queue;
+///
+/// let jobs = Queue::new(&client, "/jobs");
+/// jobs.put("first").await?;
+/// jobs.put("second").await?;
+/// assert_eq!(jobs.take().await?.data, "first");
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Queue {
     client: Client,

@@ -14,6 +14,18 @@ const WRITER: &[u8] = b"w";
 
 /// A read-write lock at a path. A reader waits for all earlier writers, and a writer for all earlier
 /// contenders, so neither starves.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::ReadWriteLock;
+///
+/// let lock = ReadWriteLock::new(&client, "/locks/catalog");
+/// let readers = (lock.read().await?, lock.read().await?);
+/// drop(readers);
+/// lock.write().await?.release().await?;
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct ReadWriteLock {
     client: Client,

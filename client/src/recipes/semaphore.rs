@@ -8,6 +8,19 @@ use crate::client::Client;
 use crate::error::{Error, Result};
 
 /// A semaphore at a path. All clients must use the same number of permits.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::Semaphore;
+///
+/// let uploads = Semaphore::new(&client, "/uploads", 2);
+/// let (first, _second) = (uploads.acquire().await?, uploads.acquire().await?);
+/// assert!(uploads.try_acquire().await?.is_none());
+/// first.release().await?;
+/// assert!(uploads.try_acquire().await?.is_some());
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Clone, Debug)]
 pub struct Semaphore {
     client: Client,

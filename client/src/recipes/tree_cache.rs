@@ -34,6 +34,19 @@ pub struct CachedNode {
 
 /// An in-memory copy of a subtree. Reading it needs no network access, and reflects the events received so
 /// far. Dropping the cache removes its watch.
+///
+/// ```
+/// # quorate_fake::with_client(async |client| {
+/// use quorate::recipes::TreeCache;
+///
+/// client.create("/settings", "").await?;
+/// let mut settings = TreeCache::start(&client, "/settings").await?;
+/// let created = client.create("/settings/colour", "blue").await?;
+/// while settings.changed().await? < created.stat.czxid {}
+/// assert_eq!(settings.get("/settings/colour").and_then(|node| node.data), Some("blue".into()));
+/// # Ok(())
+/// # });
+/// ```
 #[derive(Debug)]
 pub struct TreeCache {
     nodes: Arc<RwLock<BTreeMap<String, CachedNode>>>,

@@ -1,17 +1,18 @@
 //! The service registry: registers instances for the lifetime of this client's session, and keeps local
 //! copies of services up to date.
 //!
-//! ```no_run
-//! # async fn example(client: quorate::Client) -> quorate::Result<()> {
+//! ```
+//! # quorate_fake::with_client(async |client| {
 //! use quorate::registry::Instance;
 //!
 //! let registry = client.registry();
 //! let registration = registry.register("orders", Instance::new("a-1", "10.0.0.1", 8080)).await?;
 //! let mut orders = registry.follow("orders").await?;
 //! println!("{:?} serves customer 42", orders.locate("customer-42"));
+//! registration.deregister().await?;
 //! orders.changed().await?;
-//! registration.deregister().await
-//! # }
+//! # Ok(())
+//! # });
 //! ```
 //!
 //! The registry is cluster-wide: a client's chroot does not apply. `quorate_core::registry` defines instances

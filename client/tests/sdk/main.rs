@@ -6,5 +6,6 @@ mod real_cluster;
 mod recipes;
 mod registry;
 mod session;
-mod support;
 mod watches;
+
+use quorate_fake as support;
