@@ -196,7 +196,10 @@ impl Failover {
             }
             let is_tls_error =
                 |candidate: &_| matches!(candidate, Candidate::Unreachable(Unreachable { tls: Some(_), .. }));
-            if candidates.iter().all(is_tls_error) {
+            // A member that is down must not make a rejected certificate look like an outage.
+            let is_denied = candidates.iter().all(|candidate| matches!(candidate, Candidate::Unreachable(_)))
+                && unreachable(&candidates).tls.is_some_and(|reason| crate::tls::is_rejection(&reason));
+            if is_denied || candidates.iter().all(is_tls_error) {
                 return Err(unreachable(&candidates));
             }
         }
@@ -226,12 +229,17 @@ impl Failover {
 }
 
 async fn probe(rank: usize, connection: Connection) -> (usize, Candidate) {
-    let is_current = is_current(&connection).await;
-    (rank, if is_current { Candidate::Current(connection) } else { Candidate::Stale(connection) })
+    let Err(status) = connection.sync().await else { return (rank, Candidate::Current(connection)) };
+    // With TLS 1.3, a client learns that its certificate is rejected only from its first request.
+    let (error, tls) = (classify(&status), crate::tls::explain(&status));
+    if tls.is_some() || is_transient(&error) && !connection.is_open() {
+        return (rank, Candidate::Unreachable(Unreachable { reason: error.detail, tls }));
+    }
+    // Every member would return a permanent error. Use this one, so that the caller sees the error.
+    (rank, if is_transient(&error) { Candidate::Stale(connection) } else { Candidate::Current(connection) })
 }
 
-/// Returns whether a member can reach a quorum. An error that every member would return counts as success, so
-/// that the member is used and the caller sees the error.
+/// Returns whether a member can reach a quorum. An error that every member would return counts as success.
 async fn is_current(connection: &Connection) -> bool {
     !connection.sync().await.is_err_and(|status| is_transient(&classify(&status)))
 }
