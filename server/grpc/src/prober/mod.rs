@@ -21,8 +21,8 @@ use hyper_util::rt::TokioIo;
 use quorate_coordination::check_targets::CheckTargets;
 use quorate_core::registry::{HealthCheck, Probe, ProbeTls};
 use quorate_discovery::checks::{ProbeResult, Prober};
+use quorate_transport::connect::connect_any;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
@@ -143,8 +143,7 @@ impl Host<'_> {
     ) -> Result<Box<dyn Connection>, String> {
         let addresses: Vec<_> =
             self.allowed.iter().map(|allowed| SocketAddr::new(allowed.ip(), port)).collect();
-        let stream = TcpStream::connect(&addresses[..]).await.map_err(|error| error.to_string())?;
-        stream.set_nodelay(true).map_err(|error| error.to_string())?;
+        let stream = connect_any(addresses).await.map_err(|error| error.to_string())?;
         Ok(match tls {
             Some(settings) => Box::new(self.tls.connect(stream, settings, host_of(authority), alpn).await?),
             None => Box::new(stream),
